@@ -102,8 +102,8 @@ impl SimStore {
         failed
     }
 
-    /// Damages one place of the file.
-    pub(crate) fn rot(&self, how: Rot, rng: &mut Rng) {
+    /// Damages one place of the file. It still opens afterwards, unless it `may_be_lost`.
+    pub(crate) fn rot(&self, how: Rot, may_be_lost: bool, rng: &mut Rng) {
         // Most of the file is padding, which would hide nearly every damage.
         let bytes = self.files.read(FILE).unwrap_or_default();
         let used: Vec<u64> = (0..).zip(&bytes).filter(|at| *at.1 != 0).map(|at| at.0).collect();
@@ -118,7 +118,8 @@ impl SimStore {
         let is_taken = |place: &(u64, u64)| {
             let files = file_with(&bytes);
             spoil(&files, *place);
-            place.1 == 0 || Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
+            (may_be_lost && place.1 == 0)
+                || Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
         };
         if let Some(place) = core::iter::repeat_with(draw).take(used.len()).find(is_taken) {
             self.expect_damage();
@@ -129,6 +130,11 @@ impl SimStore {
     /// Records that a fault damages the file.
     pub(crate) fn expect_damage(&self) {
         self.truth().is_damaged = true;
+    }
+
+    /// Whether the next process could open the file.
+    pub(crate) fn opens(&self) -> bool {
+        self.copy().is_ok()
     }
 
     /// Whether a fault has ever damaged the file.
@@ -333,6 +339,11 @@ impl Store for SimStore {
         self.engine.purge(number)
     }
 
+    fn merge_for_purge(&self, number: u64) -> Result<bool, StoreError> {
+        self.persist()?;
+        self.engine.merge_for_purge(number)
+    }
+
     fn damage(&self) -> Vec<Damage> {
         self.engine.damage()
     }
@@ -349,8 +360,11 @@ impl Store for SimStore {
         let is_wrong = |Replacement { range, rows }: &&Replacement| {
             !truth.rows.scan(&range.start, range.end.as_deref()).flatten().eq(rows.iter().cloned())
         };
+        let is_replaced = |left: &&Damage| parts.iter().any(|part| part.range == left.range);
         if let Some(Replacement { range, .. }) = parts.iter().find(is_wrong) {
             truth.wrong_repair = Some(format!("has received wrong rows for {range:?}"));
+        } else if let Some(left) = self.engine.damage().iter().find(is_replaced) {
+            truth.wrong_repair = Some(format!("still has {left:?} after it has stored these rows"));
         } else if found.is_ok_and(|found| !agree(&found, &truth.rows)) {
             truth.wrong_repair = Some("has wrong rows after it has stored the right ones".into());
         }

@@ -36,7 +36,9 @@ use quorate_raft::{HardMark, Held, Input, LogMark, Raft, Ready, RoleKind, Status
 use quorate_types::{Instant, LogIndex, LogTime};
 
 pub use self::{
-    interface::{AppliedReport, Event, Installed, Jobs, Loaded, Recovered, ReplicaConfig, WalJob},
+    interface::{
+        AppliedReport, Event, Installed, Jobs, Loaded, PurgeJob, Recovered, ReplicaConfig, WalJob,
+    },
     state::{Outage, Replica},
 };
 use self::{
@@ -237,12 +239,7 @@ impl Replica {
             Event::PurgeDue(due) => self.purge.due = due,
             Event::LogDamaged => self.purge.repairs_log = true,
             Event::LogWiped { through } => self.on_log_wiped(now, through, jobs),
-            Event::StatePurged { is_done } => {
-                if is_done {
-                    self.repair.on_purged(&mut jobs.repair);
-                }
-                self.on_state_purged(now, is_done);
-            }
+            Event::StatePurged { is_done } => self.on_state_purged(now, is_done),
             Event::LogRead(read, entries) => self.step(now, Input::LogRead { read, entries }, jobs),
             Event::LogHeadroom(bytes) => {
                 self.repair.set_disk_short(bytes < 0);

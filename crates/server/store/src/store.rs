@@ -96,12 +96,22 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// Does a bounded step of a purge, and returns whether that is complete. The first call with a new
     /// `number` begins one, and persists. After its end the files have no byte of a row that was deleted
     /// or replaced before it began, even after a crash. It waits for older snapshots, for the disk
-    /// space of a merge, and for the repair of all damage. It drops the retained checkpoint.
+    /// space of a merge, and for the repair of all damage. It drops the retained checkpoint, unless
+    /// that was taken after its [merges](Store::merge_for_purge).
     ///
     /// # Errors
     /// If the store cannot be read or written.
     fn purge(&self, _number: u64) -> Result<bool, StoreError> {
         self.persist().map(|()| true)
+    }
+
+    /// Like [`Store::purge`], but it stops after the merges, and returns whether they have ended. So the
+    /// caller can replace the retained checkpoint with one that has no purged rows.
+    ///
+    /// # Errors
+    /// If the store cannot be read or written.
+    fn merge_for_purge(&self, _number: u64) -> Result<bool, StoreError> {
+        Ok(true)
     }
 
     /// The damage of the current rows that any read, merge or [`Store::verify`] has met since the
@@ -158,7 +168,7 @@ pub trait Store: Reader + fmt::Debug + 'static {
     }
 
     /// From the next persist on, keeps this checkpoint instead of the retained one, also through
-    /// restarts. The store drops it in a purge, and when disk space is short. Returns `false` for a
+    /// restarts. The store may drop it in a purge, and when disk space is short. Returns `false` for a
     /// checkpoint of another store, or from before a purge. The call is cheap.
     fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
         checkpoint.is_none()

@@ -64,7 +64,7 @@ impl Plan {
     pub(crate) fn repair_limits(&self) -> RepairLimits {
         let limits = RepairLimits::default();
         if !self.has_damage() {
-            return limits;
+            return RepairLimits { anchor_pause: limits.anchor_period, ..limits };
         }
         let mut rng = Rng::new(self.settings.seed).stream("repair limits");
         let mut one_of = |sizes: [u64; 3]| sizes[rng.below(3) as usize];

@@ -117,13 +117,24 @@ fn damage_among_all_other_faults_is_repaired() {
 }
 
 #[test]
+fn a_purge_leaves_each_member_a_base() {
+    let mut plan = with_erasures(0);
+    plan.faults.clear();
+    (plan.settings.nodes, plan.settings.founders, plan.settings.successors) = (3, 0, false);
+    let report = run(&plan, false);
+    let count = |name: &str| report.counts.events.get(name).copied().unwrap_or(0);
+    assert_eq!((&report.broken, count("purges that leave no base")), (&None, 0));
+    assert!(count("purges of a store") >= 3);
+}
+
+#[test]
 fn members_with_lost_logs_become_their_own_successors_in_turn() {
     hold_and_reach((0..12).map(two_logs_lost), &["successors", "successors that wait"]);
 }
 
 #[test]
 fn rows_that_no_member_can_read_are_named_and_not_invented() {
-    let cases = ["lost rows named", "ended with a row damaged on a quorum"];
+    let cases = ["lost rows named", "ended without a copy of a row"];
     hold_and_reach((0..12).map(|seed| damaged_while_running(seed, 100)), &cases);
 }
 

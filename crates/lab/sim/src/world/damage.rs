@@ -9,7 +9,10 @@ use quorate_storage::Wal;
 use quorate_store::files::{Files as _, MemoryFiles};
 use quorate_types::{Duration, Instant, LogIndex, Rng};
 
-use super::{World, WorldEvent, node::Node};
+use super::{
+    World, WorldEvent,
+    node::{Node, place},
+};
 
 /// The size of a zeroed block, in bytes.
 const BLOCK: usize = 4_096;
@@ -81,12 +84,21 @@ impl World {
     }
 
     /// Damages places in the file of a node's state; `false` if it is no member yet, or no more.
+    ///
+    /// A run that loses a row ends before its final checks. So a single voter gets only the damage that it
+    /// can correct, and a whole state is lost only while two other voters have theirs and none is lost.
     pub(super) fn rot(&mut self, node: usize, how: Rot, places: u8) -> bool {
-        let me = &mut self.nodes[node];
-        if me.lost || me.cluster.is_none() {
+        if self.nodes[node].lost || self.nodes[node].cluster.is_none() {
             return false;
         }
-        (0..places).for_each(|_| me.store.rot(how, &mut me.state_rng));
+        let voters = &self.checks.newest_membership().1.voters;
+        let mut others = voters.iter().map(|id| place(*id)).filter(|other| *other != node);
+        let how = if others.clone().count() == 0 { Rot::Bit } else { how };
+        let has_state = |other: &Node| !other.lost && !other.wiped && other.store.opens();
+        let may_be_lost =
+            others.clone().count() >= 2 && others.all(|other| has_state(&self.nodes[other]));
+        let me = &mut self.nodes[node];
+        (0..places).for_each(|_| me.store.rot(how, may_be_lost, &mut me.state_rng));
         self.note(Some(node), &format!("its state is damaged in {places} places: {how:?}"));
         true
     }

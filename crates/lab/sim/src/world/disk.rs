@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::{invariants::Broken, store::SimStore};
 use quorate_raft::{Entry, ReadLog};
 use quorate_replica::{
-    replica::{Event, WalJob},
+    replica::{Event, PurgeJob, WalJob},
     threads::wal_writer::{self, Written},
 };
 use quorate_state_machine::View;
@@ -188,23 +188,30 @@ impl World {
     }
 
     /// Starts a step of the purge of the state.
-    pub(super) fn purge_state(&mut self, node: usize, number: u64) {
+    pub(super) fn purge_state(&mut self, node: usize, job: PurgeJob) {
+        self.needs_repairs = true;
         let me = &mut self.nodes[node];
         let boot = Boot { node, count: me.boots };
         let span = Duration::from_micros(500 + me.sync_rng.below(50_000));
         let at = self.now.after(span).max(me.stalled_until);
-        self.at(at, WorldEvent::Purged { boot, number });
+        self.at(at, WorldEvent::Purged { boot, job });
     }
 
-    pub(super) fn state_purged(&mut self, boot: Boot, number: u64) {
-        if self.defer(boot, WorldEvent::Purged { boot, number }) {
+    pub(super) fn state_purged(&mut self, boot: Boot, job: PurgeJob) {
+        if self.defer(boot, WorldEvent::Purged { boot, job }) {
             return;
         }
         let Some(process) = self.nodes[boot.node].running(boot.count) else { return };
-        match process.store.purge(number) {
+        let step = match job {
+            PurgeJob::Merge(number) => process.store.merge_for_purge(number),
+            PurgeJob::Wipe(number) => process.store.purge(number),
+        };
+        let has_base = process.store.retained().is_some();
+        match step {
             Ok(is_done) => {
-                if is_done {
+                if is_done && matches!(job, PurgeJob::Wipe(_)) {
                     self.counts.count("purges of a store");
+                    self.counts.add_events("purges that leave no base", (!has_base).into());
                 }
                 self.give(boot.node, Event::StatePurged { is_done });
             }

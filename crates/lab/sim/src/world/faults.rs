@@ -287,7 +287,7 @@ impl World {
             me.damaged = true;
             self.kill(node);
             let me = &mut self.nodes[node];
-            me.store.rot(Rot::Bit, &mut me.state_rng);
+            me.store.rot(Rot::Bit, true, &mut me.state_rng);
             self.counts.count("bit of the state flipped");
             return self.start_again(node, for_ms, true, "a bit of its state flips");
         }

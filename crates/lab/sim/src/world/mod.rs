@@ -78,6 +78,7 @@ impl World {
             trace: traced.then(Vec::new),
             film: None,
             has_damage: plan.has_damage(),
+            needs_repairs: plan.has_damage(),
             plan,
         };
         for node in 0..world.nodes.len() {
@@ -166,7 +167,7 @@ impl World {
             WorldEvent::Synced { boot } => self.log_synced(boot)?,
             WorldEvent::Applied { boot } => self.applier_done(boot)?,
             WorldEvent::Persisted { boot, job } => self.state_persisted(boot, job),
-            WorldEvent::Purged { boot, number } => self.state_purged(boot, number),
+            WorldEvent::Purged { boot, job } => self.state_purged(boot, job),
             WorldEvent::RepairJob { boot } => self.repair_job_done(boot),
             WorldEvent::SuccessorDue { node } => self.successor_due(node)?,
             WorldEvent::LogRead { boot, read } => self.log_read(boot, read)?,

@@ -1,7 +1,7 @@
 //! Executes the jobs of repairs like the applier and the repair thread, and checks them (decision 59).
 //!
-//! After the faults, a scrub shows each member its damage, and all of it must be repaired. Only a row
-//! that a whole quorum cannot read is excused, because the other copies may be of no useful index.
+//! After the faults, a scrub shows each member its damage, and all of it must be repaired. A run may end
+//! without that only if a quorum cannot read a row, and no other member can provide it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,6 +13,7 @@ use quorate_replica::{
     replica::Event,
     threads::complete::load,
 };
+use quorate_state_machine::View;
 use quorate_store::{Store as _, StoreError};
 use quorate_types::{Duration, KeyRange, LogIndex, NodeId};
 
@@ -52,6 +53,16 @@ impl Process {
         self.replica.is_state_damaged() || !self.store.damage().is_empty()
     }
 
+    fn is_well(&self) -> bool {
+        !self.is_state_damaged() && !self.repairs.hold.is_on()
+    }
+
+    /// The index of the retained base, if the log reaches back to it.
+    fn base(&self) -> Option<LogIndex> {
+        let index = View::new(self.store.retained()? as _).head().ok()?.index;
+        (self.replica.raft().stored().0 <= index).then_some(index)
+    }
+
     /// The term, vote and log before a turn, if all its events are those of repairs.
     pub(super) fn promised(&self, events: &[Event]) -> Option<Promised> {
         let (raft, status) = (self.replica.raft(), self.replica.status());
@@ -79,10 +90,10 @@ impl Process {
 }
 
 impl World {
-    /// Delivers an event of repairs. Without any damage it waits for the next turn, which saves time.
+    /// Delivers an event of repairs. Without damage or purges it waits for the next turn, which saves time.
     pub(super) fn give_repair(&mut self, node: usize, event: RepairEvent) {
         match self.nodes[node].process.as_deref_mut() {
-            Some(process) if !self.has_damage => process.inbox.push_back(Event::Repair(event)),
+            Some(process) if !self.needs_repairs => process.inbox.push_back(Event::Repair(event)),
             _ => self.give(node, Event::Repair(event)),
         }
     }
@@ -116,7 +127,7 @@ impl World {
             self.trace_line(|| format!("n{}: its repair is now {:?}", node + 1, status.text));
         }
         for (to, message) in jobs.messages {
-            if self.has_damage {
+            if self.needs_repairs {
                 self.send(node, place(to), Cargo::Repair(message));
             }
         }
@@ -181,7 +192,7 @@ impl World {
         let log = process.wal.as_ref().expect("a process has its log").reader();
         match process.repairs.worker.execute(job, &|range, bytes| log.read(range, bytes).ok()) {
             Ok(Some(event)) => {
-                if matches!(event, RepairEvent::Bases { .. }) && self.has_damage {
+                if matches!(event, RepairEvent::Bases { .. }) && self.needs_repairs {
                     self.trace_line(|| format!("n{}: {event:?}", boot.node + 1));
                 }
                 self.give_repair(boot.node, event);
@@ -280,7 +291,7 @@ impl World {
     pub(super) fn is_repaired(&mut self, waited: Duration) -> Result<bool, Broken> {
         (0..self.nodes.len()).for_each(|node| self.scrub(node));
         let is_well = |node: &Node| match &node.process {
-            Some(process) => !process.is_state_damaged() && !process.repairs.hold.is_on(),
+            Some(process) => process.is_well(),
             None => node.lost && node.successor_disk.is_none(),
         };
         if self.nodes.iter().all(is_well) || !self.has_damage {
@@ -289,8 +300,8 @@ impl World {
         if waited <= REPAIRS {
             return Ok(false);
         }
-        if self.has_lost_a_quorum() {
-            self.counts.count("ended with a row damaged on a quorum");
+        if let Some(excuse) = self.excuse() {
+            self.counts.count(excuse);
             self.phase = Phase::Over;
             return Ok(false);
         }
@@ -318,18 +329,44 @@ impl World {
         self.wake(node, Duration::ZERO);
     }
 
-    /// Whether some row is unreadable on a quorum of the voters. A lost disk has no rows.
-    fn has_lost_a_quorum(&self) -> bool {
-        let unreadable: Vec<Vec<KeyRange>> =
-            self.nodes.iter().map(|node| node.store.unreadable()).collect();
+    /// Why a row that is unreadable on a quorum of the voters cannot be repaired. A lost disk has no rows.
+    fn excuse(&self) -> Option<&'static str> {
+        let unreadable = Vec::from_iter(self.nodes.iter().map(|node| node.store.unreadable()));
         let (_, membership) = self.checks.newest_membership();
+        let is_quorum = |counts: &dyn Fn(NodeId) -> bool| {
+            quorum::vote_result(membership, |id| Some(counts(id))) == quorum::VoteResult::Won
+        };
+        let running = |id: NodeId| {
+            let node = &self.nodes[place(id)];
+            node.process.as_deref().filter(|_| !node.wiped && !node.lost)
+        };
+        let members = membership.members().into_iter();
+        let members = Vec::from_iter(members.filter_map(|id| Some((id, running(id)?))));
+        let log_start = members.iter().map(|(_, member)| member.replica.raft().stored().0).max();
         // Ranges that have a common key also have the start of one of them in common.
-        unreadable.iter().flatten().any(|KeyRange { start, .. }| {
+        unreadable.iter().flatten().find_map(|KeyRange { start, .. }| {
             let lacks = |id: NodeId| {
                 let ranges = &unreadable[place(id)];
                 self.nodes[place(id)].lost || ranges.iter().any(|range| range.contains(start))
             };
-            quorum::vote_result(membership, |id| Some(lacks(id))) == quorum::VoteResult::Won
+            is_quorum(&lacks).then_some(())?;
+            // A member that needs a snapshot has only rows of an index that no other can use.
+            let mut copies = members.clone();
+            copies.retain(|(id, member)| {
+                (member.is_well() || !lacks(*id)) && Some(member.replica.status().last) >= log_start
+            });
+            let lacking = members.iter().filter(|(id, member)| lacks(*id) && !member.is_well());
+            let bases = Vec::from_iter(lacking.filter_map(|(_, member)| member.base()));
+            let can_serve = |(_, member): &(NodeId, &Process)| {
+                member.is_well() || member.base().is_some_and(|base| bases.contains(&base))
+            };
+            if copies.is_empty() {
+                Some("ended without a copy of a row")
+            } else if !is_quorum(&|id| running(id).is_some()) {
+                Some("ended without a quorum")
+            } else {
+                (!copies.iter().any(can_serve)).then_some("ended without a common base")
+            }
         })
     }
 }

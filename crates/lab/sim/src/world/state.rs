@@ -10,6 +10,7 @@ use crate::{
     scene::Film,
 };
 use quorate_proto::command::v1::{Actor, command::Op};
+use quorate_replica::replica::PurgeJob;
 use quorate_types::{Instant, NodeId, Rng};
 
 use super::{
@@ -48,7 +49,7 @@ pub(super) enum WorldEvent {
     /// A node's state was made durable.
     Persisted { boot: Boot, job: Persist },
     /// A step of the purge of a node's state ends.
-    Purged { boot: Boot, number: u64 },
+    Purged { boot: Boot, job: PurgeJob },
     /// A job of a node's repair thread ends.
     RepairJob { boot: Boot },
     /// A member with a damaged log asks for its successor.
@@ -129,8 +130,10 @@ pub(super) struct Operator {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(super) plan: Plan,
-    /// Whether the plan damages files. Otherwise the messages of repairs are dropped, which saves time.
+    /// Whether the plan damages files.
     pub(super) has_damage: bool,
+    /// Whether it does, or a purge has begun. Until then the messages of repairs are dropped, to save time.
+    pub(super) needs_repairs: bool,
     pub(super) now: Instant,
     /// The future events by their time, and at equal times in the order of scheduling.
     pub(super) queue: BTreeMap<(Instant, u64), WorldEvent>,

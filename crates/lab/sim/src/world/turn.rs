@@ -167,8 +167,8 @@ impl World {
         if jobs.persist_state {
             self.persist_state(node);
         }
-        if let Some(number) = jobs.purge_state {
-            self.purge_state(node, number);
+        if let Some(job) = jobs.purge_state {
+            self.purge_state(node, job);
         }
     }
 

@@ -9,11 +9,14 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use prost::Message as _;
+
 use super::interface::{RepairEvent, RepairLimits};
-use quorate_raft::Entry;
+use quorate_proto::command::v1::{ReportPurge, command::Op};
+use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{Head, View};
 use quorate_store::{Checkpoint, MemoryStore, Reader, Store, StoreError};
-use quorate_types::{LogIndex, LogTime, lock};
+use quorate_types::{Duration, LogIndex, LogTime, NodeId, lock};
 
 /// The most candidates. Each keeps a write buffer, and the pages that were replaced since.
 const CANDIDATES_MAX: usize = 3;
@@ -38,6 +41,24 @@ struct Inner {
 /// The index of a state, unless its head is damaged.
 pub(super) fn index_of(rows: Arc<dyn Reader>) -> Option<LogIndex> {
     View::new(rows).head().ok().map(|head| head.index)
+}
+
+/// The command that an anchor precedes. It reports no purge, so it changes no state in any release.
+pub(crate) const fn anchor_request(node: NodeId) -> Op {
+    Op::ReportPurge(ReportPurge { node_id: node.value(), purge: 0 })
+}
+
+/// The only field of a command that matters for anchors.
+#[derive(prost::Message)]
+struct Reported {
+    #[prost(message, optional, tag = "142")]
+    report: Option<ReportPurge>,
+}
+
+pub(super) fn requests_anchor(entry: &Entry) -> bool {
+    let Payload::Command(bytes) = &entry.payload else { return false };
+    let report = Reported::decode(&bytes[..]).ok().and_then(|command| command.report);
+    report.is_some_and(|report| report.purge == 0)
 }
 
 impl Inner {
@@ -99,35 +120,42 @@ impl Bases {
     /// Makes the current state a base.
     pub(super) fn mark(&self) {
         let mut inner = lock(&self.inner);
-        // A purge drops the retained base.
+        // The store may have dropped the retained base.
         inner.retained =
             inner.retained.filter(|_| inner.store.iter().any(|store| store.retained().is_some()));
         let current = inner.current();
         inner.add(current);
     }
 
-    /// The entries before the next anchor. If the state is at an anchor, it becomes a base.
-    pub(super) fn next_run<'e>(&self, head: &Head, entries: &'e [Entry]) -> (&'e [Entry], bool) {
-        let RepairLimits { anchor_bytes, anchor_period, .. } = self.limits;
+    /// The entries before the next anchor. If the state is at an anchor, it becomes a base, and the
+    /// entry after it is returned too.
+    pub(super) fn next_run<'e>(
+        &self,
+        head: &Head,
+        entries: &'e [Entry],
+    ) -> (&'e [Entry], Option<&'e Entry>) {
+        let RepairLimits { anchor_bytes, anchor_period, anchor_pause, .. } = self.limits;
         let period_ms = u64::try_from(anchor_period.as_millis()).unwrap_or(u64::MAX).max(1);
         let period = |time: LogTime| time.as_millis() / period_ms;
-        // No entry of the run opens a period, except its first.
         let follows_anchor = |entry: &Entry, before: LogTime| {
             let hash = entry.index.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
             (hash * anchor_bytes) >> 32 < entry.payload.len() as u64 + ENTRY_BYTES
                 || period(entry.time) != period(before)
+                || Duration::from_millis(entry.time.as_millis().saturating_sub(before.as_millis()))
+                    >= anchor_pause
+                || requests_anchor(entry)
         };
         let first = entries.partition_point(|entry| entry.index <= head.index);
-        let Some(next) = entries.get(first) else { return (entries, false) };
+        let Some(next) = entries.get(first) else { return (entries, None) };
         let is_anchor = follows_anchor(next, head.time);
         if is_anchor {
             let mut inner = lock(&self.inner);
             let checkpoint = inner.store.as_ref().and_then(|store| store.checkpoint());
             inner.add(checkpoint.map(|checkpoint| (head.index, checkpoint)));
         }
-        let more =
-            entries[first + 1..].iter().take_while(|entry| !follows_anchor(entry, next.time));
-        (&entries[..first + 1 + more.count()], is_anchor)
+        let pairs = entries[first..].windows(2);
+        let more = pairs.take_while(|pair| !follows_anchor(&pair[1], pair[0].time));
+        (&entries[..first + 1 + more.count()], is_anchor.then_some(next))
     }
 
     /// Retains the base at an index, which may be the current state, and drops the older ones.
@@ -153,13 +181,10 @@ impl Bases {
         Ok(())
     }
 
-    pub(super) fn drop_candidates(&self) {
+    pub(super) fn drop_all(&self) -> Result<(), StoreError> {
         let candidates = core::mem::take(&mut lock(&self.inner).candidates);
         // Freeing a write buffer takes a while, so the lock is released first.
         drop(candidates);
-    }
-
-    pub(super) fn drop_retained(&self) -> Result<(), StoreError> {
         lock(&self.inner).retained = None;
         let store = self.store().filter(|store| store.retained().is_some() && store.retain(None));
         store.map_or(Ok(()), |store| self.persist(&store))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    bases::Bases,
+    bases::{Bases, requests_anchor},
     interface::{RepairEvent, Resume},
 };
 use quorate_raft::Entry;
@@ -33,15 +33,17 @@ impl Hold {
         self.is_paused || self.is_stuck
     }
 
-    /// The entries that may be applied in one batch, and the event of a new base.
+    /// The entries that may be applied in one batch, and the events of a new base.
     #[must_use]
     pub fn next_run<'e>(
         &self,
         head: &Head,
         entries: &'e [Entry],
-    ) -> (&'e [Entry], Option<RepairEvent>) {
-        let (run, is_anchor) = self.bases.next_run(head, entries);
-        (run, is_anchor.then(|| self.bases.report()))
+    ) -> (&'e [Entry], Vec<RepairEvent>) {
+        let (run, first) = self.bases.next_run(head, entries);
+        let request = first.filter(|first| requests_anchor(first));
+        let request = request.map(|request| RepairEvent::AnchorRequested(request.index));
+        (run, first.map(|_| self.bases.report()).into_iter().chain(request).collect())
     }
 
     /// The applier has met damage. With `needs_reload`, the replica lacks something of the state.

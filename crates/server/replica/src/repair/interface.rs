@@ -27,6 +27,8 @@ pub struct RepairLimits {
     pub anchor_bytes: u64,
     /// Each such period of log time begins with an anchor.
     pub anchor_period: Duration,
+    /// A pause of this length in log time ends with an anchor.
+    pub anchor_pause: Duration,
 }
 
 impl Default for RepairLimits {
@@ -39,6 +41,7 @@ impl Default for RepairLimits {
             verify_bytes: 4 << 20,
             anchor_bytes: 64 << 20,
             anchor_period: Duration::from_secs(30),
+            anchor_pause: Duration::from_secs(1),
         }
     }
 }
@@ -85,6 +88,8 @@ pub enum RepairEvent {
         /// The newer ones in memory, ascending.
         candidates: Vec<LogIndex>,
     },
+    /// The applier has reached the anchor that the entry with this index asks for.
+    AnchorRequested(LogIndex),
     /// [`WorkerJob::Verify`] has ended, with the position of the next step if there is one.
     Verified(Option<u64>),
     /// [`WorkerJob::Serve`] has ended.
@@ -169,9 +174,7 @@ pub enum WorkerJob {
     Mark,
     /// Drops the results of replays.
     DropReplays,
-    /// Also drops the bases in memory.
-    DropCandidates,
-    /// Also drops the retained base.
+    /// Also drops the bases.
     DropAll,
 }
 

@@ -29,8 +29,6 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 const SERVING_MAX: u32 = 2;
 /// The results of replays are dropped after this long without a request.
 const REPLAY_TTL: Duration = Duration::from_secs(10);
-/// How long a purge waits for the repairs of other members, because it drops all bases.
-const PURGE_DELAY_MAX: Duration = Duration::from_secs(30);
 /// A snapshot whose end was not reported is started again after this time.
 const SENDING_TTL: Duration = Duration::from_secs(30);
 /// The most unrepaired ranges in a message.
@@ -57,7 +55,8 @@ pub(crate) struct Repair {
     asked_at: Option<Instant>,
     /// When each snapshot in flight was started.
     sending: BTreeMap<NodeId, Instant>,
-    purge_delayed_since: Option<Instant>,
+    /// The entry after which the state is to be made durable, so that its anchor can be retained.
+    persist_after: Option<LogIndex>,
     is_disk_short: bool,
     /// Whether there are other members.
     has_peers: bool,
@@ -65,6 +64,7 @@ pub(crate) struct Repair {
     reported: LogIndex,
     replacements: u64,
     status: RepairStatus,
+    poll_at: Instant,
     due: Instant,
 }
 
@@ -115,6 +115,14 @@ impl Repair {
         better.max_by_key(|(_, peer)| peer.applied_index).map(|(id, _)| id)
     }
 
+    /// Asks the others for their conditions, at most once in each idle interval.
+    pub(crate) fn poll(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
+        if self.poll_at <= context.now {
+            self.poll_at = context.now.after(IDLE_INTERVAL);
+            jobs.signal(context.others(), Signal::Poll);
+        }
+    }
+
     /// The index after which replays need the log.
     pub(crate) fn log_needed_after(&self, origin: LogIndex) -> Option<LogIndex> {
         self.retention.oldest(origin).filter(|_| self.has_peers)
@@ -134,20 +142,25 @@ impl Repair {
         }
     }
 
-    /// Whether the store may do a step of its purge. That waits for all views, so they are dropped.
-    pub(crate) fn admit_purge(&mut self, now: Instant, jobs: &mut RepairJobs) -> bool {
-        let is_needed = self.reports.recent(now).any(|(_, peer)| peer.damaged);
-        let since = is_needed.then(|| *self.purge_delayed_since.get_or_insert(now));
-        if self.is_damaged() || since.is_some_and(|since| now.since(since) < PURGE_DELAY_MAX) {
-            return false;
-        }
-        jobs.work.push(WorkerJob::DropCandidates);
-        true
+    /// Whether the member drops its bases, because no other needs them or the disk is short.
+    const fn releases_bases(&self) -> bool {
+        !self.has_peers || (self.is_disk_short && self.asked_at.is_none())
     }
 
-    pub(crate) fn on_purged(&mut self, jobs: &mut RepairJobs) {
-        self.purge_delayed_since = None;
-        jobs.work.push(WorkerJob::Mark);
+    /// Whether the member still needs a base, or the log, from up to this index.
+    pub(crate) fn needs_base_through(&self, index: LogIndex) -> bool {
+        plant!(PurgeKeepsRetained => return false);
+        !self.releases_bases() && !self.retention.is_after(index)
+    }
+
+    /// Whether the base will soon move past this index, because a member has asked for an anchor.
+    pub(crate) fn has_anchor_after(&self, index: LogIndex) -> bool {
+        self.retention.has_request_after(index)
+    }
+
+    /// Whether the state is to be made durable now, because a purge waits for the next base.
+    pub(crate) fn take_persist(&mut self, applied: LogIndex) -> bool {
+        self.persist_after.take_if(|index| *index <= applied).is_some()
     }
 
     pub(crate) fn handle(
@@ -194,6 +207,9 @@ impl Repair {
             }
             RepairEvent::Bases { retained, candidates } => {
                 self.retention.on_bases(retained, candidates);
+            }
+            RepairEvent::AnchorRequested(index) => {
+                (self.retention.requested, self.persist_after) = (index, Some(index));
             }
             RepairEvent::Verified(next) => {
                 self.episode.iter_mut().for_each(|episode| episode.on_verified(now, next));
@@ -320,10 +336,10 @@ impl Repair {
         }
         let others = context.others();
         self.has_peers = !others.is_empty();
-        if !self.has_peers || (self.is_disk_short && self.asked_at.is_none()) {
+        if self.releases_bases() {
             self.retention.release(jobs);
         } else {
-            self.retention.step(context, &self.reports, jobs);
+            self.retention.step(context, &self.reports, self.limits.anchor_pause, jobs);
         }
         if core::mem::replace(&mut self.reported, self.retention.durable) != self.reported {
             jobs.signal(others.iter().copied(), Signal::Report);

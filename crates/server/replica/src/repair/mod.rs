@@ -25,6 +25,7 @@ mod tests;
 mod worker;
 
 pub use bases::Bases;
+pub(crate) use bases::anchor_request;
 pub use hold::Hold;
 pub use interface::{
     HoldJob, RepairEvent, RepairJobs, RepairLimits, RepairStatus, Resume, WorkerJob,

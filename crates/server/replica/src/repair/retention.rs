@@ -26,8 +26,12 @@ pub(super) struct Retention {
     candidates: Vec<LogIndex>,
     /// The highest index that was to be retained.
     passed: LogIndex,
+    /// The last entry that has asked for an anchor.
+    pub(super) requested: LogIndex,
     /// The start of the log when it last reached back to no base.
     cut_off_at: LogIndex,
+    /// The applied index, and since when it has not changed.
+    unmoved: (LogIndex, Instant),
     /// Whether a job runs.
     is_busy: bool,
     /// Since when a base waits for other members, and when they were last polled.
@@ -47,6 +51,16 @@ impl Retention {
         bases.find(|base| *base >= origin)
     }
 
+    /// Whether the base has moved past an index. On a short disk, the store retains none.
+    pub(super) fn is_after(&self, index: LogIndex) -> bool {
+        self.retained.unwrap_or(self.passed) > index
+    }
+
+    /// Whether a requested anchor after an index waits to be retained. A failed attempt drops it.
+    pub(super) fn has_request_after(&self, index: LogIndex) -> bool {
+        self.requested > index.next() && self.candidates.last().is_some_and(|last| *last > index)
+    }
+
     /// Drops the bases, because no member needs them or the disk is short.
     pub(super) fn release(&mut self, jobs: &mut RepairJobs) {
         if !self.is_busy && (self.retained.is_some() || !self.candidates.is_empty()) {
@@ -55,14 +69,25 @@ impl Retention {
         }
     }
 
-    pub(super) fn step(&mut self, context: &Context<'_>, reports: &Reports, jobs: &mut RepairJobs) {
+    pub(super) fn step(
+        &mut self,
+        context: &Context<'_>,
+        reports: &Reports,
+        anchor_pause: Duration,
+        jobs: &mut RepairJobs,
+    ) {
         let Context { now, applied, levels, .. } = *context;
         if self.cut_off_at < context.origin && self.oldest(context.origin).is_none() {
             self.cut_off_at = context.origin;
             jobs.work.push(WorkerJob::Mark);
         }
-        // An idle cluster has no further anchors, but its members stop at the same index.
-        let is_idle = self.durable == applied && applied > self.passed;
+        if self.unmoved.0 != applied {
+            self.unmoved = (applied, now);
+        }
+        // An idle cluster has no further anchors, but its members stop at the same index. After such a
+        // pause that index will be an anchor, so a member that misses this moment retains it later.
+        let has_paused = now.since(self.unmoved.1) >= 2 * anchor_pause;
+        let is_idle = has_paused && self.durable == applied && applied > self.passed;
         if self.is_busy || (self.candidates.is_empty() && !is_idle) {
             self.waiting = None;
             return;

@@ -163,31 +163,49 @@ fn all_members_retain_the_same_base_and_wait_a_while_for_one_that_lags() {
 }
 
 #[test]
-fn a_purge_waits_only_briefly_for_the_bases_and_replays_of_another_members_repair() {
+fn a_member_that_misses_the_base_of_an_idle_cluster_retains_it_later() {
     let mut group = Group::of(3);
-    group.member(3).is_up = false;
-    let store = std::sync::Arc::clone(group.member(2).machine.store());
-    let set = |value| store.commit(Batch { rows: vec![(b"\xf0"[..].into(), value)] }).unwrap();
-    set(Some("SECRET".into()));
-    group.persist_at(&[160, 160]);
+    group.pause_after(101);
+    group.member(1).is_up = false;
+    group.persist_at(&[101; 3]);
+    assert_eq!(retained(&group), [Some(100), Some(101), Some(101)]);
+    group.member(1).is_up = true;
+    group.persist_at(&[103, 105, 107]);
+    assert_eq!(retained(&group), [Some(101); 3]);
+}
+
+#[test]
+fn members_that_all_stop_at_different_indexes_just_after_a_purge_repair_each_other() {
+    let mut group = Group::of(3);
+    let stores = Vec::from_iter(group.members.values().map(|one| one.machine.store().clone()));
+    let set = |value: Option<&'static str>| {
+        let rows = vec![(b"\xf0"[..].into(), value.map(Into::into))];
+        stores.iter().for_each(|store| store.commit(Batch { rows: rows.clone() }).unwrap());
+    };
+    set(Some("SECRET"));
+    group.persist_at(&[102; 3]);
     set(None);
-    let began = group.now;
-    loop {
-        // The repair of member 3 never ends, and each request needs a base and a replay.
-        let condition = Some(Condition { damaged: true, ..Condition::default() });
-        let ranges = vec![ranges::to_wire(&KeyRange::prefix(b""))];
-        let content = Some(Content::Fetch(wire::Fetch { index: 155, ranges }));
-        let message = RepairRequest { condition, content, identity: None };
-        group.member(2).events.push(RepairEvent::Message { from: NodeId::new(3), message });
-        group.pass_for(Duration::from_millis(500));
-        let (now, member) = (group.now, group.member(2));
-        if member.repair.admit_purge(now, &mut member.jobs) && store.purge(1).unwrap() {
-            break;
-        }
-        assert!(now.since(began) < Duration::from_secs(60), "the purge does not end");
+    group.persist_at(&[105, 107, 109]);
+    // A replay reads the base with the secret.
+    let content = Some(Content::Fetch(wire::Fetch { index: 104, ranges: Vec::new() }));
+    let message = RepairRequest { condition: Some(Condition::default()), content, identity: None };
+    group.member(2).events.push(RepairEvent::Message { from: NodeId::new(3), message });
+
+    assert!(stores.iter().all(|store| (0..200).any(|_| store.merge_for_purge(1).unwrap())));
+    let waits = |member: &group::Member| member.repair.needs_base_through(LogIndex::new(109));
+    assert!(group.members.values().all(waits));
+    group.request_anchor(112);
+    group.members.iter_mut().for_each(|(id, member)| member.commit = 112 + 2 * id);
+    group.until("the base has moved", |group| !group.members.values().any(waits));
+    for (id, member) in &mut group.members {
+        assert!((0..200).any(|_| member.machine.store().purge(1).unwrap()));
+        assert!(!member.files.holds(b"SECRET"));
+        member.restart_damaged([request(15 * id)]);
+        member.origin = 109;
     }
-    assert!(group.now.since(began) >= Duration::from_secs(30), "the other member had its chance");
-    assert!(!group.member(2).files.holds(b"SECRET"));
+    assert_eq!(retained(&group), [Some(111); 3]);
+    group.heals();
+    assert!(group.members.values().all(|member| member.completed == ["rows"]));
 }
 
 #[test]

@@ -118,12 +118,9 @@ impl Worker {
             }
             WorkerJob::Mark => self.bases.mark(),
             WorkerJob::DropReplays => self.cache = Cache::default(),
-            WorkerJob::DropCandidates | WorkerJob::DropAll => {
+            WorkerJob::DropAll => {
                 self.cache = Cache::default();
-                self.bases.drop_candidates();
-                if matches!(job, WorkerJob::DropAll) {
-                    self.bases.drop_retained()?;
-                }
+                self.bases.drop_all()?;
             }
         }
         Ok(Some(self.bases.report()))

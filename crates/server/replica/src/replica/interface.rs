@@ -168,7 +168,7 @@ pub enum Event {
     },
     /// A step of the store's purge has ended.
     StatePurged {
-        /// Whether the purge is complete, and no file of a received snapshot is left.
+        /// Whether the part of the purge that the [`PurgeJob`] names is complete.
         is_done: bool,
     },
     /// A read from the log on disk has ended, with no entries if it failed.
@@ -307,8 +307,8 @@ pub struct Jobs {
     pub refused_waiters: Vec<(u64, Refusal, Box<command::Op>)>,
     /// Whether to make the state durable; completed with [`Event::StatePersisted`].
     pub persist_state: bool,
-    /// A step of the store's purge with this number; completed with [`Event::StatePurged`].
-    pub purge_state: Option<u64>,
+    /// A step of the store's purge; completed with [`Event::StatePurged`].
+    pub purge_state: Option<PurgeJob>,
     /// Whether the segments with the damage of an [`Event::LogDamaged`] are gone now.
     pub log_repaired: bool,
     /// Whether role, term or leader changed.
@@ -319,6 +319,15 @@ pub struct Jobs {
     pub(crate) campaigns: Vec<Campaigned>,
     /// This node's committed log contradicts the leader's: the node must stop.
     pub diverged: Option<Diverged>,
+}
+
+/// A step of the store's purge with this number.
+#[derive(Clone, Copy, Debug)]
+pub enum PurgeJob {
+    /// Merges the runs.
+    Merge(u64),
+    /// Does the rest. It is complete only when no file of a received snapshot is left either.
+    Wipe(u64),
 }
 
 /// A write to the log on disk.

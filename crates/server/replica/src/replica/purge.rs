@@ -5,11 +5,17 @@
 //! which makes them durable in the state. Then the log is cut behind them, and their files are deleted.
 //! Nothing records the progress: until its report is applied, a member begins again after each start.
 //!
+//! The base of repairs has the erased data too. It is never dropped, because members could then not
+//! repair each other. After its merges, the member asks for an anchor and waits until all have moved there.
+//!
 //! Damage in the log is deleted in the same way, except that the store is only made durable.
 
-use crate::replica::{
-    Jobs, Replica, WalJob,
-    state::{Purge, PurgeStage},
+use crate::{
+    repair::anchor_request,
+    replica::{
+        Jobs, PurgeJob, Replica, WalJob,
+        state::{Purge, PurgeStage},
+    },
 };
 use quorate_proto::command::v1::{ReportPurge, command::Op};
 use quorate_raft::Input;
@@ -19,6 +25,8 @@ use quorate_types::{Duration, Instant, LogIndex};
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a leader keeps entries for responsive members, which would otherwise need a snapshot.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The request for an anchor is repeated after this time. In an idle cluster the first one is too early.
+const ANCHOR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A report is proposed again after this time.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -54,14 +62,28 @@ impl Replica {
                 if self.applied < through {
                     self.purge.next_step = Some(now.after(STEP_INTERVAL));
                 } else if self.purge.is_erasure {
-                    self.purge.stage = PurgeStage::State { through };
-                    jobs.purge_state = Some(number);
+                    self.purge.stage = PurgeStage::Merging { through };
+                    jobs.purge_state = Some(PurgeJob::Merge(number));
                 } else {
                     self.purge.stage = PurgeStage::Persisting { through };
                     jobs.persist_state = true;
                 }
             }
-            PurgeStage::State { .. } => jobs.purge_state = Some(number),
+            PurgeStage::Merging { .. } => jobs.purge_state = Some(PurgeJob::Merge(number)),
+            PurgeStage::Rebasing { through, merged, ask_at }
+                if self.repair.needs_base_through(merged) =>
+            {
+                self.purge.next_step = Some(now.after(STEP_INTERVAL));
+                if ask_at <= now && !self.repair.has_anchor_after(merged) {
+                    let ask_at = now.after(ANCHOR_RETRY_INTERVAL);
+                    self.purge.stage = PurgeStage::Rebasing { through, merged, ask_at };
+                    self.propose_for_purge(now, anchor_request(self.config.raft.id));
+                }
+            }
+            PurgeStage::Rebasing { through, .. } | PurgeStage::Wiping { through } => {
+                self.purge.stage = PurgeStage::Wiping { through };
+                jobs.purge_state = Some(PurgeJob::Wipe(number));
+            }
             PurgeStage::Cutting { through, latest } => {
                 if now < latest && self.raft.retain_after().is_some_and(|has| has < through) {
                     self.purge.next_step = Some(now.after(STEP_INTERVAL));
@@ -115,17 +137,27 @@ impl Replica {
     /// Handles the end of a step of the store's purge.
     pub(super) fn on_state_purged(&mut self, now: Instant, is_done: bool) {
         self.purge.next_step = Some(if is_done { now } else { now.after(STEP_INTERVAL) });
-        if let (PurgeStage::State { through }, true) = (self.purge.stage, is_done) {
-            self.purge.stage = PurgeStage::Cutting { through, latest: now.after(FOLLOWER_TIMEOUT) };
-        }
+        self.purge.stage = match self.purge.stage {
+            PurgeStage::Merging { through } if is_done => {
+                PurgeStage::Rebasing { through, merged: self.raft.last_index(), ask_at: now }
+            }
+            PurgeStage::Wiping { through } if is_done => {
+                PurgeStage::Cutting { through, latest: now.after(FOLLOWER_TIMEOUT) }
+            }
+            stage => stage,
+        };
     }
 
     fn report_purge(&mut self, now: Instant) {
         self.purge.next_step = Some(now.after(REPORT_RETRY_INTERVAL));
-        // Reports that cannot be proposed would pile up.
+        let (node_id, purge) = (self.config.raft.id.value(), self.purge.number);
+        self.propose_for_purge(now, Op::ReportPurge(ReportPurge { node_id, purge }));
+    }
+
+    fn propose_for_purge(&mut self, now: Instant, op: Op) {
+        // Commands that cannot be proposed would pile up.
         if self.status.leader.is_some() && !self.has_failed() {
-            let (node_id, purge) = (self.config.raft.id.value(), self.purge.number);
-            self.call_own(now, Op::ReportPurge(ReportPurge { node_id, purge }));
+            self.call_own(now, op);
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     replica::{Jobs, Loaded, Replica, state::Route},
 };
 use quorate_raft::{Input, RoleKind};
-use quorate_types::{Duration, Instant};
+use quorate_types::{Duration, Instant, NodeId};
 
 /// How long a leader repairs its state before it hands over.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
@@ -69,12 +69,16 @@ impl Replica {
         }
     }
 
-    /// Must run in each turn, after the purge has decided on its step.
+    /// A voter that has applied more than this node. Only a repeated call finds it, because the
+    /// first one asks the others.
+    pub(super) fn find_voter_ahead(&mut self, now: Instant, jobs: &mut Jobs) -> Option<NodeId> {
+        self.repair.poll(context!(self, now), &mut jobs.repair);
+        self.repair.better_voter(context!(self, now))
+    }
+
+    /// Must run in each turn.
     pub(super) fn repair_state(&mut self, now: Instant, jobs: &mut Jobs) {
-        if jobs.purge_state.is_some() && !self.repair.admit_purge(now, &mut jobs.repair) {
-            jobs.purge_state = None;
-            self.on_state_purged(now, false);
-        }
+        jobs.persist_state |= self.repair.take_persist(self.applied);
         self.repair.step(context!(self, now), &mut jobs.repair);
         let held_for = self.repair.held_since().map_or(Duration::ZERO, |since| now.since(since));
         let is_held = held_for >= OUTAGE_AFTER;

@@ -138,8 +138,13 @@ pub(super) enum PurgeStage {
     Rolling,
     /// The entries of the old segments are being applied.
     Applying { through: LogIndex },
-    /// The store is being purged.
-    State { through: LogIndex },
+    /// The store's runs are being merged.
+    Merging { through: LogIndex },
+    /// The base of repairs moves past `merged`, where the merges had ended. The member may next ask for
+    /// an anchor at `ask_at`.
+    Rebasing { through: LogIndex, merged: LogIndex, ask_at: Instant },
+    /// The store's free pages are being zeroed.
+    Wiping { through: LogIndex },
     /// The store is being made durable, because no erasure purges it.
     Persisting { through: LogIndex },
     /// The log is cut once the responsive members have those entries, or at the `latest`.

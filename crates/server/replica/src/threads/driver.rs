@@ -23,7 +23,7 @@ use crate::{
     },
     limits::disk::Disk,
     repair::{RepairJobs, WorkerJob},
-    replica::{Event, Jobs, Outage, Replica, WalJob},
+    replica::{Event, Jobs, Outage, PurgeJob, Replica, WalJob},
     threads::{
         clock_monitor::ClockMonitor,
         shared::{ApplierJob, DriverInput, NodeShared},
@@ -221,8 +221,8 @@ impl Driver {
         if jobs.persist_state {
             self.persist_state();
         }
-        if let Some(number) = jobs.purge_state {
-            self.in_background("purge", move |shared| purge_state(shared, number));
+        if let Some(job) = jobs.purge_state {
+            self.in_background("purge", move |shared| purge_state(shared, job));
         }
         if jobs.log_repaired {
             tracing::warn!("repaired the log: the state contains its damaged entries");
@@ -408,8 +408,18 @@ impl Driver {
 
 /// Does a step of the store's purge. A snapshot that is arriving may be older than the erasure, so the
 /// purge waits for its end. A later transfer of such a snapshot is refused.
-fn purge_state(shared: &NodeShared, number: u64) {
+fn purge_state(shared: &NodeShared, job: PurgeJob) {
     let step = || -> Result<bool, quorate_storage::Error> {
+        let number = match job {
+            PurgeJob::Merge(number) => {
+                return Ok(shared
+                    .store
+                    .load_full()
+                    .merge_for_purge(number)
+                    .map_err(with_advice)?);
+            }
+            PurgeJob::Wipe(number) => number,
+        };
         if let Err(error) = shared.scrub.purge_saved_rows(shared.data.path(), number) {
             tracing::warn!(%error, "an erasure waits, because the saved rows cannot be removed");
             return Ok(false);

@@ -16,6 +16,7 @@ use super::{
 use crate::{Checkpoint, Reader, Rows, files::Files};
 
 /// A checkpoint of an engine.
+#[derive(Clone)]
 pub(super) struct Saved {
     pub(super) view: Arc<View>,
     pub(super) context: Arc<Context>,

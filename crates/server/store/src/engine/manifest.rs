@@ -229,11 +229,10 @@ impl Manifest {
         encode_superblock(self.sequence, &self.root.as_ref().expect("it is stored").pointer())
     }
 
-    /// All space that it keeps.
+    /// All space that it keeps, except for the segments of the retained checkpoint.
     pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
         let lists = self.parts.values().chain(&self.root).map(|stored| &stored.extent);
-        let retained = self.retained.iter().flat_map(|tables| all_segments(tables));
-        all_segments(&self.tables).chain(retained).map(|segment| &segment.extent).chain(lists)
+        all_segments(&self.tables).map(|segment| &segment.extent).chain(lists)
     }
 
     /// Whether the disk fails all reads, not only those of some sectors. Such an outage may end.

@@ -252,6 +252,11 @@ impl Space {
         free.awaited = free.taken.difference(&kept).copied().collect();
     }
 
+    /// Makes [`Space::wipe`] wait for this extent too.
+    pub(super) fn await_release(&self, extent: &Extent) {
+        lock(&self.free).awaited.extend(extent.pieces.iter().map(|piece| piece.offset));
+    }
+
     /// Durably zeroes free pages from an offset on, until it has written about `budget` bytes. Returns
     /// where to continue; `None` at the file's end. No other thread may write meanwhile.
     pub(super) fn wipe(&self, mut from: u64, mut budget: u64) -> Result<Option<u64>> {

@@ -71,6 +71,8 @@ pub struct Engine {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purge {
     Merging,
+    /// Checkpoints that are taken from now on have no purged rows.
+    Merged,
     /// The free pages below this offset are zeroed.
     Wiping(u64),
     Done,
@@ -89,7 +91,7 @@ enum Merges {
 }
 
 /// A checkpoint to retain, or none.
-type Retention = Option<Arc<View>>;
+type Retention = Option<Saved>;
 
 #[derive(Default)]
 struct Live {
@@ -104,6 +106,10 @@ struct Live {
     to_retain: Option<Retention>,
     /// How many purges have ended their merges.
     purges: u64,
+    /// That number when the retained checkpoint was taken.
+    retained_purges: u64,
+    /// That number when a purge last began to wipe. Older checkpoints are refused.
+    wiped_purges: u64,
 }
 
 impl Engine {
@@ -261,15 +267,36 @@ impl Engine {
         if is_due { self.persist() } else { Ok(()) }
     }
 
-    /// Drops the retained checkpoint, and refuses all that were taken so far: they have purged rows.
-    fn drop_retained(&self, manifest: &mut Manifest) -> Result<()> {
-        plant!(PurgeKeepsRetained => return Ok(()));
-        {
-            let mut live = lock(&self.live);
-            (live.retained, live.to_retain, live.purges) = (None, None, live.purges + 1);
+    /// Does a step of a purge up to the end of its merges. `last` is the locked [`Engine::purge`].
+    fn merge_stale(&self, last: &mut Option<(u64, Purge)>, number: u64) -> Result<Purge> {
+        match last.filter(|last| last.0 == number) {
+            None => self.persist_and_merge(Merges::All)?,
+            Some((_, Purge::Merging)) => self.persist()?,
+            Some((_, later)) => return Ok(later),
         }
+        let purge = self.with_manifest(|manifest| {
+            let mut runs = manifest.tables.values().flat_map(|table| &table.runs);
+            if runs.any(|run| run.is_stale) || !self.damage().is_empty() {
+                return Ok(Purge::Merging);
+            }
+            plant!(PurgeKeepsRetained => return Ok(Purge::Wiping(DATA_START)));
+            lock(&self.live).purges += 1;
+            self.context.space.await_release_except(manifest.extents());
+            Ok(Purge::Merged)
+        })?;
+        *last = Some((number, purge));
+        Ok(purge)
+    }
+
+    /// Drops and refuses the checkpoints from before the end of the merges: they have purged rows.
+    fn drop_stale_checkpoints(&self, manifest: &mut Manifest) -> Result<()> {
+        let mut live = lock(&self.live);
+        let (purges, is_stale) = (live.purges, live.retained_purges < live.purges);
+        live.wiped_purges = purges;
+        live.to_retain.take_if(|next| next.as_ref().is_some_and(|saved| saved.purges < purges));
+        drop(live);
         let tables = Arc::clone(&manifest.tables);
-        if manifest.retained.is_some() {
+        if is_stale && manifest.retained.is_some() {
             self.save_both(manifest, &tables, None, false)
         } else {
             Ok(())
@@ -278,14 +305,8 @@ impl Engine {
 
     /// The rest of a step of a purge, after its merges.
     fn wipe(&self, manifest: &mut Manifest, purge: Purge) -> Result<Purge> {
-        let is_merged =
-            !manifest.tables.values().flat_map(|table| &table.runs).any(|run| run.is_stale);
         let from = match purge {
-            Purge::Merging if is_merged && self.damage().is_empty() => {
-                self.drop_retained(manifest)?;
-                self.context.space.await_release_except(manifest.extents());
-                DATA_START
-            }
+            Purge::Merged => self.drop_stale_checkpoints(manifest).map(|()| DATA_START)?,
             Purge::Wiping(from) => from,
             Purge::Merging | Purge::Done => return Ok(purge),
         };
@@ -336,16 +357,14 @@ impl Store for Engine {
 
     fn purge(&self, number: u64) -> Result<bool> {
         let mut last = lock(&self.purge);
-        let purge = last.filter(|last| last.0 == number).map(|last| last.1);
-        match purge {
-            None => self.persist_and_merge(Merges::All)?,
-            Some(Purge::Merging) => self.persist()?,
-            Some(Purge::Wiping(_) | Purge::Done) => {}
-        }
-        let purge = purge.unwrap_or(Purge::Merging);
+        let purge = self.merge_stale(&mut last, number)?;
         let purge = self.with_manifest(|manifest| self.wipe(manifest, purge))?;
         *last = Some((number, purge));
         Ok(purge == Purge::Done)
+    }
+
+    fn merge_for_purge(&self, number: u64) -> Result<bool> {
+        Ok(self.merge_stale(&mut lock(&self.purge), number)? != Purge::Merging)
     }
 
     fn reusable_bytes(&self) -> Result<u64> {
@@ -424,11 +443,11 @@ impl Store for Engine {
         let saved =
             checkpoint.and_then(|checkpoint| (&**checkpoint as &dyn Any).downcast_ref::<Saved>());
         let saved = saved.filter(|saved| {
-            Arc::ptr_eq(&saved.context, &self.context) && saved.purges == live.purges
+            Arc::ptr_eq(&saved.context, &self.context) && saved.purges >= live.wiped_purges
         });
         let is_valid = saved.is_some() || checkpoint.is_none();
         if is_valid {
-            live.to_retain = Some(saved.map(|saved| Arc::clone(&saved.view)));
+            live.to_retain = Some(saved.cloned());
         }
         is_valid
     }
@@ -436,7 +455,8 @@ impl Store for Engine {
     fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
         let live = lock(&self.live);
         let view = View { tables: live.retained.clone()?, ..View::default() }.into();
-        Some(Arc::new(Saved { view, context: Arc::clone(&self.context), purges: live.purges }))
+        let (context, purges) = (Arc::clone(&self.context), live.retained_purges);
+        Some(Arc::new(Saved { view, context, purges }))
     }
 
     fn state_bytes(&self) -> u64 {

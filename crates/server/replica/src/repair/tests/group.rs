@@ -10,6 +10,7 @@ use crate::{
     members::{founding, levels::Levels},
     repair::{
         Bases, Context, Hold, HoldJob, Repair, RepairEvent, RepairJobs, RepairLimits, Worker,
+        anchor_request,
     },
 };
 use quorate_proto::{
@@ -39,14 +40,19 @@ pub(super) fn request(index: u64) -> String {
 fn limits() -> RepairLimits {
     // An anchor precedes every thirtieth entry.
     let anchor_period = Duration::from_millis(30);
-    RepairLimits { page_bytes: 1_000, anchor_period, ..RepairLimits::default() }
+    let anchor_pause = Duration::from_millis(10);
+    RepairLimits { page_bytes: 1_000, anchor_period, anchor_pause, ..RepairLimits::default() }
 }
 
 fn put(index: u64) -> Entry {
     let request_id = uuid::Uuid::from_slice(request(index).as_bytes()).unwrap().to_string();
     let (key, value) = (format!("key-{}", index % 70).into(), format!("{:<150}", value(index)));
     let put = PutRequest { key, value: value.into(), request_id, ..PutRequest::default() };
-    let command = Command { version: 1, op: Some(Op::Put(put)), ..Command::default() };
+    entry(index, Op::Put(put))
+}
+
+fn entry(index: u64, op: Op) -> Entry {
+    let command = Command { version: 1, op: Some(op), ..Command::default() };
     let payload = Payload::Command(command.encode_to_vec().into());
     let (term, time) = (Term::new(1), LogTime::from_millis(index));
     Entry { index: LogIndex::new(index), term, time, payload }
@@ -157,6 +163,10 @@ impl Member {
         for event in core::mem::take(&mut self.events) {
             self.repair.handle(context, event, &mut jobs);
         }
+        if self.repair.take_persist(context.applied) {
+            self.machine.store().persist().unwrap();
+            self.repair.on_persisted(context.applied);
+        }
         self.repair.step(context, &mut jobs);
         self.completed.extend(jobs.completed);
         for job in jobs.applier.drain(..) {
@@ -204,6 +214,17 @@ impl Group {
 
     pub(super) fn member(&mut self, id: u64) -> &mut Member {
         self.members.get_mut(&id).unwrap()
+    }
+
+    /// Replaces an entry that no member has applied with the request for an anchor.
+    pub(super) fn request_anchor(&mut self, index: u64) {
+        self.log[index as usize - 1] = entry(index, anchor_request(NodeId::new(1)));
+    }
+
+    /// Delays the entries after one that is not older than any member's state.
+    pub(super) fn pause_after(&mut self, index: usize) {
+        let delay = |entry: &mut Entry| entry.time = LogTime::from_millis(entry.index.value() + 10);
+        self.log[index..].iter_mut().for_each(delay);
     }
 
     /// Lets each member apply the log up to an index, and persist.

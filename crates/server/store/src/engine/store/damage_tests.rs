@@ -338,6 +338,28 @@ fn a_purge_drops_the_retained_checkpoint_and_refuses_older_ones() {
 }
 
 #[test]
+fn a_purge_keeps_a_checkpoint_from_after_its_merges_and_waits_for_the_readers_of_older_ones() {
+    let (files, engine, _) = filled(9);
+    let secret = Bytes::from("ada@example.org");
+    engine.commit(Batch { rows: vec![(key(9, 5), Some(secret.clone()))] }).unwrap();
+    let old = engine.checkpoint();
+    engine.commit(Batch { rows: vec![(key(9, 5), None)] }).unwrap();
+    assert!((0..200).any(|_| engine.merge_for_purge(1).unwrap()));
+    let retain = |checkpoint: Option<_>| {
+        assert!(engine.retain(checkpoint.as_ref()));
+        engine.persist().unwrap();
+        engine.retained()
+    };
+    // Only now is the secret written.
+    let (reader, rows) = (retain(old), all(&engine));
+    drop(retain(engine.checkpoint()));
+    assert!(!purge(&engine) && files.holds(&secret));
+    drop(reader);
+    assert!(purge(&engine) && !files.holds(&secret));
+    assert_eq!(unreadable(&*reopen(&files).retained().unwrap(), &rows, &ALL), []);
+}
+
+#[test]
 fn the_head_survives_the_damage_of_its_segment() {
     let (files, engine, _) = filled(9);
     persist(&engine, [(Bytes::from_static(&[HEAD_TABLE]), Some(200))]);

@@ -2,7 +2,7 @@
 //! that is kept for the next one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -11,6 +11,7 @@ use super::{Engine, Merges, Retention};
 use crate::{
     changes::Changes,
     engine::{
+        checkpoint::Saved,
         manifest::Manifest,
         merge::{flush, flush_view},
         repair,
@@ -56,8 +57,8 @@ impl Engine {
         if thorough && manifest.retained.is_some() {
             // The merges may need its space.
             self.save_both(manifest, &tables, None, true)?;
-        } else if let Some(view) = to_retain.filter(|_| !thorough) {
-            let retained = view.map(|view| flush_view(context, &view)).transpose()?;
+        } else if let Some(saved) = to_retain.filter(|_| !thorough) {
+            let retained = saved.map(|saved| self.write_retained(&saved)).transpose()?;
             self.save_both(manifest, &tables, retained, false)?;
             changed = false;
         }
@@ -68,6 +69,18 @@ impl Engine {
         }
         context.space.shrink(4 * CHECKPOINT_SEGMENTS * segment)?;
         self.reserve_space(thorough)
+    }
+
+    /// Writes the buffers of a checkpoint. If they may have purged rows, the purge waits for their pages.
+    fn write_retained(&self, Saved { view, purges, .. }: &Saved) -> Result<Arc<Tables>> {
+        let tables = flush_view(&self.context, view)?;
+        lock(&self.live).retained_purges = *purges;
+        if *purges < lock(&self.live).purges {
+            let old = BTreeSet::from_iter(all_segments(&view.tables).map(Arc::as_ptr));
+            let new = all_segments(&tables).filter(|segment| !old.contains(&Arc::as_ptr(segment)));
+            new.for_each(|segment| self.context.space.await_release(&segment.extent));
+        }
+        Ok(tables)
     }
 
     /// Publishes tables, and makes them durable.
