@@ -24,6 +24,8 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A leader hands over if its state machine has made no progress for this long. Longer than for the
 /// log's disk, because an entry may take equally long on every node.
 const APPLIER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same if renewals wait, and another voter is ahead. Holders would otherwise give up their locks.
+const RENEWAL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The founding and registrations are proposed again after this time.
 const REGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The most sessions that one entry expires or checkpoints.
@@ -74,11 +76,16 @@ impl Replica {
         let is_stopped = self.has_failed() || self.repair.held_since().is_some();
         if self.status.role != RoleKind::Leader || !self.raft.is_applying() || is_stopped {
             self.applier_progress_at = now;
-        } else if self.applier_progress_at.after(APPLIER_STALL_TIMEOUT) <= now {
+        }
+        let stalled = now.since(self.applier_progress_at);
+        let delays_renewals =
+            stalled >= RENEWAL_STALL_TIMEOUT && !self.confirmed_renewals.is_empty();
+        let target = delays_renewals.then(|| self.find_voter_ahead(now, jobs)).flatten();
+        if target.is_some() || stalled >= APPLIER_STALL_TIMEOUT {
             self.applier_progress_at = now;
             tracing::warn!("the state machine stalled: transferring leadership");
             let ticket = self.ticket(Route::Own);
-            self.step(now, Input::Transfer { ticket, target: None }, jobs);
+            self.step(now, Input::Transfer { ticket, target }, jobs);
         }
     }
 

@@ -105,6 +105,28 @@ fn a_stuck_leader_hands_over_only_to_a_member_that_is_better_off() {
 }
 
 #[test]
+fn a_stalled_leader_hands_over_early_if_renewals_wait_and_another_voter_is_ahead() {
+    for is_ahead in [false, true] {
+        let mut world = led_by_one();
+        let session = world.session(n(2));
+        world.paused_appliers.insert(n(1));
+        let write = world.propose(n(2), put("a", "1"));
+        world.outcome(n(2), write);
+        let renewal = world.call(n(2), CallKind::Renew { session });
+        world.pass_for(Duration::from_millis(2_200));
+        let condition =
+            Condition { applied_index: 999 * u64::from(is_ahead), ..Default::default() };
+        let message = RepairRequest { condition: Some(condition), ..Default::default() };
+        world.input(n(1), Event::Repair(RepairEvent::Message { from: n(3), message }));
+        world.pass_for(Duration::from_secs(1));
+        let is_renewed =
+            matches!(world.nodes[&n(2)].replies.get(&renewal), Some(Reply::Renewed(_)));
+        let expected = if is_ahead { n(3) } else { n(1) };
+        assert_eq!((world.leader(), is_renewed), (Some(expected), is_ahead));
+    }
+}
+
+#[test]
 fn no_session_expires_because_all_appliers_were_held() {
     let mut world = led_by_one();
     let session = world.session(n(1));
