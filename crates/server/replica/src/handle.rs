@@ -2,6 +2,7 @@
 
 mod confirm_grant;
 pub(crate) mod intact;
+mod leadership;
 pub(crate) mod proposal;
 
 use std::{

@@ -5,23 +5,11 @@
 
 use tokio::sync::watch;
 
-use crate::{handle::Handle, replica::Outage};
+use crate::replica::Outage;
 use quorate_proto::command::v1::Refusal;
-use quorate_raft::RoleKind;
-use quorate_types::lock;
 
 /// The current outage and its refusal.
 pub(crate) type OutageNotice = Option<(Outage, Refusal)>;
-
-impl Handle {
-    /// Whether this node leads, and has committed nothing in its term. That is no outage yet, but it
-    /// serves no read or write. [`Handle::watch_status`] notifies of a change.
-    #[must_use]
-    pub fn awaits_first_commit(&self) -> bool {
-        let status = lock(&self.shared.status);
-        status.role == RoleKind::Leader && !status.leader_ready
-    }
-}
 
 /// What a call that stays open needs from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,7 @@ use crate::{
     Error,
     wal::{
         format::{BATCH_HEADER, BatchHeader, Record, SECTOR, SegmentId, check_record},
-        salvage::read_sectors,
-        segment::segment_name,
+        segment::{read_sectors, segment_name},
         state::memory_bytes,
     },
 };

@@ -18,12 +18,12 @@ use crate::{
             SegmentOffset,
         },
         recover::{batch, sequences},
-        segment::{segment_name, spare_name},
+        segment::{read_sectors, segment_name, spare_name},
         state::{Loaded, LogState, Replay, memory_bytes},
     },
 };
 use quorate_raft::{Entry, LogStart};
-use quorate_store::files::{File, Files};
+use quorate_store::files::Files;
 use quorate_types::{LogIndex, plant};
 
 /// A rewritten batch ends with the entry that reaches this many bytes.
@@ -134,29 +134,6 @@ impl ReadableSegment {
             && is_read(offset..torn.map_or(offset + SECTOR, |header| header.end(offset)))
             && is_read(len - SECTOR..len)
             && !self.bytes.ends_with(&id.closing_mark())
-    }
-}
-
-/// Fills `bytes`, and halves a read that fails until it has found the unreadable sectors.
-pub(super) fn read_sectors(
-    file: &dyn File,
-    bytes: &mut [u8],
-    offset: u64,
-    unreadable: &mut BTreeSet<u64>,
-) -> io::Result<()> {
-    match file.read_at(bytes, offset) {
-        Err(error) if is_unreadable(&error) && bytes.len() as u64 <= SECTOR => {
-            bytes.fill(0);
-            unreadable.insert(offset);
-            Ok(())
-        }
-        Err(error) if is_unreadable(&error) => {
-            let half = (bytes.len() / 2).next_multiple_of(SECTOR as usize);
-            let (first, second) = bytes.split_at_mut(half);
-            read_sectors(file, first, offset, unreadable)?;
-            read_sectors(file, second, offset + half as u64, unreadable)
-        }
-        read => read,
     }
 }
 

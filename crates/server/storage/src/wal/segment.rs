@@ -1,6 +1,6 @@
 //! The files of the log: full segments, the one that is written to, and spare files.
 
-use std::{io, ops::Range};
+use std::{collections::BTreeSet, io, ops::Range};
 
 use crate::{
     Error,
@@ -55,6 +55,29 @@ impl Tail {
         }
         self.offset = end;
         Ok(())
+    }
+}
+
+/// Fills `bytes`, and halves a read that fails until it has found the unreadable sectors.
+pub(super) fn read_sectors(
+    file: &dyn File,
+    bytes: &mut [u8],
+    offset: u64,
+    unreadable: &mut BTreeSet<u64>,
+) -> io::Result<()> {
+    match file.read_at(bytes, offset) {
+        Err(error) if is_unreadable(&error) && bytes.len() as u64 <= SECTOR => {
+            bytes.fill(0);
+            unreadable.insert(offset);
+            Ok(())
+        }
+        Err(error) if is_unreadable(&error) => {
+            let half = (bytes.len() / 2).next_multiple_of(SECTOR as usize);
+            let (first, second) = bytes.split_at_mut(half);
+            read_sectors(file, first, offset, unreadable)?;
+            read_sectors(file, second, offset + half as u64, unreadable)
+        }
+        read => read,
     }
 }
 
