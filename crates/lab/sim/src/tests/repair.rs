@@ -127,6 +127,15 @@ fn a_purge_leaves_each_member_a_base() {
     assert!(count("purges of a store") >= 3);
 }
 
+/// A second member joins by a snapshot. Both are killed just after that, and damaged while they are down.
+#[test]
+fn a_member_shares_a_base_with_the_others_soon_after_a_snapshot() {
+    let report = run(&draw(500_443), false);
+    let has = |start: &str| report.counts.events.keys().any(|name| name.starts_with(start));
+    assert_eq!(report.broken, None);
+    assert!(has("snapshots installed") && has("repairs by rows") && !has("ended without"));
+}
+
 #[test]
 fn members_with_lost_logs_become_their_own_successors_in_turn() {
     hold_and_reach((0..12).map(two_logs_lost), &["successors", "successors that wait"]);

@@ -332,6 +332,7 @@ impl World {
         self.nodes[node].persisted = self.nodes[node].persisted.max(head.index);
         self.checks.like_models(node, &view)?;
         self.checks.applied(node, &head, store.hash())?;
+        self.nodes[node].installed = Some(head.index);
         self.counts.count("snapshots installed");
         self.note(Some(node), &format!("installs a snapshot at {:?}", head.index));
         self.give(node, Event::Installed(installed));

@@ -65,6 +65,8 @@ pub(super) struct Node {
     pub(super) evicted: LogIndex,
     /// The highest index up to which its state has ever been durable.
     pub(super) persisted: LogIndex,
+    /// The index of the last snapshot that it has installed.
+    pub(super) installed: Option<LogIndex>,
     /// The number of process starts.
     pub(super) boots: u64,
     pub(super) process: Option<Box<Process>>,
@@ -239,6 +241,7 @@ impl Node {
             in_flight: Vec::new(),
             evicted: LogIndex::ZERO,
             persisted: LogIndex::ZERO,
+            installed: None,
             boots: 0,
             process: None,
             lost: id > settings.founding_nodes(),

@@ -343,13 +343,18 @@ impl World {
         let members = membership.members().into_iter();
         let members = Vec::from_iter(members.filter_map(|id| Some((id, running(id)?))));
         let log_start = members.iter().map(|(_, member)| member.replica.raft().stored().0).max();
+        // After a snapshot, a member's rows count as a copy only from the next anchor on.
+        let is_new = |id: NodeId| {
+            let installed = self.nodes[place(id)].installed;
+            installed.is_some() && running(id).is_some_and(|member| member.base() == installed)
+        };
         // Ranges that have a common key also have the start of one of them in common.
         unreadable.iter().flatten().find_map(|KeyRange { start, .. }| {
             let lacks = |id: NodeId| {
                 let ranges = &unreadable[place(id)];
                 self.nodes[place(id)].lost || ranges.iter().any(|range| range.contains(start))
             };
-            is_quorum(&lacks).then_some(())?;
+            is_quorum(&|id| lacks(id) || is_new(id)).then_some(())?;
             // A member that needs a snapshot has only rows of an index that no other can use.
             let mut copies = members.clone();
             copies.retain(|(id, member)| {

@@ -4,7 +4,7 @@
 //! otherwise hands over to a member that is better off. A long hold is an outage, as in decision 49.
 
 use crate::{
-    repair::{Context, RepairEvent},
+    repair::{Context, RepairEvent, anchor_request},
     replica::{Jobs, Loaded, Replica, state::Route},
 };
 use quorate_raft::{Input, RoleKind};
@@ -44,6 +44,10 @@ impl Replica {
     }
 
     pub(super) fn on_repair(&mut self, now: Instant, event: RepairEvent, jobs: &mut Jobs) {
+        // No other member has a base at the snapshot's index.
+        if matches!(event, RepairEvent::Installed { .. }) && !self.has_failed() {
+            self.call_own(now, anchor_request(self.config.raft.id));
+        }
         self.repair.handle(context!(self, now), event, &mut jobs.repair);
     }
 
