@@ -45,6 +45,17 @@ fn stopped_members_repair_each_other_although_each_log_has_unreadable_entries() 
 }
 
 #[test]
+fn a_member_whose_log_was_cut_behind_its_base_serves_rows_with_the_entries_of_another() {
+    let mut group = Group::of(2);
+    group.persist_at(&[118, 155]);
+    for (id, member) in &mut group.members {
+        member.restart_damaged([request(15 * id)]);
+    }
+    group.member(2).origin = 155;
+    group.heals();
+}
+
+#[test]
 fn a_repair_continues_after_all_members_restart_in_the_middle() {
     for turns in 1..12 {
         let mut group = Group::of(3);

@@ -179,7 +179,11 @@ impl Worker {
         if let Some(base) = bases.remove(&index) {
             return Ok(base);
         }
-        bases.retain(|at, _| (origin..index).contains(at));
+        // Entries that this log has lost are fetched, but not all since the empty state.
+        bases.retain(|at, _| *at < index && (*at >= origin || !at.is_zero()));
+        let log = &|range: RangeInclusive<LogIndex>, bytes| {
+            (*range.start() > origin).then(|| log(range, bytes)).flatten()
+        };
         while let Some((at, base)) = bases.pop_last() {
             // Only the oldest base is patched, because the other members retain that one too.
             if self.cache.damaged.contains(&at) && !bases.is_empty() {
