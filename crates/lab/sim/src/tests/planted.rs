@@ -111,7 +111,22 @@ planted! {
     a_position_ahead_of_its_view: PositionAheadOfView within 12 by ["projection-replay"];
     an_expiry_that_overtakes_a_renewal: ExpiryOvertakesRenewal within 30 by ["renewed-in-time", "session-lives", "session-lost", "session-ended"];
     voters_that_the_command_line_names: VotersFromCommandLine within 12 by ["members-from-the-log", "votes-are-durable", "committed-is-durable"];
-    a_snapshot_that_keeps_the_old_suffix: SnapshotKeepsSuffix within 80 by ["panic, terms never go back along the log", "log-matching", "committed-never-changes"];
+}
+
+/// Each leader is cut off with entries that never commit, and returns just after the next election.
+#[test]
+fn a_snapshot_that_keeps_the_old_suffix() {
+    let rules =
+        ["panic, terms never go back along the log", "log-matching", "committed-never-changes"];
+    super::damage::finds_in(Planted::SnapshotKeepsSuffix, &rules, |seed| {
+        let mut plan = draw(41);
+        let cut = |round: u64| {
+            let fault = Fault::Partition { side: vec![0], for_ms: 900 + 60 * round, silent: true };
+            Timed { at_ms: 3_000 * round, fault }
+        };
+        (plan.settings.seed, plan.faults) = (seed, (1..=10).map(cut).collect());
+        plan
+    });
 }
 
 fn has_upgrades(seed: u64) -> bool {

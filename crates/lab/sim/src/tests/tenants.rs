@@ -1,7 +1,7 @@
 //! The sweep finds each planted bug in permissions, quotas and the audit log. Without a bug, the same
 //! seeds hold, and reach every command and every kind of denial.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::collections::BTreeSet;
 
 use super::planted::finds_among;
 use crate::{
@@ -61,7 +61,7 @@ const OTHERS: [&str; 10] = [
 ];
 
 /// Checks that these seeds hold, and that their commands have each of the results.
-fn hold_and_reach(seeds: Range<u64>, commands: &str, others: &[&str]) {
+fn hold_and_reach(seeds: impl Iterator<Item = u64>, commands: &str, others: &[&str]) {
     let (mut seen, mut broken, mut snapshots) = (BTreeSet::new(), Vec::new(), 0);
     for seed in seeds.filter(|&seed| has_tenants(seed)) {
         let report = run(&draw(seed), true);
@@ -81,7 +81,7 @@ fn hold_and_reach(seeds: Range<u64>, commands: &str, others: &[&str]) {
 
 #[test]
 fn tenants_hold_if_nothing_is_planted_and_reach_every_command_and_denial() {
-    hold_and_reach(TENANTS_FROM..TENANTS_FROM + SWEEP, COMMANDS, &OTHERS);
+    hold_and_reach((0..SWEEP).chain([55]).map(|seed| TENANTS_FROM + seed), COMMANDS, &OTHERS);
 }
 
 #[test]
