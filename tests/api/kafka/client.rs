@@ -57,7 +57,17 @@ impl Kafka {
     }
 
     pub(super) async fn at(cluster: &Cluster, id: u64) -> Self {
-        Self::over(TcpStream::connect(cluster.kafka_address(id)).await.expect("it listens"))
+        Self::connect(cluster.kafka_address(id)).await
+    }
+
+    /// If the node resets the connection at once, all responses are null.
+    pub(super) async fn connect(address: std::net::SocketAddr) -> Self {
+        match TcpStream::connect(address).await {
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {
+                Self::over(tokio::io::empty())
+            }
+            socket => Self::over(socket.expect("it listens")),
+        }
     }
 
     pub(super) async fn send(&mut self, (key, version, request, response): Api, body: Value) {

@@ -1,9 +1,8 @@
 //! What the tests of outages ask a broker.
 
-use std::{io::ErrorKind::ConnectionReset, net::SocketAddr};
+use std::net::SocketAddr;
 
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 
 use super::client::{FIND_COORDINATOR, Kafka, METADATA};
 
@@ -12,10 +11,7 @@ pub(crate) struct Broker(Kafka);
 
 impl Broker {
     pub(crate) async fn at(address: SocketAddr) -> Self {
-        Self(match TcpStream::connect(address).await {
-            Err(error) if error.kind() == ConnectionReset => Kafka::over(tokio::io::empty()),
-            socket => Kafka::over(socket.expect("it listens")),
-        })
+        Self(Kafka::connect(address).await)
     }
 
     /// The last record of a topic as text; `null` after an error code.

@@ -1,6 +1,6 @@
 //! The listeners for xDS and flags send their clients to other nodes by closing connections.
 
-use std::net::SocketAddr;
+use std::{io::ErrorKind::ConnectionReset, net::SocketAddr};
 
 use quorate::testing::Cluster;
 use tokio::{
@@ -27,7 +27,10 @@ async fn next_frame(connection: &mut TcpStream) -> Option<u8> {
 
 /// A connection that a gRPC client would use: it has received the server's first frame.
 async fn connect(address: SocketAddr) -> Option<TcpStream> {
-    let mut connection = TcpStream::connect(address).await.expect("the port is open");
+    let mut connection = match TcpStream::connect(address).await {
+        Err(error) if error.kind() == ConnectionReset => return None,
+        connection => connection.expect("the port is open"),
+    };
     connection.write_all(PREFACE).await.ok()?;
     next_frame(&mut connection).await.map(|_| connection)
 }
