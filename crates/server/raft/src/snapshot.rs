@@ -53,8 +53,8 @@ impl Raft {
     ) {
         if !from.is_zero() {
             self.accept_leader_message(from, term, ready);
-        } else if term > self.hard.term {
-            // The snapshot repairs the state, and its sender need not lead.
+        } else if term > self.hard.term && start.index > self.hard.commit {
+            // The snapshot repairs the state, and its sender need not lead. It may replace the log.
             self.become_follower(term, None, ready);
         }
         if start.index <= self.hard.commit {

@@ -32,6 +32,17 @@ fn resume(world: &mut World, node: NodeId) {
 }
 
 #[test]
+fn a_snapshot_of_committed_entries_for_a_repair_leaves_the_term_alone() {
+    let mut world = led_by_one();
+    world.pass_for(Duration::from_millis(500));
+    let before = world.nodes[&n(2)].replica.raft().hard_state();
+    let installed = world.nodes[&n(2)].installed(NodeId::ZERO, before.term.next());
+    world.input(n(2), Event::Installed(installed));
+    world.pass();
+    assert_eq!(world.nodes[&n(2)].replica.raft().hard_state(), before);
+}
+
+#[test]
 fn a_short_hold_costs_clients_only_a_delay() {
     let mut world = led_by_one();
     let (session, term) = (world.session(n(1)), world.nodes[&n(1)].replica.status().term);
