@@ -406,6 +406,13 @@ impl World {
 
     pub(in crate::world) fn refused(&mut self, at: Attempt, refusal: &Refusal) {
         let Some(open) = self.clients.current(at) else { return };
+        if let Some(late) = &open.confirming
+            && refusal.reason() == Reason::SessionNotFound
+        {
+            // As on a real node, the failed renewal of a late grant shows that it has ended.
+            let ended = late.grant.ended();
+            return self.refused(at, &ended);
+        }
         let reason = reason_name(refusal.reason()).to_owned();
         match (refusal.reason(), finality(refusal.reason())) {
             (Reason::NoSpace, _) | (_, Finality::Transient) => self.elsewhere(at.client),
