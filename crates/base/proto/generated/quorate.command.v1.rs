@@ -1224,7 +1224,8 @@ pub struct ReportPurge {
     /// The member.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
-    /// The number of the purge that the state asked for when the member began.
+    /// The number of the purge that the state asked for when the member began. 0 reports nothing: all
+    /// members then keep their state before this entry as a base for repairs.
     #[prost(uint64, tag = "2")]
     pub purge: u64,
 }

@@ -210,6 +210,12 @@ pub mod repair_request {
         /// The first of the damaged ranges that it has failed to repair, ascending.
         #[prost(message, repeated, tag = "6")]
         pub unrepaired: ::prost::alloc::vec::Vec<Range>,
+        /// The indexes of the older states that it keeps through restarts, ascending.
+        #[prost(uint64, repeated, tag = "7")]
+        pub retained: ::prost::alloc::vec::Vec<u64>,
+        /// The indexes of those that it has only in memory.
+        #[prost(uint64, repeated, tag = "8")]
+        pub candidates: ::prost::alloc::vec::Vec<u64>,
     }
     impl ::prost::Name for Condition {
         const NAME: &'static str = "Condition";

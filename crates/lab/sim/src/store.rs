@@ -115,12 +115,15 @@ impl SimStore {
         };
         // The list of segments is a far larger part of this file than of a real one, so most hits of it
         // are drawn again.
-        let is_taken = |place: &(u64, u64)| {
+        let opens_with = |place: (u64, u64)| {
             let files = file_with(&bytes);
-            spoil(&files, *place);
-            (may_be_lost && place.1 == 0)
-                || Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
+            spoil(&files, place);
+            Engine::open(&files, FILE, EngineOptions::tiny()).is_ok()
         };
+        // Each failed attempt searches for a flipped bit, so trying all places would take hours.
+        let opens = self.opens();
+        let is_taken =
+            |place: &(u64, u64)| (may_be_lost && place.1 == 0) || (opens && opens_with(*place));
         if let Some(place) = core::iter::repeat_with(draw).take(used.len()).find(is_taken) {
             self.expect_damage();
             spoil(&self.files, place);
@@ -147,11 +150,11 @@ impl SimStore {
         self.truth().is_replaced = true;
     }
 
-    /// The ranges that the file cannot return, now or from its retained checkpoint.
+    /// The ranges that the file cannot return, now or from a retained checkpoint.
     pub(crate) fn unreadable(&self) -> Vec<KeyRange> {
         let found = self.copy().and_then(|copy| {
-            let retained = copy.retained().map(|retained| scan(&*retained)).transpose()?;
-            Ok([scan(&copy)?, retained.unwrap_or_default()].concat())
+            let retained = copy.retained().into_iter().map(|retained| scan(&*retained));
+            Ok([scan(&copy)].into_iter().chain(retained).collect::<Result<Vec<_>, _>>()?.concat())
         });
         found.map_or(vec![ALL_ROWS], |found| gaps(&found).cloned().collect())
     }
@@ -383,11 +386,11 @@ impl Store for SimStore {
         self.engine.checkpoint()
     }
 
-    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
-        self.engine.retain(checkpoint)
+    fn retain(&self, checkpoints: &[Arc<dyn Checkpoint>]) -> bool {
+        self.engine.retain(checkpoints)
     }
 
-    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
+    fn retained(&self) -> Vec<Arc<dyn Checkpoint>> {
         self.engine.retained()
     }
 

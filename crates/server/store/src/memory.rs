@@ -26,9 +26,9 @@ pub struct MemoryStore {
 struct State {
     rows: Arc<View>,
     persisted: Arc<View>,
-    retained: Option<Arc<View>>,
+    retained: Vec<Arc<View>>,
     /// What is retained after the next persist.
-    to_retain: Option<Arc<View>>,
+    to_retain: Vec<Arc<View>>,
 }
 
 impl MemoryStore {
@@ -110,14 +110,14 @@ impl Store for MemoryStore {
         Some(self.view())
     }
 
-    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
-        let any = checkpoint.map(|checkpoint| Arc::clone(checkpoint) as Arc<dyn Any + Send + Sync>);
-        let view = any.map(Arc::downcast::<View>).transpose();
-        view.map(|view| lock(&self.state).to_retain = view).is_ok()
+    fn retain(&self, checkpoints: &[Arc<dyn Checkpoint>]) -> bool {
+        let any = checkpoints.iter().map(|one| Arc::clone(one) as Arc<dyn Any + Send + Sync>);
+        let views: Result<_, _> = any.map(Arc::downcast::<View>).collect();
+        views.map(|views| lock(&self.state).to_retain = views).is_ok()
     }
 
-    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
-        Some(lock(&self.state).retained.clone()?)
+    fn retained(&self) -> Vec<Arc<dyn Checkpoint>> {
+        lock(&self.state).retained.iter().map(|view| Arc::clone(view) as _).collect()
     }
 }
 

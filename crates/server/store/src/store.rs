@@ -167,16 +167,16 @@ pub trait Store: Reader + fmt::Debug + 'static {
         None
     }
 
-    /// From the next persist on, keeps this checkpoint instead of the retained one, also through
-    /// restarts. The store may drop it in a purge, and when disk space is short. Returns `false` for a
-    /// checkpoint of another store, or from before a purge. The call is cheap.
-    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
-        checkpoint.is_none()
+    /// From the next persist on, keeps exactly these checkpoints, also through restarts. They may
+    /// include retained ones. The store may drop them in a purge, and when disk space is short. Returns
+    /// `false` if one is of another store, or from before a purge. The call is cheap.
+    fn retain(&self, checkpoints: &[Arc<dyn Checkpoint>]) -> bool {
+        checkpoints.is_empty()
     }
 
-    /// The checkpoint that is durably retained. The call is cheap.
-    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
-        None
+    /// The checkpoints that are durably retained, in the order in which they were given. The call is cheap.
+    fn retained(&self) -> Vec<Arc<dyn Checkpoint>> {
+        Vec::new()
     }
 
     /// The approximate size of a snapshot of the rows, in bytes, as of the last persist. Deleted

@@ -206,7 +206,7 @@ impl World {
             PurgeJob::Merge(number) => process.store.merge_for_purge(number),
             PurgeJob::Wipe(number) => process.store.purge(number),
         };
-        let has_base = process.store.retained().is_some();
+        let has_base = !process.store.retained().is_empty();
         match step {
             Ok(is_done) => {
                 if is_done && matches!(job, PurgeJob::Wipe(_)) {

@@ -57,10 +57,10 @@ impl Process {
         !self.is_state_damaged() && !self.repairs.hold.is_on()
     }
 
-    /// The index of the retained base, if the log reaches back to it.
-    fn base(&self) -> Option<LogIndex> {
-        let index = View::new(self.store.retained()? as _).head().ok()?.index;
-        (self.replica.raft().stored().0 <= index).then_some(index)
+    /// The indexes of the retained bases to which the log reaches back.
+    fn bases(&self) -> Vec<LogIndex> {
+        let heads = self.store.retained().into_iter().flat_map(|base| View::new(base as _).head());
+        heads.map(|head| head.index).filter(|at| self.replica.raft().stored().0 <= *at).collect()
     }
 
     /// The term, vote and log before a turn, if all its events are those of repairs.
@@ -103,7 +103,7 @@ impl World {
     pub(super) fn check_retained(&self, node: usize, jobs: &RepairJobs) -> Result<(), Broken> {
         let process = self.nodes[node].process.as_deref().expect("it took a turn");
         for job in &jobs.work {
-            let WorkerJob::Retain(index) = job else { continue };
+            let (WorkerJob::Retain(index) | WorkerJob::DropBefore(index)) = job else { continue };
             let persisted = |id: NodeId| self.nodes[place(id)].persisted;
             let reached = quorum::reached(&process.replica.status().membership, persisted);
             if reached.is_some_and(|reached| reached < *index) {
@@ -346,7 +346,8 @@ impl World {
         // After a snapshot, a member's rows count as a copy only from the next anchor on.
         let is_new = |id: NodeId| {
             let installed = self.nodes[place(id)].installed;
-            installed.is_some() && running(id).is_some_and(|member| member.base() == installed)
+            installed.is_some()
+                && running(id).is_some_and(|member| member.bases() == installed.as_slice())
         };
         // Ranges that have a common key also have the start of one of them in common.
         unreadable.iter().flatten().find_map(|KeyRange { start, .. }| {
@@ -361,9 +362,9 @@ impl World {
                 (member.is_well() || !lacks(*id)) && Some(member.replica.status().last) >= log_start
             });
             let lacking = members.iter().filter(|(id, member)| lacks(*id) && !member.is_well());
-            let bases = Vec::from_iter(lacking.filter_map(|(_, member)| member.base()));
+            let bases = Vec::from_iter(lacking.flat_map(|(_, member)| member.bases()));
             let can_serve = |(_, member): &(NodeId, &Process)| {
-                member.is_well() || member.base().is_some_and(|base| bases.contains(&base))
+                member.is_well() || member.bases().iter().any(|base| bases.contains(base))
             };
             if copies.is_empty() {
                 Some("ended without a copy of a row")

@@ -2,7 +2,7 @@
 //!
 //! They are taken at *anchors*, which the log alone determines, so all members have them at the same
 //! indexes. A member whose base is damaged can therefore patch it from one that cannot replay either.
-//! The store retains the oldest through restarts; the newer ones are candidates in memory.
+//! The store retains the oldest one or two through restarts; the newer ones are candidates in memory.
 
 use std::{
     collections::BTreeMap,
@@ -34,13 +34,19 @@ pub struct Bases {
 struct Inner {
     /// `None` while a snapshot is installed.
     store: Option<Arc<dyn Store>>,
-    retained: Option<LogIndex>,
+    retained: Vec<LogIndex>,
     candidates: BTreeMap<LogIndex, Arc<dyn Checkpoint>>,
 }
 
 /// The index of a state, unless its head is damaged.
 pub(super) fn index_of(rows: Arc<dyn Reader>) -> Option<LogIndex> {
     View::new(rows).head().ok().map(|head| head.index)
+}
+
+/// The retained bases whose indexes can be read.
+fn retained_in(store: &dyn Store) -> BTreeMap<LogIndex, Arc<dyn Checkpoint>> {
+    let retained = store.retained().into_iter();
+    retained.filter_map(|base| Some((index_of(Arc::clone(&base) as _)?, base))).collect()
 }
 
 /// The command that an anchor precedes. It reports no purge, so it changes no state in any release.
@@ -69,7 +75,7 @@ impl Inner {
     }
 
     fn add(&mut self, base: Option<(LogIndex, Arc<dyn Checkpoint>)>) {
-        let is_new = |index: LogIndex| index > self.retained.unwrap_or_default();
+        let is_new = |index: LogIndex| index > self.retained.last().copied().unwrap_or_default();
         if let Some((index, checkpoint)) = base.filter(|(index, _)| is_new(*index)) {
             // The oldest ones are those that a lagging member will pass first.
             if self.candidates.len() >= CANDIDATES_MAX {
@@ -92,15 +98,20 @@ impl Bases {
     /// The indexes of the bases.
     #[must_use]
     pub fn report(&self) -> RepairEvent {
+        self.report_after(false)
+    }
+
+    pub(super) fn report_after(&self, ends_job: bool) -> RepairEvent {
         let inner = lock(&self.inner);
         let candidates = inner.candidates.keys().copied().collect();
-        RepairEvent::Bases { retained: inner.retained, candidates }
+        RepairEvent::Bases { retained: inner.retained.clone(), candidates, ends_job }
     }
 
     pub(super) fn open(&self, store: Arc<dyn Store>) {
-        let retained = store.retained().and_then(|retained| index_of(retained));
+        let retained = Vec::from_iter(retained_in(&*store).into_keys());
+        let has_none = retained.is_empty();
         *lock(&self.inner) = Inner { store: Some(store), retained, candidates: BTreeMap::new() };
-        if retained.is_none() {
+        if has_none {
             self.mark();
         }
     }
@@ -109,7 +120,7 @@ impl Bases {
     pub(super) fn close(&self) {
         let inner = core::mem::take(&mut *lock(&self.inner));
         if let Some(store) = inner.store {
-            store.retain(None);
+            store.retain(&[]);
         }
     }
 
@@ -120,9 +131,10 @@ impl Bases {
     /// Makes the current state a base.
     pub(super) fn mark(&self) {
         let mut inner = lock(&self.inner);
-        // The store may have dropped the retained base.
-        inner.retained =
-            inner.retained.filter(|_| inner.store.iter().any(|store| store.retained().is_some()));
+        // The store may have dropped the retained bases.
+        if inner.store.iter().all(|store| store.retained().is_empty()) {
+            inner.retained.clear();
+        }
         let current = inner.current();
         inner.add(current);
     }
@@ -158,45 +170,62 @@ impl Bases {
         (&entries[..first + 1 + more.count()], is_anchor.then_some(next))
     }
 
-    /// Retains the base at an index, which may be the current state, and drops the older ones.
+    /// Retains the base at an index, which may be the current state. Of the older ones, only the oldest
+    /// retained one stays.
     pub(super) fn retain(&self, index: LogIndex) -> Result<(), StoreError> {
         let inner = lock(&self.inner);
         let current = || inner.current().filter(|(at, _)| *at == index).map(|(_, current)| current);
         let base = inner.candidates.get(&index).cloned().or_else(current);
-        let store =
-            inner.store.clone().filter(|store| base.is_some() && store.retain(base.as_ref()));
-        drop((inner, base));
-        store.map_or(Ok(()), |store| self.persist(&store))?;
-        lock(&self.inner).candidates.retain(|at, _| *at > index);
+        drop(inner);
+        if let Some(base) = base {
+            self.change_retained(|old| old.into_values().take(1).chain([base]).collect())?;
+        }
+        self.drop_candidates(index);
         Ok(())
     }
 
-    fn persist(&self, store: &Arc<dyn Store>) -> Result<(), StoreError> {
-        store.persist()?;
-        let retained = store.retained().and_then(|retained| index_of(retained));
+    /// Drops all bases before an index.
+    pub(super) fn drop_before(&self, index: LogIndex) -> Result<(), StoreError> {
+        self.drop_candidates(index.previous());
+        self.change_retained(|mut old| old.split_off(&index).into_values().collect())
+    }
+
+    fn drop_candidates(&self, through: LogIndex) {
         let mut inner = lock(&self.inner);
-        if inner.store.as_ref().is_some_and(|current| Arc::ptr_eq(current, store)) {
+        let newer = inner.candidates.split_off(&through.next());
+        let dropped = core::mem::replace(&mut inner.candidates, newer);
+        // Freeing a write buffer takes a while, so the lock is released first.
+        drop((inner, dropped));
+    }
+
+    fn change_retained(
+        &self,
+        change: impl FnOnce(BTreeMap<LogIndex, Arc<dyn Checkpoint>>) -> Vec<Arc<dyn Checkpoint>>,
+    ) -> Result<(), StoreError> {
+        let Some(store) = self.store() else { return Ok(()) };
+        let is_open = |inner: &Inner| inner.store.iter().any(|open| Arc::ptr_eq(open, &store));
+        let bases = change(retained_in(&*store));
+        let inner = lock(&self.inner);
+        let is_changed = !bases.is_empty() || !store.retained().is_empty();
+        let is_changed = is_changed && is_open(&inner) && store.retain(&bases);
+        drop((inner, bases));
+        if is_changed {
+            store.persist()?;
+        }
+        let retained = retained_in(&*store).into_keys().collect();
+        let mut inner = lock(&self.inner);
+        if is_open(&inner) {
             inner.retained = retained;
         }
         Ok(())
     }
 
-    pub(super) fn drop_all(&self) -> Result<(), StoreError> {
-        let candidates = core::mem::take(&mut lock(&self.inner).candidates);
-        // Freeing a write buffer takes a while, so the lock is released first.
-        drop(candidates);
-        lock(&self.inner).retained = None;
-        let store = self.store().filter(|store| store.retained().is_some() && store.retain(None));
-        store.map_or(Ok(()), |store| self.persist(&store))
-    }
-
     /// All bases by their index, including the empty state.
     pub(super) fn all(&self) -> BTreeMap<LogIndex, Arc<dyn Reader>> {
         let mut all = BTreeMap::from([(LogIndex::ZERO, MemoryStore::new().snapshot())]);
-        let retained = self.store().and_then(|store| store.retained());
-        all.extend(retained.and_then(|base| Some((index_of(Arc::clone(&base) as _)?, base as _))));
-        let inner = lock(&self.inner);
-        all.extend(inner.candidates.iter().map(|(index, base)| (*index, Arc::clone(base) as _)));
+        let mut bases = self.store().map(|store| retained_in(&*store)).unwrap_or_default();
+        bases.extend(lock(&self.inner).candidates.clone());
+        all.extend(bases.into_iter().map(|(index, base)| (index, base as _)));
         all
     }
 }

@@ -81,12 +81,14 @@ pub enum RepairEvent {
         /// Whether it has replaced the store, and so all damage.
         is_whole: bool,
     },
-    /// The indexes of the bases have changed, or a job that may change them has ended.
+    /// The indexes of the bases may have changed.
     Bases {
-        /// The base that survives a restart.
-        retained: Option<LogIndex>,
+        /// The bases that survive a restart, ascending: at most two.
+        retained: Vec<LogIndex>,
         /// The newer ones in memory, ascending.
         candidates: Vec<LogIndex>,
+        /// Whether a job that retains or drops bases has ended.
+        ends_job: bool,
     },
     /// The applier has reached the anchor that the entry with this index asks for.
     AnchorRequested(LogIndex),
@@ -168,8 +170,10 @@ pub enum WorkerJob {
     },
     /// Replaces damaged ranges of the base at this index, or damaged entries, in memory.
     Patch(LogIndex, Vec<Replacement>),
-    /// Retains the newest base up to this index, which may be the current state.
+    /// Retains the base at this index, which may be the current state, beside the oldest one.
     Retain(LogIndex),
+    /// Drops the bases before this index.
+    DropBefore(LogIndex),
     /// Makes the current state a base.
     Mark,
     /// Drops the results of replays.

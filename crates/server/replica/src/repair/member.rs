@@ -60,8 +60,8 @@ pub(crate) struct Repair {
     is_disk_short: bool,
     /// Whether there are other members.
     has_peers: bool,
-    /// The durable index that the other members know.
-    reported: LogIndex,
+    /// The durable index and the retained bases that the other members know.
+    reported: (LogIndex, Vec<LogIndex>),
     replacements: u64,
     status: RepairStatus,
     poll_at: Instant,
@@ -205,7 +205,8 @@ impl Repair {
                 jobs.work.push(WorkerJob::DropReplays);
                 self.episode.iter_mut().for_each(|episode| episode.on_installed(is_whole, jobs));
             }
-            RepairEvent::Bases { retained, candidates } => {
+            RepairEvent::Bases { retained, candidates, ends_job } => {
+                self.retention.is_busy &= !ends_job;
                 self.retention.on_bases(retained, candidates);
             }
             RepairEvent::AnchorRequested(index) => {
@@ -341,7 +342,9 @@ impl Repair {
         } else {
             self.retention.step(context, &self.reports, self.limits.anchor_pause, jobs);
         }
-        if core::mem::replace(&mut self.reported, self.retention.durable) != self.reported {
+        let Retention { durable, retained, .. } = &self.retention;
+        if (durable, retained) != (&self.reported.0, &self.reported.1) {
+            self.reported = (*durable, retained.clone());
             jobs.signal(others.iter().copied(), Signal::Report);
         }
         for (_, message) in &mut jobs.messages {
@@ -376,6 +379,8 @@ impl Repair {
             stuck: self.is_stuck(),
             outvoted: self.is_outvoted,
             unrepaired: self.unrepaired().iter().take(REPORTED_MAX).map(ranges::to_wire).collect(),
+            retained: self.retention.retained.iter().map(|index| index.value()).collect(),
+            candidates: self.retention.candidates().map(LogIndex::value).collect(),
         }
     }
 

@@ -43,6 +43,12 @@ impl Reports {
         recent.map(|(id, (_, condition))| (*id, condition))
     }
 
+    /// The last reports of the connected members.
+    pub(super) fn of_connected(&self, context: &Context<'_>) -> impl Iterator<Item = &Condition> {
+        let connected = &context.levels.connected;
+        self.0.iter().filter(|(id, _)| connected.contains(id)).map(|(_, (_, condition))| condition)
+    }
+
     /// The members that may serve rows at an index, the intact ones first.
     pub(super) fn servers(&self, now: Instant, index: LogIndex) -> Vec<NodeId> {
         let is_fit = |peer: &Condition| !peer.outvoted && peer.applied_index >= index.value();

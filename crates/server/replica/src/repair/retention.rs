@@ -1,13 +1,14 @@
 //! Decides when the retained base moves forward.
 //!
-//! It moves once the durable states of all connected members have passed the next one, because none of
-//! them can then stop before it. All members learn that from the same reports, so they move together.
+//! A member retains the next base once the durable states of all connected members have passed it, because
+//! none of them can then stop before it. It drops the one before only when those that share that one
+//! have retained the next too. So a restart at any moment leaves them a common base.
 
 use super::{
     interface::{RepairJobs, WorkerJob},
     reports::{Context, Reports},
 };
-use quorate_proto::raft::v1::repair_request::Signal;
+use quorate_proto::raft::v1::repair_request::{Condition, Signal};
 use quorate_raft::quorum;
 use quorate_state_machine::FIRST_LEVEL;
 use quorate_types::{Duration, Instant, LogIndex, NodeId, plant};
@@ -22,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Retention {
     /// The last entry in the durable state.
     pub(super) durable: LogIndex,
-    retained: Option<LogIndex>,
+    /// The oldest base, and perhaps the next one.
+    pub(super) retained: Vec<LogIndex>,
     candidates: Vec<LogIndex>,
     /// The highest index that was to be retained.
     passed: LogIndex,
@@ -33,27 +35,32 @@ pub(super) struct Retention {
     /// The applied index, and since when it has not changed.
     unmoved: (LogIndex, Instant),
     /// Whether a job runs.
-    is_busy: bool,
+    pub(super) is_busy: bool,
     /// Since when a base waits for other members, and when they were last polled.
     waiting: Option<(Instant, Instant)>,
 }
 
 impl Retention {
-    pub(super) fn on_bases(&mut self, retained: Option<LogIndex>, candidates: Vec<LogIndex>) {
-        (self.retained, self.candidates, self.is_busy) = (retained, candidates, false);
-        self.passed = self.passed.max(retained.unwrap_or_default());
+    pub(super) fn on_bases(&mut self, retained: Vec<LogIndex>, candidates: Vec<LogIndex>) {
+        self.passed = self.passed.max(retained.last().copied().unwrap_or_default());
+        (self.retained, self.candidates) = (retained, candidates);
+    }
+
+    /// The bases that the member may still retain.
+    pub(super) fn candidates(&self) -> impl Iterator<Item = LogIndex> {
+        self.candidates.iter().copied().chain(self.is_busy.then_some(self.passed))
     }
 
     /// The oldest base to which the log reaches back. Until one is retained, that is the empty state.
     pub(super) fn oldest(&self, origin: LogIndex) -> Option<LogIndex> {
-        let retained = self.retained.unwrap_or_default();
-        let mut bases = [retained].into_iter().chain(self.candidates.iter().copied());
-        bases.find(|base| *base >= origin)
+        let empty = self.retained.is_empty().then_some(&LogIndex::ZERO);
+        let bases = empty.into_iter().chain(&self.retained).chain(&self.candidates);
+        bases.copied().find(|base| *base >= origin)
     }
 
     /// Whether the base has moved past an index. On a short disk, the store retains none.
     pub(super) fn is_after(&self, index: LogIndex) -> bool {
-        self.retained.unwrap_or(self.passed) > index
+        *self.retained.first().unwrap_or(&self.passed) > index
     }
 
     /// Whether a requested anchor after an index waits to be retained. A failed attempt drops it.
@@ -63,8 +70,8 @@ impl Retention {
 
     /// Drops the bases, because no member needs them or the disk is short.
     pub(super) fn release(&mut self, jobs: &mut RepairJobs) {
-        if !self.is_busy && (self.retained.is_some() || !self.candidates.is_empty()) {
-            self.is_busy = true;
+        if !self.is_busy && self.retained.len() + self.candidates.len() > 0 {
+            (self.is_busy, self.waiting) = (true, None);
             jobs.work.push(WorkerJob::DropAll);
         }
     }
@@ -76,7 +83,7 @@ impl Retention {
         anchor_pause: Duration,
         jobs: &mut RepairJobs,
     ) {
-        let Context { now, applied, levels, .. } = *context;
+        let Context { now, applied, .. } = *context;
         if self.cut_off_at < context.origin && self.oldest(context.origin).is_none() {
             self.cut_off_at = context.origin;
             jobs.work.push(WorkerJob::Mark);
@@ -88,39 +95,80 @@ impl Retention {
         // pause that index will be an anchor, so a member that misses this moment retains it later.
         let has_paused = now.since(self.unmoved.1) >= 2 * anchor_pause;
         let is_idle = has_paused && self.durable == applied && applied > self.passed;
-        if self.is_busy || (self.candidates.is_empty() && !is_idle) {
+        if self.is_busy {
+            return;
+        }
+        if self.candidates.is_empty() && !is_idle && self.retained.len() < 2 {
             self.waiting = None;
             return;
         }
-        let (since, polled_at) = self.waiting.get_or_insert((now, now));
+        let (_, polled_at) = self.waiting.get_or_insert((now, now));
         if now.since(*polled_at) >= POLL_INTERVAL {
             *polled_at = now;
             jobs.signal(context.others(), Signal::Poll);
         }
+        if let [oldest, next] = self.retained[..] {
+            let has = |bases: &[u64], index: LogIndex| bases.contains(&index.value());
+            let needs_oldest =
+                |peer: &Condition| has(&peer.retained, oldest) && !has(&peer.retained, next);
+            if next <= self.passed_by(context, reports, |peer| !needs_oldest(peer)) {
+                (self.is_busy, self.waiting) = (true, None);
+                return jobs.work.push(WorkerJob::DropBefore(next));
+            }
+            // Another member may rely on the next base, so it is replaced only if one has missed it.
+            let has_missed = |peer: &Condition| {
+                let is_past = peer.durable_index > next.value() && !has(&peer.candidates, next);
+                needs_oldest(peer) && is_past
+            };
+            if !reports.of_connected(context).any(has_missed) {
+                return;
+            }
+        }
+        if let Some(index) = self.choose_next(context, reports, is_idle) {
+            (self.passed, self.is_busy) = (index.max(self.passed), true);
+            jobs.work.push(WorkerJob::Retain(index));
+        }
+    }
+
+    /// The newest base that the members have passed; rather one that another member has retained.
+    fn choose_next(
+        &self,
+        context: &Context<'_>,
+        reports: &Reports,
+        is_idle: bool,
+    ) -> Option<LogIndex> {
+        let through = self.passed_by(context, reports, |_| true);
+        plant!(BaseRetainedEarly => let through = self.durable);
+        let is_last = |peer: &Condition| peer.durable_index <= context.applied.value();
+        let is_idle = is_idle && reports.of_connected(context).all(is_last);
+        let bases = self.candidates.iter().copied().chain(is_idle.then_some(context.applied));
+        let is_shared = |index: LogIndex| {
+            reports.of_connected(context).any(|peer| peer.retained.contains(&index.value()))
+        };
+        bases.filter(|index| *index <= through).max_by_key(|index| (is_shared(*index), *index))
+    }
+
+    /// The index that the durable states have reached: this member's, a quorum's, and for a while those of
+    /// all connected members. A peer that does not count has reached none.
+    fn passed_by(
+        &self,
+        context: &Context<'_>,
+        reports: &Reports,
+        counts: impl Fn(&Condition) -> bool,
+    ) -> LogIndex {
+        let Context { now, levels, .. } = *context;
         let durable = |id: NodeId| match reports.0.get(&id) {
-            Some((_, peer)) => LogIndex::new(peer.durable_index),
+            Some((_, peer)) if counts(peer) => LogIndex::new(peer.durable_index),
             // Release 0.1 neither reports nor fetches rows.
             None if levels.announced.get(&id).is_some_and(|peer| peer.supported == FIRST_LEVEL) => {
                 self.durable
             }
             None if id == context.own_id => self.durable,
-            None => LogIndex::ZERO,
+            Some(_) | None => LogIndex::ZERO,
         };
-        let connected = || levels.connected.iter().map(|id| durable(*id));
-        let mut through = quorum::reached(context.membership, durable).unwrap_or_default();
-        if now.since(*since) < LAGGARD_TIMEOUT {
-            through = connected().fold(through, Ord::min);
-        }
-        let through = through.min(self.durable);
-        plant!(BaseRetainedEarly => let through = self.durable);
-        let newest = if is_idle && through == applied && connected().all(|index| index <= applied) {
-            Some(applied)
-        } else {
-            self.candidates.iter().copied().rfind(|index| *index <= through)
-        };
-        if let Some(index) = newest {
-            (self.passed, self.is_busy, self.waiting) = (index.max(self.passed), true, None);
-            jobs.work.push(WorkerJob::Retain(index));
-        }
+        let through = quorum::reached(context.membership, durable).unwrap_or_default();
+        let waits = self.waiting.is_none_or(|(since, _)| now.since(since) < LAGGARD_TIMEOUT);
+        let awaited = levels.connected.iter().filter(|_| waits);
+        awaited.map(|id| durable(*id)).fold(through.min(self.durable), Ord::min)
     }
 }

@@ -15,7 +15,7 @@ fn text(group: &Group, id: u64) -> &str {
     &group.members[&id].repair.status().text
 }
 
-fn retained(group: &Group) -> Vec<Option<u64>> {
+fn retained(group: &Group) -> Vec<Vec<u64>> {
     group.members.values().map(group::Member::retained).collect()
 }
 
@@ -160,17 +160,17 @@ fn an_outvoted_member_serves_no_rows_and_takes_the_state_of_the_majority() {
 #[test]
 fn all_members_retain_the_same_base_and_wait_a_while_for_one_that_lags() {
     let mut group = Group::of(3);
-    assert_eq!(retained(&group), [Some(100); 3], "an idle cluster keeps no old rows");
+    assert_eq!(retained(&group), [[100]; 3], "an idle cluster keeps no old rows");
     group.persist_at(&[125, 131, 155]);
-    assert_eq!(retained(&group), [Some(119); 3]);
+    assert_eq!(retained(&group), [[119]; 3]);
     group.persist_at(&[125, 185, 190]);
     group.pass_for(Duration::from_secs(30));
-    assert_eq!(retained(&group), [Some(119); 3]);
+    assert_eq!(retained(&group), [[119]; 3]);
     group.pass_for(Duration::from_secs(35));
-    assert_eq!(retained(&group), [Some(119), Some(179), Some(179)]);
+    assert_eq!(retained(&group), [[119], [179], [179]]);
     group.member(2).repair.set_disk_short(true);
     group.pass_for(Duration::from_secs(1));
-    assert_eq!(group.member(2).retained(), None);
+    assert_eq!(group.member(2).retained(), [0; 0]);
 }
 
 #[test]
@@ -179,10 +179,30 @@ fn a_member_that_misses_the_base_of_an_idle_cluster_retains_it_later() {
     group.pause_after(101);
     group.member(1).is_up = false;
     group.persist_at(&[101; 3]);
-    assert_eq!(retained(&group), [Some(100), Some(101), Some(101)]);
+    assert_eq!(retained(&group), [[100], [101], [101]]);
     group.member(1).is_up = true;
     group.persist_at(&[103, 105, 107]);
-    assert_eq!(retained(&group), [Some(101); 3]);
+    assert_eq!(retained(&group), [[101]; 3]);
+}
+
+#[test]
+fn a_restart_that_loses_the_next_base_leaves_the_members_a_common_one() {
+    for is_damaged in [true, false] {
+        let mut group = Group::of(2);
+        group.persist_at(&[110, 125]);
+        group.member(2).restart();
+        group.persist_at(&[127, 125]);
+        assert_eq!(retained(&group), [vec![100, 119], vec![100]]);
+        if is_damaged {
+            for (id, member) in &mut group.members {
+                member.restart_damaged([request(15 * id)]);
+            }
+            group.heals();
+        } else {
+            group.persist_at(&[155, 158]);
+            assert_eq!(retained(&group), [[149]; 2], "the next anchor replaces it");
+        }
+    }
 }
 
 #[test]
@@ -214,7 +234,7 @@ fn members_that_all_stop_at_different_indexes_just_after_a_purge_repair_each_oth
         member.restart_damaged([request(15 * id)]);
         member.origin = 109;
     }
-    assert_eq!(retained(&group), [Some(111); 3]);
+    assert_eq!(retained(&group), [[111]; 3]);
     group.heals();
     assert!(group.members.values().all(|member| member.completed == ["rows"]));
 }

@@ -91,6 +91,8 @@ impl Worker {
         job: WorkerJob,
         read_log: ReadLog<'_>,
     ) -> Result<Option<RepairEvent>, StoreError> {
+        let ends_job =
+            matches!(job, WorkerJob::Retain(_) | WorkerJob::DropBefore(_) | WorkerJob::DropAll);
         match job {
             WorkerJob::Verify(from) => {
                 let verify = |store: Arc<dyn Store>| store.verify(from, self.limits.verify_bytes);
@@ -112,6 +114,11 @@ impl Worker {
             }
             WorkerJob::Retain(index) => {
                 self.bases.retain(index)?;
+                let bases = self.bases.all();
+                self.cache.replays.retain(|_, replay| bases.contains_key(&replay.base));
+            }
+            WorkerJob::DropBefore(index) => {
+                self.bases.drop_before(index)?;
                 self.cache.replays.retain(|_, replay| replay.base >= index);
                 self.cache.damaged.retain(|base| *base >= index);
                 self.cache.patched.retain(|base, _| *base >= index);
@@ -120,10 +127,10 @@ impl Worker {
             WorkerJob::DropReplays => self.cache = Cache::default(),
             WorkerJob::DropAll => {
                 self.cache = Cache::default();
-                self.bases.drop_all()?;
+                self.bases.drop_before(LogIndex::new(u64::MAX))?;
             }
         }
-        Ok(Some(self.bases.report()))
+        Ok(Some(self.bases.report_after(ends_job)))
     }
 
     fn serve(

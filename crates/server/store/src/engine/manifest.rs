@@ -3,7 +3,7 @@
 //! ```text
 //! superblock   "QUORATES", format (u32), sequence (u64), length (u16), a pointer to the root,
 //!              zeroes, XXH3 of all that (u64); one page, little endian
-//! root         for each run: its table, and its parts; the same for the retained checkpoint
+//! root         for each run: its table, and its parts; the same for each retained checkpoint
 //! part         for some segments: their description and pieces
 //! ```
 //!
@@ -11,8 +11,8 @@
 //! again. The superblocks are equal copies that are written in turn, so a torn write or a flipped bit
 //! leaves one that is not older than the last finished checkpoint.
 //!
-//! Release 0.1 ignores the retained checkpoint, and may overwrite its pages. That looks like damage
-//! of it, and its first checkpoint drops it.
+//! Release 0.1 ignores the retained checkpoints, and may overwrite their pages. That looks like damage
+//! of them, and its first checkpoint drops them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -45,8 +45,8 @@ struct Pointer {
 struct Root {
     #[prost(message, repeated, tag = "1")]
     runs: Vec<RunRecord>,
-    #[prost(message, optional, boxed, tag = "2")]
-    retained: Option<Box<Self>>,
+    #[prost(message, repeated, tag = "2")]
+    retained: Vec<Self>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -95,12 +95,20 @@ impl Stored {
     }
 }
 
-/// The last checkpoint and the retained one. It keeps their space from being reused.
+/// A retained checkpoint.
+#[derive(Clone)]
+pub(super) struct Retained {
+    pub(super) tables: Arc<Tables>,
+    /// How many purges of this process had ended their merges when it was taken.
+    pub(super) purges: u64,
+}
+
+/// The last checkpoint and the retained ones. It keeps their space from being reused.
 #[derive(Default)]
 pub(super) struct Manifest {
     sequence: u64,
     pub(super) tables: Arc<Tables>,
-    pub(super) retained: Option<Arc<Tables>>,
+    pub(super) retained: Vec<Retained>,
     parts: Parts,
     root: Option<Arc<Stored>>,
     /// What is wrong with it in the file. The next checkpoint then writes all parts again.
@@ -110,7 +118,7 @@ pub(super) struct Manifest {
 /// By the offsets of their segments.
 type Parts = BTreeMap<Vec<u64>, Arc<Stored>>;
 
-/// Reads a manifest. Both checkpoints may have a part or a segment, so it remembers them by offset.
+/// Reads a manifest. Several checkpoints may have a part or a segment, so it remembers them by offset.
 struct Loader<'a> {
     context: &'a Arc<Context>,
     segments: BTreeMap<u64, Arc<Segment>>,
@@ -183,7 +191,7 @@ impl Manifest {
         let Some(manifest) = Self::read(context, &pages)? else {
             let mut first = Self::default();
             space.file(|file| file.set_len(DATA_START))?;
-            first.advance(context, Arc::default(), None)?;
+            first.advance(context, Arc::default(), Vec::new())?;
             return Ok(first);
         };
         // After kill -9 or a failed sync, what was read may not be durable. Both copies must be, before
@@ -209,15 +217,14 @@ impl Manifest {
         };
         let (segments, lists, manifest) = Default::default();
         let mut loader = Loader { context, segments, lists, manifest };
-        let (root, Root { runs, retained }) = loader.list(root)?;
-        let tables = loader.tables(runs)?;
-        let retained = match retained.map(|retained| loader.tables(retained.runs)).transpose() {
-            Err(StoreError::Corrupt(flaw)) => {
-                loader.manifest.flaws.push(flaw);
-                None
+        let (root, Root { runs, retained: roots }) = loader.list(root)?;
+        let (tables, mut retained) = (loader.tables(runs)?, Vec::new());
+        for root in roots {
+            match loader.tables(root.runs) {
+                Err(StoreError::Corrupt(flaw)) => loader.manifest.flaws.push(flaw),
+                tables => retained.push(Retained { tables: tables?, purges: 0 }),
             }
-            retained => retained?,
-        };
+        }
         // New data would make a file that was cut off look whole.
         for segment in all_segments(&tables).filter(|segment| segment.extent.end() > len) {
             segment.find_flaws()?;
@@ -229,7 +236,7 @@ impl Manifest {
         encode_superblock(self.sequence, &self.root.as_ref().expect("it is stored").pointer())
     }
 
-    /// All space that it keeps, except for the segments of the retained checkpoint.
+    /// All space that it keeps, except for the segments of retained checkpoints.
     pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
         let lists = self.parts.values().chain(&self.root).map(|stored| &stored.extent);
         all_segments(&self.tables).map(|segment| &segment.extent).chain(lists)
@@ -264,17 +271,17 @@ impl Manifest {
         Ok(())
     }
 
-    /// Makes two checkpoints durable, and then releases what only those before needed.
+    /// Makes these checkpoints durable, and then releases what only those before needed.
     pub(super) fn advance(
         &mut self,
         context: &Context,
         tables: Arc<Tables>,
-        retained: Option<Arc<Tables>>,
+        retained: Vec<Retained>,
     ) -> Result<()> {
         let (space, mut parts) = (&context.space, Parts::new());
         let mut root = self.describe(context, &tables, &mut parts)?;
-        if let Some(retained) = &retained {
-            root.retained = Some(self.describe(context, retained, &mut parts)?.into());
+        for Retained { tables, .. } in &retained {
+            root.retained.push(self.describe(context, tables, &mut parts)?);
         }
         let (root, sequence) = (Some(Stored::write(space, &root)?), self.sequence + 1);
         let next = Self { sequence, tables, retained, parts, root, flaws: Vec::new() };

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use super::{
     checkpoint::Saved,
-    manifest::Manifest,
+    manifest::{Manifest, Retained},
     options::EngineOptions,
     repair,
     run::{Tables, all_segments},
@@ -90,9 +90,6 @@ enum Merges {
     All,
 }
 
-/// A checkpoint to retain, or none.
-type Retention = Option<Saved>;
-
 #[derive(Default)]
 struct Live {
     view: Arc<View>,
@@ -100,14 +97,12 @@ struct Live {
     bytes: usize,
     /// The start of the running persist.
     persisting: Option<Instant>,
-    /// The retained checkpoint of the manifest, for callers that must not wait for a persist.
-    retained: Option<Arc<Tables>>,
+    /// The retained checkpoints of the manifest, for callers that must not wait for a persist.
+    retained: Vec<Retained>,
     /// What the next persist retains instead.
-    to_retain: Option<Retention>,
+    to_retain: Option<Vec<Saved>>,
     /// How many purges have ended their merges.
     purges: u64,
-    /// That number when the retained checkpoint was taken.
-    retained_purges: u64,
     /// That number when a purge last began to wipe. Older checkpoints are refused.
     wiped_purges: u64,
 }
@@ -245,7 +240,7 @@ impl Engine {
         reason = "it measures the real disk, only to delay commits"
     )]
     fn persist_with(&self, manifest: &mut Manifest, merges: Merges) -> Result<()> {
-        // Taken together, so that the retained checkpoint is never newer than the last one.
+        // Taken together, so that no retained checkpoint is newer than the last one.
         let (frozen, to_retain) = {
             let mut live = lock(&self.live);
             assert!(live.persisting.is_none(), "one thread persists at a time");
@@ -291,13 +286,14 @@ impl Engine {
     /// Drops and refuses the checkpoints from before the end of the merges: they have purged rows.
     fn drop_stale_checkpoints(&self, manifest: &mut Manifest) -> Result<()> {
         let mut live = lock(&self.live);
-        let (purges, is_stale) = (live.purges, live.retained_purges < live.purges);
+        let purges = live.purges;
         live.wiped_purges = purges;
-        live.to_retain.take_if(|next| next.as_ref().is_some_and(|saved| saved.purges < purges));
+        live.to_retain.iter_mut().for_each(|next| next.retain(|saved| saved.purges == purges));
         drop(live);
-        let tables = Arc::clone(&manifest.tables);
-        if is_stale && manifest.retained.is_some() {
-            self.save_both(manifest, &tables, None, false)
+        let (tables, mut retained) = (Arc::clone(&manifest.tables), manifest.retained.clone());
+        retained.retain(|checkpoint| checkpoint.purges == purges);
+        if retained.len() < manifest.retained.len() {
+            self.save_retaining(manifest, &tables, retained, false)
         } else {
             Ok(())
         }
@@ -384,7 +380,7 @@ impl Store for Engine {
                 if manifest.flaws.is_empty() { Ok(()) } else { self.save(manifest, &tables, false) }
             })?;
         }
-        let retained = lock(&self.live).retained.clone();
+        let retained = lock(&self.live).retained.clone().into_iter().map(|one| one.tables);
         let next = repair::verify([self.tables()].into_iter().chain(retained), from, bytes)?;
         self.persist_for_flaws().map(|()| next)
     }
@@ -438,25 +434,24 @@ impl Store for Engine {
         Some(Arc::new(Saved { view, context, purges: live.purges }))
     }
 
-    fn retain(&self, checkpoint: Option<&Arc<dyn Checkpoint>>) -> bool {
+    fn retain(&self, checkpoints: &[Arc<dyn Checkpoint>]) -> bool {
         let mut live = lock(&self.live);
-        let saved =
-            checkpoint.and_then(|checkpoint| (&**checkpoint as &dyn Any).downcast_ref::<Saved>());
-        let saved = saved.filter(|saved| {
-            Arc::ptr_eq(&saved.context, &self.context) && saved.purges >= live.wiped_purges
-        });
-        let is_valid = saved.is_some() || checkpoint.is_none();
-        if is_valid {
-            live.to_retain = Some(saved.cloned());
-        }
-        is_valid
+        let valid = |checkpoint: &Arc<dyn Checkpoint>| {
+            let saved = (&**checkpoint as &dyn Any).downcast_ref::<Saved>()?;
+            let is_own = Arc::ptr_eq(&saved.context, &self.context);
+            (is_own && saved.purges >= live.wiped_purges).then(|| saved.clone())
+        };
+        let Some(saved) = checkpoints.iter().map(valid).collect() else { return false };
+        live.to_retain = Some(saved);
+        true
     }
 
-    fn retained(&self) -> Option<Arc<dyn Checkpoint>> {
-        let live = lock(&self.live);
-        let view = View { tables: live.retained.clone()?, ..View::default() }.into();
-        let (context, purges) = (Arc::clone(&self.context), live.retained_purges);
-        Some(Arc::new(Saved { view, context, purges }))
+    fn retained(&self) -> Vec<Arc<dyn Checkpoint>> {
+        let saved = |Retained { tables, purges }| {
+            let view = View { tables, ..View::default() }.into();
+            Arc::new(Saved { view, context: Arc::clone(&self.context), purges }) as _
+        };
+        lock(&self.live).retained.iter().cloned().map(saved).collect()
     }
 
     fn state_bytes(&self) -> u64 {

@@ -109,9 +109,13 @@ impl Member {
         self.machine.head().index.value()
     }
 
-    pub(super) fn retained(&self) -> Option<u64> {
-        let retained = self.machine.store().retained()?;
-        crate::repair::bases::index_of(retained).map(LogIndex::value)
+    pub(super) fn retained(&self) -> Vec<u64> {
+        let retained = self.machine.store().retained().into_iter();
+        retained.map(|base| crate::repair::bases::index_of(base).unwrap().value()).collect()
+    }
+
+    pub(super) fn restart(&mut self) {
+        *self = Self::start(self.files.clone());
     }
 
     /// Restarts the member with more than one wrong bit in each copy of these bytes, and reads all rows.
@@ -123,7 +127,7 @@ impl Member {
             let copies = copies.map(|(_, offset)| self.files.damage("rows", offset, 0xff));
             assert!(copies.count() > 0, "{marker} is not in the file");
         }
-        *self = Self::start(self.files.clone());
+        self.restart();
         assert!(self.machine.store().scan(&[], None).any(|row| row.is_err()), "nothing is damaged");
     }
 

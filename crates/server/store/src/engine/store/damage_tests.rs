@@ -304,21 +304,42 @@ fn the_retained_checkpoint_survives_a_restart_and_its_own_damage_is_not_that_of_
     let old = all(&engine);
     let (checkpoint, offset) = (engine.checkpoint(), offset_of_row(&files, &engine, &key(9, 5)));
     persist(&engine, (0..2_000).map(|at| (key(9, at), None)));
-    assert!(!filled(9).1.retain(checkpoint.as_ref()), "it is of another store");
-    assert!(engine.retain(checkpoint.as_ref()) && engine.retained().is_none());
+    assert!(!filled(9).1.retain(checkpoint.as_slice()), "it is of another store");
+    assert!(engine.retain(checkpoint.as_slice()) && engine.retained().is_empty());
     engine.persist().unwrap();
 
     let engine = reopen(&files);
     persist(&engine, (0..3_000).map(|at| (key(8, at), Some(100))));
-    assert_eq!(all(&*engine.retained().unwrap()), old);
+    assert_eq!(all(&*engine.retained()[0]), old);
     files.damage("rows", offset, BYTE);
     let engine = reopen(&files);
     verify(&engine);
-    assert_eq!(unreadable(&*engine.retained().unwrap(), &old, &ALL).len(), 1);
+    assert_eq!(unreadable(&*engine.retained()[0], &old, &ALL).len(), 1);
     assert_eq!(engine.damage(), []);
     files.set_capacity(files.read("rows").unwrap().len() as u64 + 1_000_000);
     engine.persist().unwrap();
-    assert!(engine.retained().is_none() && reopen(&files).retained().is_none());
+    assert!(engine.retained().is_empty() && reopen(&files).retained().is_empty());
+}
+
+#[test]
+fn a_second_checkpoint_is_retained_beside_the_first_until_that_is_left_out() {
+    let (files, mut engine, _) = filled(9);
+    let mut rows = Vec::new();
+    for at in [5, 6] {
+        engine.commit(Batch { rows: vec![(key(9, at), None)] }).unwrap();
+        rows.push(all(&engine));
+        assert!(
+            engine
+                .retain(&Vec::from_iter(engine.retained().into_iter().chain(engine.checkpoint())))
+        );
+        persist(&engine, (0..500).map(|at| (key(9, 100 + at), Some(at as _))));
+        engine = reopen(&files);
+    }
+    let retained = || Vec::from_iter(reopen(&files).retained().iter().map(|one| all(&**one)));
+    assert_eq!(retained(), rows);
+    assert!(engine.retain(&engine.retained()[1..]));
+    engine.persist().unwrap();
+    assert_eq!(retained(), rows[1..]);
 }
 
 #[test]
@@ -328,12 +349,12 @@ fn a_purge_drops_the_retained_checkpoint_and_refuses_older_ones() {
     engine.commit(Batch { rows: vec![(key(9, 5), Some(secret.clone()))] }).unwrap();
     engine.persist().unwrap();
     let checkpoint = engine.checkpoint();
-    engine.retain(checkpoint.as_ref());
+    engine.retain(checkpoint.as_slice());
     persist(&engine, [(key(9, 5), None)]);
     assert!(!purge(&engine), "the checkpoint is still read");
-    assert!(engine.retained().is_none() && !engine.retain(checkpoint.as_ref()));
+    assert!(engine.retained().is_empty() && !engine.retain(checkpoint.as_slice()));
     drop(checkpoint);
-    assert!(engine.retain(engine.checkpoint().as_ref()));
+    assert!(engine.retain(engine.checkpoint().as_slice()));
     assert!(purge(&engine) && !files.holds(&secret));
 }
 
@@ -346,7 +367,7 @@ fn a_purge_keeps_a_checkpoint_from_after_its_merges_and_waits_for_the_readers_of
     engine.commit(Batch { rows: vec![(key(9, 5), None)] }).unwrap();
     assert!((0..200).any(|_| engine.merge_for_purge(1).unwrap()));
     let retain = |checkpoint: Option<_>| {
-        assert!(engine.retain(checkpoint.as_ref()));
+        assert!(engine.retain(checkpoint.as_slice()));
         engine.persist().unwrap();
         engine.retained()
     };
@@ -356,7 +377,7 @@ fn a_purge_keeps_a_checkpoint_from_after_its_merges_and_waits_for_the_readers_of
     assert!(!purge(&engine) && files.holds(&secret));
     drop(reader);
     assert!(purge(&engine) && !files.holds(&secret));
-    assert_eq!(unreadable(&*reopen(&files).retained().unwrap(), &rows, &ALL), []);
+    assert_eq!(unreadable(&*reopen(&files).retained()[0], &rows, &ALL), []);
 }
 
 #[test]
@@ -465,7 +486,7 @@ impl Trial {
             Ok(value) => assert_eq!(value.as_ref(), self.model.get(&range.start)),
             Err(error) => assert!(error.damaged_range().unwrap().contains(&range.start)),
         }
-        if let Some(retained) = self.engine.retained() {
+        if let Some(retained) = self.engine.retained().pop() {
             let (overlay, mut model) = (Overlay::new(retained), self.retained.clone());
             overlay.commit(self.batch(&mut model)).unwrap();
             unreadable(&overlay, &model, &range);
@@ -496,7 +517,7 @@ fn under_random_damage_and_crashes_every_row_is_right_or_reported_and_all_is_rep
                 37 => trial.engine.correct(&ALL).unwrap(),
                 38 => repair(&trial.engine, &trial.model),
                 39..41 => {
-                    assert!(trial.engine.retain(trial.engine.checkpoint().as_ref()));
+                    assert!(trial.engine.retain(trial.engine.checkpoint().as_slice()));
                     trial.engine.persist().unwrap();
                     trial.retained.clone_from(&trial.model);
                 }

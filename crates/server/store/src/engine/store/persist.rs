@@ -7,12 +7,12 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use super::{Engine, Merges, Retention};
+use super::{Engine, Merges};
 use crate::{
     changes::Changes,
     engine::{
         checkpoint::Saved,
-        manifest::Manifest,
+        manifest::{Manifest, Retained},
         merge::{flush, flush_view},
         repair,
         run::{Tables, all_segments},
@@ -38,7 +38,7 @@ impl Engine {
         &self,
         manifest: &mut Manifest,
         frozen: Changes,
-        to_retain: Option<Retention>,
+        to_retain: Option<Vec<Saved>>,
         merges: Merges,
     ) -> Result<()> {
         let (context, segment) = (&self.context, self.context.options.segment as u64);
@@ -54,12 +54,15 @@ impl Engine {
         self.publish(tables.clone().into());
         drop(frozen);
 
-        if thorough && manifest.retained.is_some() {
-            // The merges may need its space.
-            self.save_both(manifest, &tables, None, true)?;
+        if thorough && !manifest.retained.is_empty() {
+            // The merges may need their space.
+            self.save_retaining(manifest, &tables, Vec::new(), true)?;
         } else if let Some(saved) = to_retain.filter(|_| !thorough) {
-            let retained = saved.map(|saved| self.write_retained(&saved)).transpose()?;
-            self.save_both(manifest, &tables, retained, false)?;
+            let retained = saved
+                .into_iter()
+                .map(|saved| self.write_retained(&saved))
+                .collect::<Result<_>>()?;
+            self.save_retaining(manifest, &tables, retained, false)?;
             changed = false;
         }
         changed |= self.rewrite_flawed(manifest, &mut tables)?;
@@ -72,15 +75,14 @@ impl Engine {
     }
 
     /// Writes the buffers of a checkpoint. If they may have purged rows, the purge waits for their pages.
-    fn write_retained(&self, Saved { view, purges, .. }: &Saved) -> Result<Arc<Tables>> {
+    fn write_retained(&self, Saved { view, purges, .. }: &Saved) -> Result<Retained> {
         let tables = flush_view(&self.context, view)?;
-        lock(&self.live).retained_purges = *purges;
         if *purges < lock(&self.live).purges {
             let old = BTreeSet::from_iter(all_segments(&view.tables).map(Arc::as_ptr));
             let new = all_segments(&tables).filter(|segment| !old.contains(&Arc::as_ptr(segment)));
             new.for_each(|segment| self.context.space.await_release(&segment.extent));
         }
-        Ok(tables)
+        Ok(Retained { tables, purges: *purges })
     }
 
     /// Publishes tables, and makes them durable.
@@ -90,15 +92,15 @@ impl Engine {
         tables: &Tables,
         releases: bool,
     ) -> Result<()> {
-        self.save_both(manifest, tables, manifest.retained.clone(), releases)
+        self.save_retaining(manifest, tables, manifest.retained.clone(), releases)
     }
 
-    /// The same, with another retained checkpoint.
-    pub(super) fn save_both(
+    /// The same, with other retained checkpoints.
+    pub(super) fn save_retaining(
         &self,
         manifest: &mut Manifest,
         tables: &Tables,
-        retained: Option<Arc<Tables>>,
+        retained: Vec<Retained>,
         releases: bool,
     ) -> Result<()> {
         let (mut tables, before) = (tables.clone(), Arc::clone(&manifest.tables));
