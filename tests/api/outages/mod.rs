@@ -33,7 +33,8 @@ enum Fault {
 
 fn with_all_listeners() -> ClusterBuilder {
     let builder = Cluster::builder(3).program(PROGRAM).lab().etcd().kafka().xds().flagd().http();
-    builder.flags(["--dns-listen", "127.0.0.1:0"])
+    // The one exception: a watch of etcd's API without `hasleader` stays this much longer.
+    builder.flags(["--dns-listen", "127.0.0.1:0", "--etcd-leaderless-timeout", "1s"])
 }
 
 fn addresses(cluster: &Cluster, id: u64) -> Addresses {

@@ -129,9 +129,13 @@ impl Watches {
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
     }
 
+    pub(super) fn request(&self, request: WatchCreateRequest) {
+        self.send(RequestUnion::CreateRequest(request));
+    }
+
     /// Returns the id, or the reason of the refusal. The answer must be the next response.
     pub(super) async fn create(&mut self, request: WatchCreateRequest) -> Result<i64, String> {
-        self.send(RequestUnion::CreateRequest(request));
+        self.request(request);
         let answer = self.next().await;
         assert!(answer.created && answer.canceled == (answer.watch_id == -1), "{answer:?}");
         if answer.canceled { Err(answer.cancel_reason) } else { Ok(answer.watch_id) }

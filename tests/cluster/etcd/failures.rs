@@ -1,12 +1,15 @@
 //! Cases in which nodes die or stop applying.
 
 use futures_util::future::join_all;
-use quorate::testing::Cluster;
+use quorate::{
+    pb::lab::v1::{Direction, LinkFault},
+    testing::Cluster,
+};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::client::{Etcd, assert_error, key, kv_of, next, put, watch};
-use crate::operations::upgrades::program_with;
+use crate::{LIMIT, operations::upgrades::program_with};
 
 pub(super) async fn writes_across_the_death_of_the_leader_are_applied_once(cluster: &mut Cluster) {
     let leader = cluster.wait_for_leader().await;
@@ -36,13 +39,33 @@ pub(super) async fn writes_across_the_death_of_the_leader_are_applied_once(clust
     assert_eq!(Vec::from_iter(seen.iter().map(|event| kv_of(event).mod_revision)), acknowledged);
 }
 
+pub(super) async fn a_watch_without_hasleader_outlasts_a_cut_and_has_no_gap(cluster: &mut Cluster) {
+    let leader = cluster.wait_for_leader().await;
+    let victim = leader % 3 + 1;
+    let (healthy, etcd) = (Etcd::at(cluster, leader), Etcd::at(cluster, victim));
+    let mut tolerant = etcd.watches().await;
+    tolerant.create(watch("cut")).await.expect("it is created");
+    let mut demanding = etcd.with("hasleader", "true").watches().await;
+    for peer_id in cluster.ids().into_iter().filter(|id| *id != victim) {
+        for direction in [Direction::FromPeer, Direction::ToPeer].map(i32::from) {
+            let fault = LinkFault { peer_id, direction, drop: 1.0, ..LinkFault::default() };
+            cluster.break_link(victim, fault, 10 * LIMIT).await.expect("it has a lab");
+        }
+    }
+    assert_error(next(&mut demanding.responses).await, Code::Unavailable, "etcdserver: no leader");
+    let during = healthy.put(put("cut", "")).await;
+    assert_eq!(tolerant.create(watch("other")).await, Ok(1), "the stream is still open");
+    cluster.heal_links().await;
+    assert_eq!(kv_of(&tolerant.next().await.events[0]).mod_revision, during);
+}
+
 pub(super) async fn streams_end_without_a_leader_and_only_hasleader_gets_that_text(
     cluster: &mut Cluster,
 ) {
     let survivor = cluster.wait_for_leader().await;
     let tolerant = Etcd::at(cluster, survivor);
     let demanding = tolerant.with("hasleader", "true");
-    // A stream without a watch ends too.
+    // A stream without a watch ends too, after `etcd_leaderless_timeout`.
     let (mut empty, mut watching) = (tolerant.watches().await, demanding.watches().await);
     watching.create(watch("leaderless")).await.expect("it is created");
     for id in cluster.ids().into_iter().filter(|id| *id != survivor) {

@@ -9,17 +9,22 @@ mod gateway;
 mod kv;
 mod lease;
 mod lock;
+mod operations;
+mod ranges;
 mod watch;
 
 use quorate::testing::Cluster;
 
-use self::{auth::*, client::Etcd, failures::*, gateway::*, kv::*, lease::*, lock::*, watch::*};
+use self::{
+    auth::*, client::Etcd, failures::*, gateway::*, kv::*, lease::*, lock::*, ranges::*, watch::*,
+};
 use crate::PROGRAM;
 
 #[tokio::test]
 async fn three_nodes_serve_etcds_clients() {
     let builder = Cluster::builder(3).program(PROGRAM).etcd().lab();
-    let mut cluster = builder.settings("etcd_progress_interval = '50ms'").start().await;
+    let settings = "etcd_progress_interval = '50ms'\netcd_leaderless_timeout = '1s'";
+    let mut cluster = builder.settings(settings).start().await;
     let leader = cluster.wait_for_leader().await;
     let (etcd, other) = (Etcd::at(&cluster, leader % 3 + 1), Etcd::at(&cluster, leader));
     cases! {
@@ -29,7 +34,7 @@ async fn three_nodes_serve_etcds_clients() {
         nested_comparisons_see_the_state_before_the_transaction(&etcd);
         a_compaction_ends_the_range_stream_of_a_slow_reader(&etcd);
         a_follower_knows_the_time_to_live(&etcd, &other);
-        the_keys_of_a_full_lease_are_read_at_once_and_end_in_one_revision(&etcd);
+        the_keys_of_a_large_lease_are_read_at_once_and_end_in_one_revision(&etcd);
         creations_and_cancellations_are_answered_in_order(&etcd);
         filters_and_previous_values_apply_to_one_watch(&etcd);
         a_compacted_watch_ends_and_its_stream_stays(&etcd);
@@ -47,6 +52,17 @@ async fn three_nodes_serve_etcds_clients() {
 }
 
 #[tokio::test]
+async fn watches_with_default_settings() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).etcd().lab().start().await;
+    let leader = cluster.wait_for_leader().await;
+    let etcd = Etcd::at(&cluster, leader);
+    cases! {
+        a_watch_without_hasleader_outlasts_a_cut_and_has_no_gap(&mut cluster);
+        one_connection_has_ten_thousand_watches(&etcd);
+    }
+}
+
+#[tokio::test]
 async fn permissions_and_limits_apply_to_etcds_clients() {
     let secured = Secured::start().await;
     // Quotas apply to each connection.
@@ -54,8 +70,11 @@ async fn permissions_and_limits_apply_to_etcds_clients() {
     cases! {
         a_token_is_the_password_of_its_user(&secured);
         a_client_certificate_identifies_its_user(&secured);
+        a_refused_certificate_is_logged_with_its_flaw_and_the_remedy(&secured);
+        a_snapshot_needs_an_administrator_and_is_audited(&secured);
         a_revocation_ends_only_the_watches_that_it_concerns(&secured);
+        reads_above_the_memory_quota_are_answered_together(&first);
         each_watch_counts_as_a_stream(&first);
-        a_revision_above_the_memory_quota_needs_fragments(&second);
+        a_revision_above_the_memory_quota_is_one_response_or_fragments(&second);
     }
 }

@@ -137,18 +137,31 @@ pub(super) async fn a_notice_divides_the_changes_of_all_watches(etcd: &Etcd, wri
 /// The node has 64 streams, of which a connection gets a quarter.
 pub(super) async fn each_watch_counts_as_a_stream(etcd: &Etcd) {
     let mut watches = etcd.watches().await;
-    for id in 0..15 {
+    for id in 0..16 {
         assert_eq!(watches.create(watch("many")).await, Ok(id));
     }
     let reason = "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
     assert_eq!(watches.create(watch("many")).await, Err(reason.to_owned()));
     watches.cancel(3);
     assert!(watches.next().await.canceled);
+    let long = watch(&"k".repeat(1_000));
+    assert_eq!(watches.create(long).await, Err(reason.to_owned()), "a long key counts as more");
     eventually("a free permit", async || watches.create(watch("many")).await.ok()).await;
 }
 
+pub(super) async fn one_connection_has_ten_thousand_watches(etcd: &Etcd) {
+    const WATCHES: usize = 10_000;
+    let mut watches = etcd.watches().await;
+    (0..WATCHES).for_each(|_| watches.request(watch("crowd")));
+    for _ in 0..WATCHES {
+        assert_eq!(watches.next().await.cancel_reason, "");
+    }
+    etcd.put(put("crowd", "")).await;
+    assert_eq!(watches.until_progress().await.0.len(), WATCHES);
+}
+
 /// A connection gets 16 MiB.
-pub(super) async fn a_revision_above_the_memory_quota_needs_fragments(etcd: &Etcd) {
+pub(super) async fn a_revision_above_the_memory_quota_is_one_response_or_fragments(etcd: &Etcd) {
     const KEYS: usize = 13;
     let large = put("", &"v".repeat(1_500_000));
     for number in 0..KEYS {
@@ -158,9 +171,16 @@ pub(super) async fn a_revision_above_the_memory_quota_needs_fragments(etcd: &Etc
     let mut watches = etcd.watches().await;
     let joined = WatchCreateRequest { prev_kv: true, ..from(deleted, "huge/") };
     assert_eq!(watches.create(joined.clone()).await, Ok(0));
-    let ended = watches.next().await;
-    let reason = "rpc error: code = InvalidArgument desc = etcdserver: request is too large";
-    assert_eq!((ended.canceled, &*ended.cancel_reason, ended.events.len()), (true, reason, 0));
+    let whole = watches.next().await;
+    assert_eq!(
+        (revision(whole.header), whole.fragment, whole.events.len()),
+        (deleted, false, KEYS)
+    );
+    for event in whole.events {
+        assert_eq!(event.prev_kv.map(|kv| kv.value.len()), Some(large.value.len()));
+    }
+    let (later, _) = watches.until_progress().await;
+    assert_eq!(later.len(), 0, "the stream continues, and repeats nothing");
     assert_eq!(watches.create(WatchCreateRequest { fragment: true, ..joined }).await, Ok(1));
     for left in (0..KEYS).rev() {
         let part = watches.next().await;

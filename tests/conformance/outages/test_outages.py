@@ -28,6 +28,9 @@ CASES = [f"{role}-{fault}" for fault in [*CUTS, "freeze"] for role in ("leader",
 CUT_PAUSE_MAX = 15
 FAULT_MIN = 20
 START_TIMEOUT = 300
+# The one exception: etcd's watches without `WithRequireLeader` stay at a node without a leader for this many seconds more.
+LEADERLESS_TIMEOUT = 5
+LEADERLESS_WATCHES = ("watch-0", "watch-1", "watch-2")
 # Activities whose failures the application must expect: their outcome is unknown, or they are repeated.
 MAY_FAIL = ("commit", "put", "get")
 
@@ -38,6 +41,8 @@ class Client:
     def __init__(self, test, name, command, activities, frozen_pause_max, **variables):
         self.name, self.activities, self.frozen_pause_max = name, activities, frozen_pause_max
         self.times, self.errors = defaultdict(list), []
+        # The seconds by which an activity may pause longer than the others.
+        self.allowances = {}
         with open(f"{WORK}/{name}.log", "a") as log:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
             self.process = subprocess.Popen(command, env=os.environ | variables, text=True, **pipes)
@@ -68,14 +73,15 @@ class Client:
         now, pauses = time.monotonic(), []
         for name in self.activities:
             times = [start, *(at for at in self.times[name] if at > start), now]
-            pauses += [later - earlier for earlier, later in zip(times, times[1:])]
+            pauses += [later - earlier - self.allowances.get(name, 0) for earlier, later in zip(times, times[1:])]
         return max(pauses)
 
 
 class Outages(unittest.TestCase):
     def setUp(self):
         listeners = ["kafka", "etcd", "flagd", "http"]
-        self.cluster = Cluster(listeners=listeners, directory=tempfile.mkdtemp(dir=WORK)).__enter__()
+        flags = ["--etcd-leaderless-timeout", f"{LEADERLESS_TIMEOUT}s"]
+        self.cluster = Cluster(listeners=listeners, flags=flags, directory=tempfile.mkdtemp(dir=WORK)).__enter__()
         self.addCleanup(self.cluster.__exit__)
         # Each fault hits the node that the clients try first.
         self.victim, self.healthy, _ = self.cluster.nodes
@@ -177,6 +183,9 @@ class Outages(unittest.TestCase):
         while self.cluster.leader() is not leader:
             self.quorate("cluster", "transfer", "--to", str(leader.id))
         moving = self.moving_clients()
+        if fault != "freeze":
+            for client in moving:
+                client.allowances = dict.fromkeys(LEADERLESS_WATCHES, LEADERLESS_TIMEOUT)
         self.await_work(lasting + moving)
         start = time.monotonic()
         self.inject(fault)

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::node::Api;
-use quorate_proto::{cluster::v1::NodeStatus, command::v1::Refusal};
+use quorate_proto::{
+    cluster::v1::{Alarm, MemberState, NodeStatus},
+    command::v1::Refusal,
+};
 use quorate_replica::{Directory, Needs};
 use quorate_types::NodeId;
 
@@ -14,6 +17,29 @@ impl Api {
     #[must_use]
     pub fn knows_leader(&self) -> bool {
         self.node.watch_status().borrow().leader_id != 0
+    }
+
+    /// This node's status, for metrics. Its texts may have names that not every caller may read.
+    #[must_use]
+    pub fn own_status(&self) -> NodeStatus {
+        self.node.status()
+    }
+
+    /// Whether this node has a vote.
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
+        let directory = self.node.directory();
+        directory.roster().members().any(|member| {
+            member.node_id == directory.node_id.value()
+                && matches!(member.state(), MemberState::Voter | MemberState::Leaving)
+        })
+    }
+
+    /// Whether this node has no alarm about lost rows, or about a state that differs from the others.
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        let status = self.node.status();
+        !status.alarms().any(|alarm| matches!(alarm, Alarm::StateDiffers | Alarm::DataLost))
     }
 
     /// The refusal if this node has had no leader for longer than an election should take.

@@ -38,6 +38,7 @@ pub use areas::{
     cluster::{KeysHash, Responder},
     config::FindDocument,
     kafka,
+    key_watches::Replay,
     lease::{LeaseRenewal, LeaseTime},
     range_stream::RangeStream,
     stored::WithEvents,
@@ -59,7 +60,10 @@ pub use limits::{
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
-pub use read::Read;
+pub use read::{
+    Read,
+    large::{Part, Ranges, RangesResponse},
+};
 pub use retry::RETRY_TIMEOUT;
 pub use watch::Watch;
 
@@ -70,4 +74,6 @@ pub use quorate_replica::{
 };
 pub use quorate_state_machine::{
     COMMAND_BYTES_MAX, Names, RequiredAccess, Requirement, Requires, Rights, cluster_names,
+    only_reads,
 };
+pub use quorate_storage::backup::BackupEncoder;

@@ -16,4 +16,4 @@ mod translator;
 
 pub use gateway::ROUTES;
 pub use listener::{Frontend, Options};
-pub use translator::VERSION;
+pub use translator::{VERSION, WatchOptions};

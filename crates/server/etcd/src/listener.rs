@@ -2,13 +2,13 @@
 
 use std::{future::ready, sync::Arc};
 
-use http::{Request, Version, header::CONTENT_TYPE};
+use http::{Method, Request, Version, header::CONTENT_TYPE};
 use tonic::body::Body;
 
 use crate::{
-    gateway,
+    gateway::{self, Fact},
     protocol::{Calls, ETCD},
-    translator::Translator,
+    translator::{Translator, WatchOptions},
 };
 use quorate_api::Api;
 use quorate_etcd_proto::{
@@ -23,15 +23,14 @@ use quorate_etcd_proto::{
 use quorate_health::Health;
 use quorate_listener::{Handler, Reporters, Requests, ResponseFuture, Services};
 use quorate_net::Caller;
-use quorate_types::Duration;
 
 /// What the front end needs beside the request layer.
 #[derive(Debug)]
 pub struct Options {
     /// Handles `grpc.health.v1` and the health pages.
     pub health: Health,
-    /// How often an idle watch with `progress_notify` reports its revision.
-    pub progress_interval: Duration,
+    /// The timers of watches.
+    pub watches: WatchOptions,
 }
 
 /// etcd's services on a node.
@@ -39,17 +38,27 @@ pub struct Options {
 pub struct Frontend {
     calls: Calls,
     health: Health,
+    scrapes: gateway::Scrapes,
 }
 
 impl Frontend {
     /// All services over a request layer.
     #[must_use]
     pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, options: Options) -> Self {
-        let Options { health, progress_interval } = options;
-        let translator = Translator { api: Arc::clone(&api), progress_interval };
+        let Options { health, watches } = options;
+        let translator = Translator { api: Arc::clone(&api), watches };
         let requests =
             Requests::new(&ETCD, &api, services(&translator).with(health.grpc()), reporters);
-        Self { calls: Calls { api, requests }, health }
+        let scrapes = gateway::Scrapes::new(Arc::clone(&api));
+        Self { calls: Calls { api, requests }, health, scrapes }
+    }
+
+    fn holds(&self, fact: Fact) -> bool {
+        match fact {
+            Fact::KnowsLeader => self.calls.api.knows_leader(),
+            Fact::IsVoter => self.calls.api.is_voter(),
+            Fact::IsIntact => self.calls.api.is_intact(),
+        }
     }
 }
 
@@ -65,7 +74,10 @@ impl Handler for Frontend {
         {
             return self.calls.call(connection, request);
         }
-        match gateway::page(&request, &self.health, || self.calls.api.knows_leader()) {
+        if request.method() == Method::GET && request.uri().path() == "/metrics" {
+            return self.scrapes.call(&connection, &request);
+        }
+        match gateway::page(&request, &self.health, |fact| self.holds(fact)) {
             Some(page) => Box::pin(ready(Ok(page))),
             None => gateway::call(&self.calls, connection, request),
         }

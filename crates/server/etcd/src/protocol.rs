@@ -34,6 +34,11 @@ fn credential(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get("token").or_else(|| headers.get(AUTHORIZATION))
 }
 
+/// Whether a call with this metadata must fail on a node without a leader.
+pub(crate) fn requires_leader(metadata: &HeaderMap) -> bool {
+    metadata.get("hasleader").is_some_and(|value| value == "true")
+}
+
 /// Answers gRPC calls, those of clients and those of the gateway.
 #[derive(Clone, Debug)]
 pub(crate) struct Calls {
@@ -43,7 +48,7 @@ pub(crate) struct Calls {
 
 impl Calls {
     pub(crate) fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture {
-        if request.headers().get("hasleader").is_some_and(|value| value == "true") {
+        if requires_leader(request.headers()) {
             // During an election the call waits: a refusal would end a watch that reconnects after a
             // failover.
             return match self.api.leader_outage() {

@@ -7,7 +7,7 @@
 use std::{
     pin::Pin,
     sync::{Arc, Mutex},
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use bytes::{BufMut as _, Bytes};
@@ -30,9 +30,25 @@ pub type Responses<R> = stream::Empty<Result<R, Status>>;
 #[derive(Clone)]
 struct Replacement(Arc<Mutex<Body>>);
 
+/// A part of a stream of responses.
+#[derive(Debug)]
+pub enum StreamPart<R> {
+    /// A whole message.
+    Message(R),
+    /// The next bytes of a message that the service encodes itself. The first have gRPC's prefix.
+    Encoded(Vec<u8>),
+}
+
 /// The response of a service that streams these messages, up to the first error.
-pub fn streamed<R: Message>(
+pub fn streamed<R: Message + 'static>(
     messages: impl Stream<Item = Result<R, Status>> + Send + 'static,
+) -> Response<Responses<R>> {
+    streamed_parts(messages.map(|message| message.map(StreamPart::Message)))
+}
+
+/// Like [`streamed`], for a service whose messages may be too large for the memory.
+pub fn streamed_parts<R: Message>(
+    messages: impl Stream<Item = Result<StreamPart<R>, Status>> + Send + 'static,
 ) -> Response<Responses<R>> {
     let body = Body::new(Encoded { messages: Some(Box::pin(messages)), end: None });
     let mut response = Response::new(stream::empty());
@@ -40,7 +56,50 @@ pub fn streamed<R: Message>(
     response
 }
 
-/// Gives a response from [`streamed`] its body. Others stay as they are.
+/// Marks a response from [`in_parts`].
+#[derive(Clone, Copy)]
+pub(crate) struct InParts;
+
+/// The response of a unary service that encodes its message itself, with the prefix, while it is
+/// sent. An error ends the call, also within the message.
+pub fn in_parts<R: Default>(
+    parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+) -> Response<R> {
+    let body = Body::new(Parts(Some(Box::pin(parts))));
+    let mut response = Response::new(R::default());
+    response.extensions_mut().insert(Replacement(Arc::new(Mutex::new(body))));
+    response.extensions_mut().insert(InParts);
+    response
+}
+
+/// The parts of a message; `None` after they have ended.
+struct Parts<S>(Option<Pin<Box<S>>>);
+
+impl<S: Stream<Item = Result<Bytes, Status>>> HttpBody for Parts<S> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(parts) = &mut self.0 else { return Poll::Ready(None) };
+        let status = match ready!(parts.poll_next_unpin(context)) {
+            Some(Ok(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        self.0 = None;
+        Poll::Ready(Some(trailers(&status)))
+    }
+}
+
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+}
+
+/// Gives a response from [`streamed`] or [`in_parts`] its body. Others stay as they are.
 pub(crate) fn restore(response: &mut http::Response<Body>) {
     if let Some(Replacement(body)) = response.extensions_mut().remove() {
         let mut body = lock(&body);
@@ -55,7 +114,7 @@ struct Encoded<S> {
     end: Option<Status>,
 }
 
-impl<R: Message, S: Stream<Item = Result<R, Status>>> HttpBody for Encoded<S> {
+impl<R: Message, S: Stream<Item = Result<StreamPart<R>, Status>>> HttpBody for Encoded<S> {
     type Data = Bytes;
     type Error = Status;
 
@@ -68,7 +127,13 @@ impl<R: Message, S: Stream<Item = Result<R, Status>>> HttpBody for Encoded<S> {
             let end = match messages.poll_next_unpin(context) {
                 Poll::Pending if data.is_empty() => return Poll::Pending,
                 Poll::Pending => break,
-                Poll::Ready(Some(Ok(message))) => encode(&message, &mut data).err(),
+                Poll::Ready(Some(Ok(StreamPart::Message(message)))) => {
+                    encode(&message, &mut data).err()
+                }
+                Poll::Ready(Some(Ok(StreamPart::Encoded(bytes)))) => {
+                    data.extend(bytes);
+                    None
+                }
                 Poll::Ready(Some(Err(status))) => Some(status),
                 Poll::Ready(None) => Some(Status::ok("")),
             };
@@ -79,10 +144,7 @@ impl<R: Message, S: Stream<Item = Result<R, Status>>> HttpBody for Encoded<S> {
         if !data.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(data.into()))));
         }
-        Poll::Ready(self.end.take().map(|status| {
-            let mut trailers = HeaderMap::new();
-            status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
-        }))
+        Poll::Ready(self.end.take().as_ref().map(trailers))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -119,6 +181,17 @@ mod tests {
         let mut body = body(stream::iter([Ok("x".repeat(1 << 20))]).chain(stream::pending()));
         let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
         assert!(data.len() > 1 << 20 && data.is_unique());
+    }
+
+    #[tokio::test]
+    async fn an_error_within_a_message_is_the_status_of_its_call() {
+        let parts = [Ok("a".into()), Err(Status::aborted("")), Ok("b".into())];
+        let mut response = http::Response::new(Body::empty());
+        *response.extensions_mut() = in_parts::<()>(stream::iter(parts)).into_parts().2;
+        restore(&mut response);
+        let all = response.into_body().collect().await.unwrap();
+        assert_eq!(all.trailers().unwrap()["grpc-status"], "10");
+        assert_eq!(all.to_bytes(), "a");
     }
 
     #[tokio::test]

@@ -3,7 +3,10 @@
 //! The replica decides that (`replica/outage.rs`), and the driver publishes it here together with
 //! the refusal.
 
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Duration, Instant, timeout_at},
+};
 
 use crate::replica::Outage;
 use quorate_proto::command::v1::Refusal;
@@ -58,6 +61,31 @@ impl Outages {
             }
         }
         core::future::pending().await
+    }
+
+    /// Like [`Outages::wait`] for a current state, but an outage for lack of a leader counts only
+    /// once it has lasted for `leaderless`.
+    pub async fn wait_tolerating(self, leaderless: Duration) -> Refusal {
+        let Some(mut notices) = self.0 else { return core::future::pending().await };
+        let mut until = None;
+        loop {
+            let notice = notices.borrow_and_update().clone();
+            if let Some((outage, refusal)) = notice {
+                let now = Instant::now();
+                if outage != Outage::NoLeader || *until.get_or_insert(now + leaderless) <= now {
+                    return refusal;
+                }
+            } else {
+                until = None;
+            }
+            let changed = match until {
+                Some(until) => timeout_at(until, notices.changed()).await.unwrap_or(Ok(())),
+                None => notices.changed().await,
+            };
+            if changed.is_err() {
+                return core::future::pending().await;
+            }
+        }
     }
 
     /// Runs `work` until the node cannot serve a call with these needs. A result that is ready wins.

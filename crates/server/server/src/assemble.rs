@@ -15,7 +15,7 @@ use crate::{
     join::{self, advertised, join},
     listeners,
     queries::PersistentQueries,
-    registration::Registration,
+    registration::{ETCD_URL_KEY, Registration},
     settings::secure::dialled_hosts,
 };
 use quorate_api::{Api, ApiOptions, Drain};
@@ -98,7 +98,7 @@ struct Limits {
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
     pool: Pool,
-    etcd_progress_interval: Duration,
+    etcd_watches: quorate_etcd::WatchOptions,
 }
 
 impl Server {
@@ -187,7 +187,10 @@ impl Server {
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
             pool,
-            etcd_progress_interval: config.given.etcd_progress_interval,
+            etcd_watches: quorate_etcd::WatchOptions {
+                progress_interval: config.given.etcd_progress_interval,
+                leaderless_timeout: config.given.etcd_leaderless_timeout,
+            },
         };
         let server = Self::serve(bound, node, limits, config.given.slow_request);
         server.leaving.spawn(
@@ -267,8 +270,8 @@ impl Server {
             let reporters = Arc::clone(&reporters);
             clients.push(match adapter {
                 Adapter::Etcd => {
-                    let progress_interval = limits.etcd_progress_interval;
-                    let options = quorate_etcd::Options { health, progress_interval };
+                    let watches = limits.etcd_watches;
+                    let options = quorate_etcd::Options { health, watches };
                     listener.serve(quorate_etcd::Frontend::new(api, reporters, options))
                 }
                 Adapter::Kafka => {
@@ -296,6 +299,7 @@ impl Server {
         leaving.spawn_with("health", move |task| followed.follow(task));
         leaving
             .spawn("registration", once_caught_up(&handle, registration.clone().keep_registered()));
+        leaving.spawn("etcd's URL", once_caught_up(&handle, registration.clone().keep_etcd_url()));
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);
         let queries = PersistentQueries::new(handle.clone(), limits.pool, Arc::clone(&api));
@@ -504,7 +508,7 @@ fn registration(handle: &Handle, addresses: Addresses, config: &ValidConfig) -> 
     let published = adapters.filter_map(|(settings, (adapter, bound))| {
         let address = settings.address(bound.port())?;
         match adapter {
-            Adapter::Etcd => Some(("etcd_url", format!("{scheme}://{address}"))),
+            Adapter::Etcd => Some((ETCD_URL_KEY, format!("{scheme}://{address}"))),
             Adapter::Kafka => Some((KAFKA_ADDRESS_KEY, address)),
             Adapter::Xds => Some(("xds_address", address)),
             Adapter::Flagd | Adapter::Http => None,

@@ -3,32 +3,63 @@
 //! These watches start on this node's state and ask no quorum, so `caught_up` means nothing in
 //! their responses.
 
-use core::{convert::Infallible, future::pending};
+use core::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
 use crate::{
     areas::kv::check_watch,
+    auth::guard::{CallGuard, required_accesses},
     call::Call,
     node::{Api, revision},
     watch::Watch,
 };
+use quorate_net::Tenant;
 use quorate_proto::{
     command::v1::Refusal,
     kv::v1::{WatchRequest, WatchResponse},
 };
 use quorate_replica::{
-    FeedHead,
-    streaming::{Changes, Updates, follow, updates},
+    FeedHead, Needs,
+    streaming::{Changes, Cursor, Guard as _, StreamScope, Updates, follow, for_tenant, updates},
 };
 use quorate_state_machine::{Keyspace, Require, Requires};
-use quorate_types::{KeyRange, Revision};
+use quorate_types::{Duration, KeyRange, Revision};
+
+/// A watch keeps several copies of its range. So it counts as one more stream for each this many bytes
+/// of that.
+const RANGE_BYTES_PER_STREAM: usize = 1 << 10;
+
+/// The most further streams for a range. A longer one is invalid.
+const RANGE_STREAMS_MAX: usize = 16;
 
 /// A watch that starts without a round trip.
 struct LocalWatch {
     request: WatchRequest,
+    /// Set for one of many watches on a stream.
     demand: Option<watch::Receiver<u64>>,
+}
+
+/// Reads past changes only when its caller asks for them. It has no task and no queue, so it needs
+/// none of the memory that the other watches of its stream may hold.
+#[derive(Debug)]
+pub struct Replay {
+    cursor: Cursor<Changes>,
+    guard: CallGuard,
+    tenant: Tenant,
+}
+
+impl Replay {
+    /// The next changes, in a response of the usual size.
+    ///
+    /// # Errors
+    /// If they are compacted or cannot be read, or the caller has lost its permission.
+    pub async fn read(&mut self) -> Result<WatchResponse, Refusal> {
+        let update = for_tenant(self.tenant, self.cursor.next()).await;
+        self.guard.check_intact().await?;
+        update.map(WatchResponse::from)
+    }
 }
 
 impl Requires for LocalWatch {
@@ -47,20 +78,20 @@ impl Watch for LocalWatch {
     ) -> Result<Updates<WatchResponse>, Refusal> {
         let Self { request, demand } = &*self;
         check_watch(request)?;
-        let range = KeyRange::from_wire(&request.key, &request.range_end);
-        let changes =
-            Changes::new(api.node.clone(), Keyspace::User, range).with_prev(request.prev_kv);
-        let after = Revision::new(request.start_revision).previous();
+        let (changes, after) = api.changes(request);
         // Only history knows whether a past revision is compacted; the feed may still have it.
         let mut cursor = if after.value() < api.local_revision()? {
             changes.catching_up(after).confirmed(FeedHead::default())
         } else {
             changes.caught_up(after)
         };
+        let mut scope = api.scope(call);
         if let Some(demand) = demand {
             cursor = cursor.on_demand(demand.clone());
+            // `stream_end` reports outages.
+            scope.needs = Needs::Nothing;
         }
-        Ok(follow(api.scope(call), Vec::new(), cursor, WatchResponse::from))
+        Ok(follow(scope, Vec::new(), cursor, WatchResponse::from))
     }
 }
 
@@ -86,8 +117,9 @@ impl Api {
     }
 
     /// Like [`Api::watch_locally`], for one of many watches on the stream of `call`. The watch
-    /// counts as another stream, and reports its revision once that has reached `demand`. Read a
-    /// split revision to its end before the responses of the others.
+    /// counts as another stream unless it `is_alone` there, and reports its revision once that has
+    /// reached `demand`. Read a split revision to its end before the responses of the others. No
+    /// outage ends the watch, so also read [`Api::stream_end`].
     ///
     /// # Errors
     /// As [`Api::watch`]; `OVERLOADED` at the limit of streams.
@@ -95,6 +127,7 @@ impl Api {
         self: &Arc<Self>,
         request: WatchRequest,
         demand: watch::Receiver<u64>,
+        is_alone: bool,
         mut call: Call,
     ) -> Result<Updates<WatchResponse>, Refusal> {
         let find = || -> Result<_, Refusal> {
@@ -104,14 +137,40 @@ impl Api {
         };
         let (tenant, rights) = self.node.read_intact(call.deadline, find).await?;
         call.tenant = tenant;
-        (call.permit, call.rights) = (Some(call.another_permit()?), Some(rights));
+        call.rights = Some(rights);
+        let for_range = (request.key.len() + request.range_end.len()) / RANGE_BYTES_PER_STREAM;
+        let streams = usize::from(!is_alone) + for_range.min(RANGE_STREAMS_MAX);
+        if streams > 0 {
+            let connection = call.connection.as_ref();
+            call.permit = Some(call.quotas.admit_streams(streams, connection, tenant)?);
+        }
         self.watch(LocalWatch { request, demand: Some(demand) }, call).await
     }
 
-    /// A stream without responses. Its refusal reports when the stream of `call` must end, even if
-    /// that carries no watch.
+    /// Reads the changes of an open watch of `call` again, from the start revision of `request`.
     #[must_use]
-    pub fn stream_end(&self, call: Call) -> Updates<Infallible> {
-        updates(self.guarded_scope(call, Vec::new()), |_| pending())
+    pub fn replay(&self, request: &WatchRequest, call: &Call) -> Replay {
+        let (changes, after) = self.changes(request);
+        Replay {
+            cursor: changes.catching_up(after).confirmed(FeedHead::default()),
+            guard: self.guard(call, None, required_accesses(request)),
+            tenant: call.tenant,
+        }
+    }
+
+    /// The changes that a watch selects, and the revision before its first.
+    fn changes(&self, request: &WatchRequest) -> (Changes, Revision) {
+        let range = KeyRange::from_wire(&request.key, &request.range_end);
+        let changes = Changes::new(self.node.clone(), Keyspace::User, range);
+        (changes.with_prev(request.prev_kv), Revision::new(request.start_revision).previous())
+    }
+
+    /// A stream without responses. Its refusal reports when the stream of `call` must end, even if
+    /// that carries no watch. It outlasts an outage for lack of a leader for `leaderless`.
+    #[must_use]
+    pub fn stream_end(&self, call: Call, leaderless: Duration) -> Updates<Infallible> {
+        let scope = StreamScope { needs: Needs::Nothing, ..self.guarded_scope(call, Vec::new()) };
+        let outage = self.node.outages().wait_tolerating(leaderless);
+        updates(scope, async move |_| Err(outage.await))
     }
 }

@@ -10,7 +10,7 @@ mod election;
 mod event;
 mod group;
 pub mod kafka;
-mod key_watches;
+pub(crate) mod key_watches;
 mod kv;
 pub(crate) mod lease;
 mod lock;

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::{
-    limits::overload::OverloadControl,
+    limits::{overload::OverloadControl, turns::Turns},
     operation::{Class, Kind, Operation},
 };
 use quorate_metrics::Metrics;
@@ -61,7 +61,7 @@ impl Default for Limits {
         Self {
             calls_max: 4_096,
             waits_max: 16_384,
-            streams_max: 16_384,
+            streams_max: 40_960,
             message_bytes_max: 8 << 20,
             buffer_bytes_max: 256 << 20,
             overload_control: OverloadControl::default(),
@@ -80,6 +80,7 @@ pub(crate) struct Quotas {
     exempt: Arc<Quota>,
     reflection: Arc<Quota>,
     unproven_reflection: Arc<Quota>,
+    pub(crate) turns: Turns,
     pub(crate) memory: Arc<ConnectionMemory>,
     /// The size above which a request is refused.
     pub(crate) message_bytes_max: usize,
@@ -105,6 +106,7 @@ impl Quotas {
             exempt: Quota::new(Resource::Exempt, EXEMPT_MAX),
             reflection: Quota::new(Resource::Reflection, REFLECTION_MAX),
             unproven_reflection: Quota::new(Resource::Reflection, REFLECTION_MAX),
+            turns: Turns::new(),
             memory,
             message_bytes_max: limits.message_bytes_max,
             response_bytes_max: limits.buffer_bytes_max / 4,
@@ -129,6 +131,17 @@ impl Quotas {
         let (quota, what) = self.quota_of(kind, class);
         let caller = caller.filter(|_| !matches!(kind, Kind::Read | Kind::Change));
         self.take(&quota.of(caller).for_tenant(tenant), what, class)
+    }
+
+    /// The permit for a watch that counts as this many streams.
+    pub(crate) fn admit_streams(
+        &self,
+        count: usize,
+        caller: Option<&Caller>,
+        tenant: Tenant,
+    ) -> Result<Arc<Permit>, Refusal> {
+        let permit = self.streams.of(caller).for_tenant(tenant).take(count);
+        permit.map(Arc::new).map_err(|full| self.refuse(full, "streams", Class::Keys))
     }
 
     /// Counts the permit of a call against the share of its tenant.
@@ -200,6 +213,16 @@ impl Quotas {
             "calls that wait for a lock",
             Class::Locks,
         )
+    }
+
+    /// The permit for a large read, which waits for its turn and for its client.
+    pub(crate) fn wait_to_read(
+        &self,
+        caller: Option<&Caller>,
+        tenant: Tenant,
+    ) -> Result<Arc<Permit>, Refusal> {
+        let share = self.waits.of(caller).for_tenant(tenant);
+        self.take(&share, "large reads and calls that wait", Class::Lists)
     }
 
     /// The quota for buffered bytes of a connection.
@@ -297,8 +320,8 @@ mod tests {
         let greedy = Caller::default();
         for (kind, class, share) in [
             (Kind::Wait, Class::Locks, 4_096),
-            (Kind::Stream, Class::Keys, 4_096),
-            (Kind::Stream, Class::Sessions, 4_096),
+            (Kind::Stream, Class::Keys, 10_240),
+            (Kind::Stream, Class::Sessions, 10_240),
             (Kind::Exempt, Class::Keys, 2_048),
         ] {
             let take =

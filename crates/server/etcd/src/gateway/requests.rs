@@ -1,7 +1,8 @@
 //! Converts the JSON objects of a request's body into gRPC messages.
 //!
 //! A parsed object takes hundreds of times the memory of `{},`. So each object is bounded in bytes,
-//! elements and depth, and counted against the memory quota, before it is parsed.
+//! elements and depth, and counted against the memory quota, before it is parsed. As in etcd, the first
+//! object may be `null`, base64 may have line breaks, and other bytes after an object are ignored.
 
 use std::mem;
 
@@ -20,7 +21,8 @@ use quorate_listener::{PREFIX_BYTES, too_large};
 use quorate_net::Permit;
 use quorate_proto::{command::v1::Reason, refusal};
 
-/// The most objects, lists and commas in an object. The largest transaction with all fields has 15,400.
+/// The most objects, lists and commas in an object. The largest transaction that a node accepts has
+/// 15,400 with all fields.
 pub(super) const ELEMENTS_MAX: usize = 20_000;
 
 /// The most that a parsed element takes, in bytes.
@@ -28,6 +30,8 @@ const ELEMENT_BYTES: usize = 1 << 10;
 
 /// The most nested objects and lists. Each level of a transaction has three.
 pub(super) const DEPTH_MAX: usize = 64;
+
+const NULL: &[u8] = b"null";
 
 /// The body of the gRPC call for this body with JSON. It reads nothing before it is polled.
 pub(super) fn messages(body: Body, rpc: &MethodDescriptor, memory: Memory) -> Body {
@@ -55,14 +59,11 @@ struct Reader {
 
 impl Reader {
     async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, Status> {
-        let mut object = self.object().await?;
-        while !self.streams && self.has_sent && object.is_some() {
-            object = self.object().await?;
-        }
+        let object = self.object().await?;
         let message = match object {
             Some(object) => {
                 let (request, memory) = (self.request.clone(), self.memory.clone());
-                let parsed = convert(object.text.len(), move || object.parse(request, &memory));
+                let parsed = convert(object.text.len(), move || object.parse(&request, &memory));
                 parsed.await.map_err(body_error)?
             }
             None if self.streams || self.has_sent => return Ok(None),
@@ -72,21 +73,45 @@ impl Reader {
         Ok(Some((Frame::data(message), self)))
     }
 
-    /// The next whole object; `None` at the end of the body.
+    /// The next whole object; `None` at the end of the requests.
     async fn object(&mut self) -> Result<Option<Object>, Status> {
-        let mut object = Object::default();
+        let first = loop {
+            let blank = self.rest.len() - self.rest.trim_ascii_start().len();
+            self.rest.advance(blank);
+            if let Some(first) = self.rest.first() {
+                break *first;
+            }
+            if !self.receive().await? {
+                return Ok(None);
+            }
+        };
+        if self.has_sent && !(self.streams && first == b'{') {
+            // The body is read to its end, so that the connection can take another request.
+            while self.receive().await? {}
+            return Ok(None);
+        }
+        let mut object = Object { is_null: first == NULL[0], ..Object::default() };
+        if first != b'{' && !object.is_null {
+            return Err(body_error(invalid("the body must consist of JSON objects")));
+        }
         while !object.read(&mut self.rest, &self.memory).map_err(body_error)? {
-            let Some(frame) = self.body.frame().await.transpose()? else {
-                self.body = Body::empty();
-                return match object.depth {
-                    0 => Ok(None),
-                    _ => Err(body_error(invalid("the body ends within a JSON object"))),
-                };
-            };
-            // The trailers of a request are ignored.
-            self.rest = frame.into_data().unwrap_or_default();
+            if !self.receive().await? {
+                return Err(body_error(invalid("the body ends within a JSON object")));
+            }
         }
         Ok(Some(object))
+    }
+
+    /// Replaces the rest with the next data. Returns `false` at the end of the body.
+    async fn receive(&mut self) -> Result<bool, Status> {
+        self.rest = Bytes::new();
+        let Some(frame) = self.body.frame().await.transpose()? else {
+            self.body = Body::empty();
+            return Ok(false);
+        };
+        // The trailers of a request are ignored.
+        self.rest = frame.into_data().unwrap_or_default();
+        Ok(true)
     }
 }
 
@@ -97,7 +122,9 @@ struct Object {
     held: Option<Permit>,
     elements: usize,
     depth: usize,
-    is_too_deep: bool,
+    deepest: usize,
+    /// Whether the text begins like `null`.
+    is_null: bool,
     in_string: bool,
     is_escaped: bool,
 }
@@ -105,16 +132,12 @@ struct Object {
 impl Object {
     /// Takes its part of `data`, and returns whether it is complete.
     fn read(&mut self, data: &mut Bytes, memory: &Memory) -> Result<bool, Refusal> {
-        if self.depth == 0 {
-            let blank = data.len() - data.trim_ascii_start().len();
-            data.advance(blank);
-            if data.first().is_some_and(|first| *first != b'{') {
-                return Err(invalid("the body must consist of JSON objects"));
-            }
-        }
-        let last = data.iter().position(|byte| self.ends_with(*byte));
+        let last = match self.is_null {
+            true => Some(NULL.len() - self.text.len() - 1).filter(|last| *last < data.len()),
+            false => data.iter().position(|byte| self.ends_with(*byte)),
+        };
         let part = data.split_to(last.map_or(data.len(), |last| last + 1));
-        if self.elements > ELEMENTS_MAX || self.is_too_deep {
+        if self.elements > ELEMENTS_MAX || self.deepest > DEPTH_MAX {
             let message = format!(
                 "the JSON has more than {ELEMENTS_MAX} elements or {DEPTH_MAX} levels; split it \
                  into smaller requests"
@@ -143,7 +166,7 @@ impl Object {
             b'{' | b'[' => {
                 self.elements += 1;
                 self.depth += 1;
-                self.is_too_deep |= self.depth > DEPTH_MAX;
+                self.deepest = self.deepest.max(self.depth);
             }
             b'}' | b']' => self.depth -= 1,
             b',' => self.elements += 1,
@@ -153,15 +176,23 @@ impl Object {
     }
 
     /// The gRPC message, with its prefix.
-    fn parse(mut self, request: MessageDescriptor, memory: &Memory) -> Result<Bytes, Refusal> {
+    fn parse(mut self, request: &MessageDescriptor, memory: &Memory) -> Result<Bytes, Refusal> {
         if self.held.is_some() {
             // The text, its decoded values, and their encoding.
             let bytes = 3 * self.text.len() + self.elements * ELEMENT_BYTES;
             memory.hold_request(&mut self.held, bytes)?;
         }
         let options = DeserializeOptions::new().deny_unknown_fields(false);
-        let mut json = serde_json::Deserializer::from_slice(&self.text);
-        let message = DynamicMessage::deserialize_with_options(request, &mut json, &options)
+        let parse = |text: &[u8]| {
+            let mut json = serde_json::Deserializer::from_slice(text);
+            DynamicMessage::deserialize_with_options(request.clone(), &mut json, &options)
+        };
+        let message = parse(if self.text == NULL { b"{}" } else { &self.text[..] })
+            // A valid request stays as it is, because a password may have line breaks too.
+            .or_else(|error| match remove_line_breaks(&mut self.text) {
+                true => parse(&self.text),
+                false => Err(error),
+            })
             // An error may quote a whole value.
             .map_err(|error| invalid(format!("invalid JSON: {:.200}", error.to_string())))?;
         let length = message.encoded_len();
@@ -171,6 +202,24 @@ impl Object {
         message.encode_raw(&mut framed);
         Ok(framed.into())
     }
+}
+
+/// Removes the escapes `\n` and `\r` from JSON, and returns whether it had any.
+fn remove_line_breaks(text: &mut Vec<u8>) -> bool {
+    let (mut kept, mut is_escaped) = (0, false);
+    for index in 0..text.len() {
+        let byte = text[index];
+        if is_escaped && matches!(byte, b'n' | b'r') {
+            kept -= 1;
+        } else {
+            text[kept] = byte;
+            kept += 1;
+        }
+        is_escaped = !is_escaped && byte == b'\\';
+    }
+    let had_any = kept < text.len();
+    text.truncate(kept);
+    had_any
 }
 
 fn invalid(message: impl Into<String>) -> Refusal {

@@ -1,16 +1,16 @@
 //! Converts the response of a gRPC call into an HTTP response with JSON.
 //!
 //! The JSON is written straight from the encoded message, because a reflected message takes fifty times
-//! its memory. Its size is computed first, and counted against the memory quota until it is sent.
-//! Each message of a stream is one line and one chunk, since some clients parse chunk by chunk.
+//! its memory. It counts against the memory quota until it is sent. Each message of a stream is one
+//! line and one chunk, since some clients parse chunk by chunk. A large message is converted in pieces,
+//! as fast as the client reads. An error within it breaks the body.
 
 use std::fmt::{self, Write};
 
-use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream, try_unfold},
+    Stream, StreamExt as _, TryStreamExt as _,
+    stream::{self, try_unfold},
 };
 use http::{
     HeaderMap, HeaderValue, Response,
@@ -18,19 +18,24 @@ use http::{
 };
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use prost::encoding::decode_varint;
-use prost_reflect::{Kind, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use serde_json::{Value, json};
 use tonic::{Code, Status, body::Body};
 
-use super::work::convert;
+use super::{transcoder::Transcoder, work::convert};
 use crate::status::status;
 use quorate_api::{Memory, Refusal};
 use quorate_listener::{PREFIX_BYTES, counted, http_code};
 use quorate_net::Permit;
 use quorate_proto::{command::v1::Reason, refusal};
 
-/// The HTTP response for the response of an RPC. It waits for the first message, because a refusal in
+/// The size of the pieces of a large message. A unary response is large if it has several.
+pub(super) const PIECE_BYTES: usize = 64 << 10;
+
+/// The largest message of a stream that is sent as one chunk.
+const LINE_BYTES_MAX: usize = 8 << 20;
+
+/// The HTTP response for the response of an RPC. It waits for the first chunk, because a refusal in
 /// its place decides the status code.
 pub(super) async fn respond(
     response: Response<Body>,
@@ -38,14 +43,30 @@ pub(super) async fn respond(
     memory: Memory,
 ) -> Response<Body> {
     let (head, body) = response.into_parts();
-    let refused = outcome(&head.headers).err();
-    let reader = Reader { refused, body, rest: Bytes::new(), response: rpc.output(), memory };
-    if !rpc.is_server_streaming() {
-        return reader.only().await.map_or_else(|status| error(&status), ok);
+    let streams = rpc.is_server_streaming();
+    let mut reader = Reader {
+        refused: outcome(&head.headers).err(),
+        body,
+        rest: Bytes::new(),
+        response: rpc.output(),
+        streams,
+        memory,
+        large: None,
+    };
+    let first = reader.chunk().await;
+    match first {
+        Err(status) if streams => {
+            refused(&status, chunked(stream::iter([Ok(error_line(&status))])))
+        }
+        Err(status) => error(&status),
+        Ok(None) if streams => with_json(chunked(stream::empty())),
+        Ok(None) => error(&cut()),
+        Ok(Some(json)) if !reader.has_more() => ok(json),
+        Ok(Some(first)) => {
+            let rest = try_unfold(Some(reader), next_chunk);
+            with_json(chunked(stream::iter([Ok(first)]).chain(rest)))
+        }
     }
-    let mut lines = reader.lines();
-    let first = lines.next().await;
-    streamed(first, lines)
 }
 
 /// The response to a call that has failed.
@@ -58,20 +79,24 @@ pub(super) fn ok(json: Bytes) -> Response<Body> {
     with_json(Body::new(Full::new(json)))
 }
 
-type Line = Result<Bytes, Status>;
-
-fn streamed(first: Option<Line>, rest: BoxStream<'static, Line>) -> Response<Body> {
-    let refusal = first.clone().and_then(Result::err);
-    let frames = stream::iter(first).chain(rest).map(|line: Line| {
-        let error =
-            |status: Status| Bytes::from(format!("{}\n", json!({ "error": described(&status) })));
-        Ok::<_, Status>(Frame::data(line.unwrap_or_else(error)))
-    });
-    let body = Body::new(StreamBody::new(frames));
-    match refusal {
-        Some(status) => refused(&status, body),
-        None => with_json(body),
+/// A chunk after the first. Only an error between two messages can be reported in a line.
+async fn next_chunk(reader: Option<Reader>) -> Result<Option<(Bytes, Option<Reader>)>, Status> {
+    let Some(mut reader) = reader.filter(Reader::has_more) else { return Ok(None) };
+    let is_within_message = reader.large.is_some();
+    let chunk = reader.chunk().await;
+    match chunk {
+        Ok(chunk) => Ok(chunk.map(|chunk| (chunk, Some(reader)))),
+        Err(status) if is_within_message => Err(status),
+        Err(status) => Ok(Some((error_line(&status), None))),
     }
+}
+
+fn chunked(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Body {
+    Body::new(StreamBody::new(chunks.map_ok(Frame::data)))
+}
+
+fn error_line(status: &Status) -> Bytes {
+    format!("{}\n", json!({ "error": described(status) })).into()
 }
 
 fn with_json(body: Body) -> Response<Body> {
@@ -111,32 +136,64 @@ struct Reader {
     /// What was taken from the body after the last message.
     rest: Bytes,
     response: MessageDescriptor,
+    /// Whether the RPC has a stream of responses.
+    streams: bool,
     memory: Memory,
+    large: Option<LargeMessage>,
+}
+
+/// A message of which only some pieces were converted.
+struct LargeMessage {
+    transcoder: Transcoder,
+    /// The bytes that the transcoder could not use yet.
+    unused: Vec<u8>,
+    /// How many bytes were not taken from the body yet.
+    left: usize,
+    /// Covers the piece that is arriving.
+    _held: Permit,
 }
 
 impl Reader {
-    async fn only(mut self) -> Result<Bytes, Status> {
-        let message = self.message().await?;
-        // The trailers end the call, and its metrics have their status.
-        self.message().await?;
-        self.json(message.ok_or_else(cut)?, ["", ""]).await
+    /// Whether a chunk may follow the one that was returned.
+    const fn has_more(&self) -> bool {
+        self.streams || self.large.is_some()
     }
 
-    fn lines(self) -> BoxStream<'static, Line> {
-        Box::pin(try_unfold(self, Self::line))
-    }
-
-    async fn line(mut self) -> Result<Option<(Bytes, Self)>, Status> {
-        let Some(message) = self.message().await? else { return Ok(None) };
-        let line = self.json(message, ["{\"result\":", "}\n"]).await?;
-        Ok(Some((line, self)))
-    }
-
-    async fn message(&mut self) -> Result<Option<Vec<u8>>, Status> {
+    /// The JSON of the next message or piece; `None` if the call has succeeded before a message.
+    async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
+        if let Some(large) = self.large.take() {
+            return self.piece(large, "").await.map(Some);
+        }
         self.refused.take().map_or(Ok(()), Err)?;
         let Some(prefix) = self.take(PREFIX_BYTES).await? else { return Ok(None) };
         let length = prefix[1..].iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
-        self.take(length).await?.ok_or_else(cut).map(Some)
+        let whole_bytes_max = if self.streams { LINE_BYTES_MAX } else { PIECE_BYTES };
+        if length <= whole_bytes_max {
+            return self.whole(length).await.map(Some);
+        }
+        let large = LargeMessage {
+            transcoder: Transcoder::new(self.response.clone(), length),
+            unused: Vec::new(),
+            left: length,
+            _held: self.count(PIECE_BYTES)?,
+        };
+        let [before, _] = self.around();
+        self.piece(large, before).await.map(Some)
+    }
+
+    /// The texts before and after the JSON of a message.
+    const fn around(&self) -> [&'static str; 2] {
+        if self.streams { ["{\"result\":", "}\n"] } else { ["", ""] }
+    }
+
+    /// The next bytes of a message. The last ones of a unary response wait for the trailers, which may
+    /// have an error, and give the call's metrics their status.
+    async fn content(&mut self, count: usize, is_last: bool) -> Result<Vec<u8>, Status> {
+        let content = self.take(count).await?.ok_or_else(cut)?;
+        if is_last && !self.streams {
+            self.take(PREFIX_BYTES).await?;
+        }
+        Ok(content)
     }
 
     /// The next bytes; `None` if the call has succeeded before them.
@@ -156,21 +213,25 @@ impl Reader {
         Ok(Some(taken))
     }
 
-    /// The JSON of a message, between two texts.
-    async fn json(&mut self, message: Vec<u8>, around: [&'static str; 2]) -> Result<Bytes, Status> {
+    /// The JSON of a message with this many bytes. Its size is counted before it is written.
+    async fn whole(&mut self, length: usize) -> Result<Bytes, Status> {
         let (response, memory) = (self.response.clone(), self.memory.clone());
-        let waiting = hold(&memory, message.len()).map_err(status)?;
-        let text = convert(message.len(), move || {
-            let malformed = |fmt::Error| refusal(Reason::Internal, "a response has no JSON form");
-            let mut size = Size(around[0].len() + around[1].len());
-            write(&mut size, &response, &message).map_err(malformed)?;
+        let [before, after] = self.around();
+        let waiting = hold(&memory, length).map_err(status)?;
+        let message = self.content(length, true).await?;
+        let text = convert(length, move || {
+            let write = |out: &mut dyn Write| {
+                Transcoder::new(response.clone(), length).write(out, &message).map_err(malformed)
+            };
+            let mut size = Size(before.len() + after.len());
+            write(&mut size)?;
             // One permit may be larger than the connection's share, but not a second one.
             drop(waiting);
-            let held = hold(&memory, size.0 + message.len())?;
+            let held = hold(&memory, size.0 + length)?;
             let mut text = String::with_capacity(size.0);
-            text += around[0];
-            write(&mut text, &response, &message).map_err(malformed)?;
-            text += around[1];
+            text += before;
+            write(&mut text)?;
+            text += after;
             Ok(match held {
                 Some(mut held) => counted(text.into(), held.split(size.0)),
                 None => text.into(),
@@ -178,6 +239,36 @@ impl Reader {
         });
         text.await.map_err(status)
     }
+
+    /// The JSON of the next piece, after a text.
+    async fn piece(&mut self, mut large: LargeMessage, before: &str) -> Result<Bytes, Status> {
+        let count = large.left.min(PIECE_BYTES);
+        large.left -= count;
+        let piece = self.content(count, large.left == 0).await?;
+        let after = if large.left == 0 { self.around()[1] } else { "" };
+        let mut text = before.to_owned();
+        let converted = convert(count, move || {
+            large.unused.extend(piece);
+            let used = large.transcoder.write(&mut text, &large.unused).map_err(malformed)?;
+            large.unused = large.unused.split_off(used);
+            text += after;
+            text.shrink_to_fit();
+            Ok((large, text))
+        });
+        let (large, text) = converted.await.map_err(status)?;
+        self.large = (large.left > 0).then_some(large);
+        let held = self.count(text.len())?;
+        Ok(counted(text.into(), held))
+    }
+
+    /// Counts a piece even above a quota. The call's own parts wait for memory, or are refused.
+    fn count(&self, bytes: usize) -> Result<Permit, Status> {
+        self.memory.clone().in_parts().hold_response(bytes).map_err(status)
+    }
+}
+
+fn malformed(_: fmt::Error) -> Refusal {
+    refusal(Reason::Internal, "a response has no JSON form")
 }
 
 fn hold(memory: &Memory, bytes: usize) -> Result<Option<Permit>, Refusal> {
@@ -196,48 +287,4 @@ impl Write for Size {
         self.0 += text.len();
         Ok(())
     }
-}
-
-/// Writes a message that prost has encoded: it omits defaults, and keeps the elements of a list together.
-/// Only the types that etcd's responses have are known.
-pub(super) fn write(
-    out: &mut dyn Write,
-    descriptor: &MessageDescriptor,
-    mut message: &[u8],
-) -> fmt::Result {
-    out.write_char('{')?;
-    let (mut previous, mut in_list) = (0, false);
-    while !message.is_empty() {
-        let key = decode_varint(&mut message).map_err(|_| fmt::Error)?;
-        let number = decode_varint(&mut message).map_err(|_| fmt::Error)?;
-        let length = if key & 7 == 0 { 0 } else { number as usize };
-        let content = message.split_off(..length).ok_or(fmt::Error)?;
-        let field = descriptor.get_field((key >> 3) as u32).ok_or(fmt::Error)?;
-        let continues = key == previous;
-        if in_list && !continues {
-            out.write_char(']')?;
-        }
-        if previous != 0 {
-            out.write_char(',')?;
-        }
-        (previous, in_list) = (key, field.is_list());
-        if !continues {
-            write!(out, "\"{}\":{}", field.name(), if in_list { "[" } else { "" })?;
-        }
-        match field.kind() {
-            Kind::Bool => write!(out, "{}", number != 0),
-            Kind::Uint32 => write!(out, "{number}"),
-            Kind::Uint64 => write!(out, "\"{number}\""),
-            Kind::Int64 => write!(out, "\"{}\"", number.cast_signed()),
-            Kind::Enum(values) => match values.get_value(number as i32) {
-                Some(value) => write!(out, "\"{}\"", value.name()),
-                None => write!(out, "{}", number as i32),
-            },
-            Kind::String => write!(out, "{}", Value::from(String::from_utf8_lossy(content))),
-            Kind::Bytes => write!(out, "\"{}\"", Base64Display::new(content, &STANDARD)),
-            Kind::Message(inner) => write(out, &inner, content),
-            _ => Err(fmt::Error),
-        }?;
-    }
-    out.write_str(if in_list { "]}" } else { "}" })
 }

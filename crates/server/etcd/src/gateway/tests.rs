@@ -12,11 +12,13 @@ use prost_reflect::{
 use tonic::{Status, body::Body};
 
 use super::{
+    Fact,
     call::metadata,
     page,
     requests::{DEPTH_MAX, ELEMENTS_MAX, messages},
-    responses::{respond, write},
+    responses::{PIECE_BYTES, respond},
     routes::{ROUTES, describe, rpc_at},
+    transcoder::Transcoder,
 };
 use crate::{methods::METHODS, status};
 use quorate_api::{Admission, Drain, Limits, Memory};
@@ -106,15 +108,21 @@ async fn requests_are_read_in_all_forms_that_clients_send() {
     for json in [
         r#"{"key":"YQ==","lease":"-7","prev_kv":true}"#,
         r#" {"key":"YQ","lease":-7,"prevKv":true,"value":null,"new":["}\"{\\",{}]} {"key":5}"#,
+        r#"{"key":"Y\r\nQ==\n","lease":"-7","prev_kv":true,"new":"\\n"}} and more"#,
     ] {
         assert_eq!(converted("/v3/kv/put", json).await, Ok(framed(std::slice::from_ref(&put))));
     }
-    assert_eq!(converted("/v3/cluster/member/list", "\n").await, Ok(vec![0; PREFIX_BYTES]));
+    for json in ["\n", " null\n", "{}}"] {
+        assert_eq!(converted("/v3/cluster/member/list", json).await, Ok(vec![0; PREFIX_BYTES]));
+    }
+    let login = pb::AuthenticateRequest { name: String::new(), password: "a\nb".into() };
+    let unchanged = converted("/v3/auth/authenticate", r#"{"password":"a\nb"}"#).await;
+    assert_eq!(unchanged, Ok(framed(&[login])));
     let renewals = [1, 2].map(|id| pb::LeaseKeepAliveRequest { id });
-    let several = converted("/v3/lease/keepalive", "{\"ID\":1}\n{\"ID\":\"2\"}\n").await;
+    let several = converted("/v3/lease/keepalive", "{\"ID\":1}\n{\"ID\":\"2\"}\nmore{").await;
     assert_eq!(several, Ok(framed(&renewals)));
     assert_eq!(converted("/v3/watch", "").await, Ok(Vec::new()));
-    for json in ["[]", "null", "{", r#"{"key":5}"#, r#"{"key":"*"}"#, "{]", "{}}"] {
+    for json in ["[]", "nul", "none", "{", r#"{"key":5}"#, r#"{"key":"*"}"#, "{]"] {
         assert_eq!(converted("/v3/kv/put", json).await, Err(Reason::InvalidArgument), "{json}");
     }
 }
@@ -152,9 +160,9 @@ fn filled(descriptor: &MessageDescriptor, variant: usize, depth: usize) -> Dynam
             Kind::Int64 => Value::I64(-1),
             Kind::Enum(_) => Value::EnumNumber(variant as i32),
             Kind::String => Value::String("\"ä\n".to_owned()),
-            Kind::Bytes => Value::Bytes(Bytes::from_static(&[0xfb, 0xff])),
+            Kind::Bytes => Value::Bytes(Bytes::from_static(&[0xfb, 0xff, 0, 1, 2])),
             Kind::Message(inner) => Value::Message(filled(&inner, variant, depth - 1)),
-            other => panic!("`write` does not know {other:?}"),
+            other => panic!("the transcoder does not know {other:?}"),
         };
         let value = if field.is_list() { Value::List(vec![value; 2]) } else { value };
         message.set_field(&field, value);
@@ -163,16 +171,26 @@ fn filled(descriptor: &MessageDescriptor, variant: usize, depth: usize) -> Dynam
 }
 
 #[test]
-fn each_response_is_written_as_reflection_would_write_it() {
+fn each_response_is_written_as_reflection_would_write_it_however_its_bytes_arrive() {
     let options = SerializeOptions::new().use_proto_field_name(true);
     for response in ROUTES.iter().filter_map(|(_, rpc)| describe(rpc)).map(|rpc| rpc.output()) {
         for variant in 0..=4 {
             let message = filled(&response, variant, 5);
             let mut expected = serde_json::Serializer::new(Vec::new());
             message.serialize_with_options(&mut expected, &options).unwrap();
-            let mut written = String::new();
-            write(&mut written, &response, &message.encode_to_vec()).unwrap();
-            assert_eq!(written, String::from_utf8(expected.into_inner()).unwrap());
+            let expected = String::from_utf8(expected.into_inner()).unwrap();
+            let encoded = message.encode_to_vec();
+            for piece in [usize::MAX, 7, 1] {
+                let mut transcoder = Transcoder::new(response.clone(), encoded.len());
+                let (mut written, mut unused) = (String::new(), Vec::new());
+                for piece in encoded.chunks(piece).chain([&[][..]]) {
+                    unused.extend(piece);
+                    let used = transcoder.write(&mut written, &unused).unwrap();
+                    unused.drain(..used);
+                    assert!(unused.len() < 20);
+                }
+                assert_eq!(written, expected);
+            }
         }
     }
 }
@@ -208,12 +226,33 @@ async fn a_response_counts_against_the_memory_until_it_is_read() {
         let grpc = Response::new(body(&range, 16 << 10, Some(Status::ok(""))));
         respond(grpc, rpc.clone(), memory.clone()).await
     };
-    let unread = response(200_000).await;
-    assert_eq!(unread.status(), 200, "one may be larger than the connection's share");
-    assert_eq!(response(10_000).await.status(), 429);
+    let unread = [response(60_000).await, response(60_000).await];
+    assert!(unread.iter().all(|response| response.status() == 200));
+    assert_eq!(response(60_000).await.status(), 429, "it fits, but not with its JSON");
     drop(unread);
-    assert_eq!(response(10_000).await.status(), 200);
-    assert_eq!(response(500_000).await.status(), 429, "it fits, but not with its JSON");
+    assert_eq!(response(60_000).await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_response_above_the_memory_is_sent_in_pieces_and_a_late_error_breaks_it() {
+    let (rpc, memory) = rpc("/v3/kv/range");
+    let kv = KeyValue { value: vec![0; 600_000].into(), ..Default::default() };
+    let range = framed(&[pb::RangeResponse { kvs: vec![kv; 2], count: 2, ..Default::default() }]);
+    let response = async |bytes: &[u8], status: Status| {
+        respond(Response::new(body(bytes, 10_000, Some(status))), rpc.clone(), memory.clone()).await
+    };
+    let (code, pieces) = chunks(response(&range, Status::ok("")).await).await;
+    assert!(code == 200 && pieces.iter().all(|piece| piece.len() < 2 * PIECE_BYTES));
+    let kv = format!(r#"{{"value":"{}"}}"#, "A".repeat(800_000));
+    let is_equal = pieces.concat() == format!(r#"{{"kvs":[{kv},{kv}],"count":"2"}}"#);
+    assert!(is_equal);
+
+    let failure = || Status::unavailable("no");
+    assert_eq!(response(&range[..100], failure()).await.status(), 503);
+    let start = &range[..2 * PIECE_BYTES];
+    for (bytes, status) in [(start, failure()), (start, Status::ok("")), (&range[..], failure())] {
+        assert!(response(bytes, status).await.into_body().collect().await.is_err());
+    }
 }
 
 #[tokio::test]
@@ -224,14 +263,27 @@ async fn the_pages_follow_readiness_and_liveness_needs_no_leader() {
         health.reporter("leader", Options { thresholds, ..Options::default() }).unwrap();
     let get = async |path: &str, knows_leader: bool| {
         let request = Request::get(path).body(Body::empty()).unwrap();
-        let (code, text) = chunks(page(&request, &health, || knows_leader).unwrap()).await;
+        let holds = |fact| fact == Fact::IsIntact || (fact == Fact::KnowsLeader && knows_leader);
+        let (code, text) = chunks(page(&request, &health, holds).unwrap()).await;
         format!("{code} {}", text.concat())
     };
     let healthy = r#"200 {"health":"true","reason":""}"#;
     leader.report(Outcome::passing());
     assert_eq!(get("/health", true).await, healthy);
     assert_eq!(get("/readyz?verbose", true).await, "200 [+]leader ok\nok\n");
+    let linearizable = get("/readyz/linearizable_read?verbose", true).await;
+    assert_eq!(linearizable, "200 [+]linearizable_read ok\nok\n");
+    assert!(get("/readyz/non_learner", true).await.starts_with("503 [-]non_learner failed"));
     leader.report(Outcome::failing("none"));
+    assert!(get("/readyz/linearizable_read", false).await.starts_with("503 "));
+    for path in [
+        "/livez/serializable_read",
+        "/readyz/serializable_read",
+        "/readyz/data_corruption",
+        "/readyz?exclude=linearizable_read",
+    ] {
+        assert_eq!(get(path, false).await, "200 ok\n");
+    }
     assert_eq!(get("/health", false).await, r#"503 {"health":"false","reason":"RAFT NO LEADER"}"#);
     assert_eq!(get("/readyz", false).await, "503 [-]leader failed: none\n");
     assert_eq!(get("/health?exclude=NOSPACE&serializable=true", false).await, healthy);

@@ -2,8 +2,10 @@
 //!
 //! Each watch is a stream of the request layer, with its own task, permit and guard. This file reads
 //! them in turn, as fast as the client reads; `multiplexer.rs` decides what is sent. An idle watch
-//! costs nothing here.
+//! costs nothing here. As in etcd, a stream without `hasleader` outlasts the lack of a leader, but only
+//! for a limited time.
 
+mod large;
 mod multiplexer;
 
 use core::{
@@ -24,25 +26,23 @@ use tokio::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use self::multiplexer::{Multiplexer, header_revision, start_after};
+use self::{
+    large::{LargeResponse, event},
+    multiplexer::{LargeRevision, Multiplexer, Output, header_revision, start_after},
+};
 use crate::{
-    convert::key_value,
+    protocol::requires_leader,
     status::status,
-    translator::{Responses, Translator, parts, streamed},
+    translator::{Responses, Translator, parts},
 };
 use quorate_api::{Call, Memory, Refusal, Updates};
-use quorate_etcd_proto::{
-    etcdserverpb::{
-        WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
-        watch_server::Watch,
-    },
-    mvccpb::{Event, event::EventType},
+use quorate_etcd_proto::etcdserverpb::{
+    WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+    watch_server::Watch,
 };
+use quorate_listener::{StreamPart, streamed_parts};
 use quorate_net::Permit;
-use quorate_proto::{
-    command::v1::Reason,
-    kv::v1::{self as native, kv_event::Kind},
-};
+use quorate_proto::{command::v1::Reason, kv::v1 as native};
 use quorate_types::Duration;
 
 /// How long changes wait for a progress notice.
@@ -56,12 +56,16 @@ impl Watch for Translator {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        let leaderless = match requires_leader(request.metadata().as_ref()) {
+            true => Duration::ZERO,
+            false => self.watches.leaderless_timeout,
+        };
         let (call, requests) = parts(request);
-        let watches = Box::new(Watches::new(self.clone(), call, requests));
+        let watches = Box::new(Watches::new(self.clone(), call, requests, leaderless));
         let responses = stream::try_unfold(watches, |mut watches| async move {
             watches.respond().await.map(|response| Some((response, watches)))
         });
-        Ok(streamed(responses))
+        Ok(streamed_parts(responses))
     }
 }
 
@@ -73,7 +77,9 @@ struct Watches {
     /// The watches continue after the last request.
     has_requests: bool,
     end: Updates<Infallible>,
-    multiplexer: Multiplexer<AbortOnDrop>,
+    multiplexer: Multiplexer<OpenWatch>,
+    /// The response that has begun; nothing else happens until it is complete.
+    large: Option<Box<LargeResponse>>,
     /// A source joins the back of this queue after each update, so that none starves the others.
     sources: FuturesUnordered<StreamFuture<Source>>,
     /// The source that is in the middle of a revision; no other is read meanwhile.
@@ -101,28 +107,37 @@ impl Stream for Source {
     }
 }
 
-/// Ends a source with its watch.
-struct AbortOnDrop(AbortHandle);
+/// Ends its source when it is dropped.
+struct OpenWatch {
+    request: native::WatchRequest,
+    source: AbortHandle,
+}
 
-impl Drop for AbortOnDrop {
+impl Drop for OpenWatch {
     fn drop(&mut self) {
-        self.0.abort();
+        self.source.abort();
     }
 }
 
 impl Watches {
-    fn new(translator: Translator, call: Call, requests: Streaming<WatchRequest>) -> Self {
-        let interval = translator.progress_interval;
+    fn new(
+        translator: Translator,
+        call: Call,
+        requests: Streaming<WatchRequest>,
+        leaderless: Duration,
+    ) -> Self {
+        let interval = translator.watches.progress_interval;
         let mut ticks = interval_at(Instant::now() + interval, interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            end: translator.api.stream_end(call.clone()),
+            end: translator.api.stream_end(call.clone(), leaderless),
             memory: Memory::of(&call),
             translator,
             call,
             requests,
             has_requests: true,
             multiplexer: Multiplexer::new(),
+            large: None,
             sources: FuturesUnordered::new(),
             split: None,
             demand: watch::Sender::new(0),
@@ -132,20 +147,35 @@ impl Watches {
         }
     }
 
-    /// Waits for the next response.
-    async fn respond(&mut self) -> Result<WatchResponse, Status> {
+    /// Waits for the next response, or for the next part of a large one.
+    async fn respond(&mut self) -> Result<StreamPart<WatchResponse>, Status> {
+        if let Some(mut large) = self.large.take() {
+            // Boxed, so that an idle stream stays small.
+            let bytes = Box::pin(large.read()).await?;
+            self.large = (!large.is_complete()).then_some(large);
+            return Ok(StreamPart::Encoded(bytes));
+        }
         loop {
             if self.multiplexer.gathered_bytes() == 0 {
                 self.gathered = None;
             }
-            if let Some(mut response) = self.multiplexer.next_response() {
-                response.header =
-                    self.translator.header(header_revision(&response).cast_unsigned());
-                return Ok(response);
+            match self.multiplexer.next_output() {
+                Some(Output::Response(mut response)) => {
+                    response.header =
+                        self.translator.header(header_revision(&response).cast_unsigned());
+                    return Ok(StreamPart::Message(response));
+                }
+                Some(Output::Large(large)) => return self.begin(large).map(StreamPart::Encoded),
+                None => {}
             }
             let bytes = self.multiplexer.gathered_bytes();
             if let Err(refusal) = self.memory.hold_gathered(&mut self.gathered, bytes) {
-                self.shed(refusal)?;
+                // The multiplexer has gathered more than the connection may hold now.
+                if !self.multiplexer.is_holding() {
+                    // Clients resume after this status.
+                    return Err(Status::unavailable(refusal.message));
+                }
+                self.multiplexer.release();
             } else if self.multiplexer.is_round_due() {
                 let revision = self.revision()?;
                 self.multiplexer.begin_round(revision);
@@ -153,6 +183,19 @@ impl Watches {
                 self.take_input().await?;
             }
         }
+    }
+
+    /// Begins the response for a large revision, and returns its first bytes.
+    fn begin(&mut self, large: LargeRevision) -> Result<Vec<u8>, Status> {
+        let watch = self.multiplexer.source(large.id).expect("no input has ended the watch");
+        let start_revision = large.revision.cast_unsigned();
+        let request = native::WatchRequest { start_revision, ..watch.request.clone() };
+        let replay = self.translator.api.replay(&request, &self.call);
+        let header = self.translator.header(start_revision);
+        let head = WatchResponse { header, watch_id: large.id, ..WatchResponse::default() };
+        let (rest, bytes) = LargeResponse::begin(&head, large, replay)?;
+        self.large = Some(Box::new(rest));
+        Ok(bytes)
     }
 
     /// Waits for the next request, update or timer, and passes it to the multiplexer.
@@ -222,10 +265,13 @@ impl Watches {
             prev_kv: create.prev_kv,
         };
         let (demand, call) = (self.demand.subscribe(), self.call.clone());
-        match self.translator.api.watch_multiplexed(request, demand, call).await {
+        let is_alone = self.multiplexer.is_empty();
+        let opened =
+            self.translator.api.watch_multiplexed(request.clone(), demand, is_alone, call).await;
+        match opened {
             Ok(updates) => {
-                let (updates, handle) = stream::abortable(updates);
-                let id = self.multiplexer.create(&create, revision, AbortOnDrop(handle));
+                let (updates, source) = stream::abortable(updates);
+                let id = self.multiplexer.create(&create, revision, OpenWatch { request, source });
                 self.sources.push(Source { id, updates }.into_future());
             }
             Err(refusal) => self.multiplexer.refuse(cancel_reason(refusal)?, revision),
@@ -251,24 +297,6 @@ impl Watches {
             Some(Err(refusal)) => self.cancel(source.id, refusal),
             // The source's watch was cancelled.
             None => Ok(()),
-        }
-    }
-
-    /// Frees memory, because the multiplexer has gathered more than the connection may hold.
-    fn shed(&mut self, refusal: Refusal) -> Result<(), Status> {
-        match self.multiplexer.split_watch() {
-            Some(id) if !self.multiplexer.is_holding() => {
-                if refusal.reason() == Reason::Overloaded {
-                    // Other calls have the memory. Clients resume after this status.
-                    return Err(Status::unavailable(refusal.message));
-                }
-                self.split = None;
-                self.cancel(id, refusal)
-            }
-            _ => {
-                self.multiplexer.release();
-                Ok(())
-            }
         }
     }
 
@@ -299,13 +327,4 @@ fn cancel_reason(refusal: Refusal) -> Result<String, Status> {
     }
     let status = status(refusal);
     Ok(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
-}
-
-fn event(event: native::KvEvent) -> Event {
-    let kind = if event.kind() == Kind::Delete { EventType::Delete } else { EventType::Put };
-    Event {
-        r#type: kind.into(),
-        kv: event.kv.map(key_value),
-        prev_kv: event.prev_kv.map(key_value),
-    }
 }

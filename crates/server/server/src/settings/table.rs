@@ -72,6 +72,11 @@ settings! {
     /// 10 ms to 24 h.
     #[serde(deserialize_with = "duration_text")]
     etcd_progress_interval: Duration = "10m", duration();
+    /// How long a watch of etcd's API stays open without a leader, unless it requires one.
+    ///
+    /// 0 to 24 h.
+    #[serde(deserialize_with = "duration_text")]
+    etcd_leaderless_timeout: Duration = "1m", duration();
     /// Address to serve Kafka's protocol on.
     ///
     /// It has the certificates and the limits of the listener for clients.
@@ -221,7 +226,7 @@ settings! {
     /// Maximum number of open streams; session keep-alive streams have a limit of the same size.
     ///
     /// At least 1.
-    streams_max: usize = "16384", value("N");
+    streams_max: usize = "40960", value("N");
     /// Memory for unanswered requests and unread responses; one connection gets at most a quarter.
     ///
     /// At least 64 MiB.
@@ -257,7 +262,7 @@ settings! {
     /// Maximum number of concurrent calls and streams per connection.
     ///
     /// At least 1.
-    streams_per_connection_max: u32 = "4096", value("N");
+    streams_per_connection_max: u32 = "10240", value("N");
     /// Maximum size of a message from a client, in bytes.
     ///
     /// 64 KiB to 64 MiB.

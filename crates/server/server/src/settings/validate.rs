@@ -198,6 +198,9 @@ impl Config {
         if !(shortest..=longest).contains(&self.etcd_progress_interval) {
             return refuse("--etcd-progress-interval", "must be between 10ms and 24h");
         }
+        if self.etcd_leaderless_timeout > longest {
+            return refuse("--etcd-leaderless-timeout", "must be at most 24h");
+        }
         if self.retained_log_bytes < 1 << 20 {
             return refuse("--retained-log-bytes", "must be at least 1 MiB (1048576)");
         }

@@ -10,7 +10,7 @@ use std::{
     mem,
 };
 
-use prost::Message as _;
+use prost::{Message as _, encoding::message};
 
 use quorate_etcd_proto::{
     etcdserverpb::{
@@ -25,6 +25,47 @@ const NO_WATCH: i64 = -1;
 /// The most bytes of responses that wait for a progress notice.
 const HELD_BYTES_MAX: usize = 4 << 20;
 
+/// The most bytes of a revision that are joined in memory. A larger one is only measured.
+const JOINED_BYTES_MAX: usize = 4 << 20;
+
+/// The number of the field `events` of a response.
+pub(super) const EVENTS_TAG: u32 = 11;
+
+/// What the stream must send.
+#[derive(Debug)]
+pub(super) enum Output {
+    /// A response. Its header has only a revision.
+    Response(WatchResponse),
+    /// A response whose events must be read again.
+    Large(LargeRevision),
+}
+
+/// The response for a revision that was measured, but not kept.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LargeRevision {
+    pub(super) id: i64,
+    pub(super) revision: i64,
+    pub(super) filters: Filters,
+    /// The size of the events in the encoded response.
+    pub(super) encoded_bytes: usize,
+}
+
+/// The types of events that a watch omits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Filters {
+    omits_puts: bool,
+    omits_deletions: bool,
+}
+
+impl Filters {
+    pub(super) fn keeps(self, event: &Event) -> bool {
+        match event.r#type() {
+            EventType::Put => !self.omits_puts,
+            EventType::Delete => !self.omits_deletions,
+        }
+    }
+}
+
 /// The watches of one stream. Each keeps an `S` until it ends.
 ///
 /// While a revision is [split](Multiplexer::split_watch), the only inputs are the updates and the end
@@ -33,9 +74,9 @@ const HELD_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Multiplexer<S> {
     watches: BTreeMap<i64, Watch<S>>,
     next_id: i64,
-    /// The queued responses. Their headers have only a revision.
-    responses: VecDeque<WatchResponse>,
+    outputs: VecDeque<Output>,
     split: Option<SplitRevision>,
+    joined_bytes_max: usize,
     /// Whether a request for progress waits for its round.
     is_progress_requested: bool,
     round: Option<ProgressRound>,
@@ -46,13 +87,12 @@ pub(super) struct Multiplexer<S> {
 
 #[derive(Debug)]
 struct Watch<S> {
-    _source: S,
+    source: S,
     /// The revision before the watch's first one.
     after: i64,
     /// All changes of the watch up to this revision have arrived.
     passed: i64,
-    omits_puts: bool,
-    omits_deletions: bool,
+    filters: Filters,
     takes_fragments: bool,
     notices: NoticeState,
 }
@@ -69,13 +109,18 @@ enum NoticeState {
 }
 
 /// A revision of which only a part has arrived.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SplitRevision {
     id: i64,
     revision: i64,
-    /// Empty if the parts are sent as fragments.
+    /// Empty if the parts are sent as fragments, or are too large.
     joined: Vec<Event>,
+    /// The memory of `joined`.
     bytes: usize,
+    /// The encoded size of all parts, unless they are sent as fragments.
+    encoded_bytes: usize,
+    /// Whether the parts are only measured.
+    is_large: bool,
 }
 
 /// An attempt to send a notice for all watches. It has failed once a later revision was sent.
@@ -94,8 +139,9 @@ impl<S> Multiplexer<S> {
         Self {
             watches: BTreeMap::new(),
             next_id: 0,
-            responses: VecDeque::new(),
+            outputs: VecDeque::new(),
             split: None,
+            joined_bytes_max: JOINED_BYTES_MAX,
             is_progress_requested: false,
             round: None,
             sent: 0,
@@ -103,9 +149,19 @@ impl<S> Multiplexer<S> {
         }
     }
 
-    /// Takes the next response. Take all of them before the next input.
-    pub(super) fn next_response(&mut self) -> Option<WatchResponse> {
-        self.responses.pop_front()
+    /// Takes the next output. Take all of them before the next input.
+    pub(super) fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Whether the stream has no watch.
+    pub(super) fn is_empty(&self) -> bool {
+        self.watches.is_empty()
+    }
+
+    /// What a watch keeps.
+    pub(super) fn source(&self, id: i64) -> Option<&S> {
+        self.watches.get(&id).map(|watch| &watch.source)
     }
 
     /// The revision that each watch must report when it has passed it.
@@ -146,7 +202,7 @@ impl<S> Multiplexer<S> {
     /// Answers a creation that has failed.
     pub(super) fn refuse(&mut self, cancel_reason: String, revision: i64) {
         let refused = WatchResponse { created: true, canceled: true, ..empty(NO_WATCH, revision) };
-        self.responses.push_back(WatchResponse { cancel_reason, ..refused });
+        self.outputs.push_back(Output::Response(WatchResponse { cancel_reason, ..refused }));
     }
 
     /// Adds a watch that has no reason for rejection, while the node is at `revision`, and returns
@@ -166,16 +222,19 @@ impl<S> Multiplexer<S> {
         }
         let omits = |filter: FilterType| request.filters.contains(&(filter as i32));
         let watch = Watch {
-            _source: source,
+            source,
             after,
             passed: after,
-            omits_puts: omits(FilterType::Noput),
-            omits_deletions: omits(FilterType::Nodelete),
+            filters: Filters {
+                omits_puts: omits(FilterType::Noput),
+                omits_deletions: omits(FilterType::Nodelete),
+            },
             takes_fragments: request.fragment,
             notices: if request.progress_notify { NoticeState::Idle } else { NoticeState::Off },
         };
         self.watches.insert(id, watch);
-        self.responses.push_back(WatchResponse { created: true, ..empty(id, revision) });
+        self.outputs
+            .push_back(Output::Response(WatchResponse { created: true, ..empty(id, revision) }));
         id
     }
 
@@ -198,7 +257,7 @@ impl<S> Multiplexer<S> {
             round.behind -= usize::from(watch.passed < round.revision);
             round.held.retain(|held| held.watch_id != id);
         }
-        self.responses.push_back(WatchResponse { canceled: true, ..response });
+        self.outputs.push_back(Output::Response(WatchResponse { canceled: true, ..response }));
         self.finish_round();
     }
 
@@ -210,10 +269,8 @@ impl<S> Multiplexer<S> {
             round.behind -= usize::from(watch.passed < round.revision && round.revision <= passed);
         }
         watch.passed = watch.passed.max(passed);
-        events.retain(|event| match event.r#type() {
-            EventType::Put => !watch.omits_puts,
-            EventType::Delete => !watch.omits_deletions,
-        });
+        let filters = watch.filters;
+        events.retain(|event| filters.keeps(event));
         if !events.is_empty() && watch.notices != NoticeState::Off {
             watch.notices = NoticeState::Busy;
         }
@@ -222,28 +279,44 @@ impl<S> Multiplexer<S> {
             events.last().map(revision_of).or(self.split.as_ref().map(|split| split.revision));
         match newest {
             Some(revision) if revision > passed => {
-                let new = || SplitRevision { id, revision, joined: Vec::new(), bytes: 0 };
+                let new = || SplitRevision { id, revision, ..SplitRevision::default() };
                 let split = self.split.get_or_insert_with(new);
                 if !takes_fragments {
-                    split.bytes += bytes_of(&events);
-                    split.joined.append(&mut events);
+                    split.join(events, self.joined_bytes_max);
                 } else if !events.is_empty() {
-                    self.send_fragment(WatchResponse { events, ..empty(id, revision) });
+                    self.release_before(revision);
+                    self.send(WatchResponse { events, fragment: true, ..empty(id, revision) });
                 }
                 return;
             }
-            Some(_) => self.complete(id, events, passed),
+            Some(_) => {
+                self.send_large(&mut events, filters);
+                self.complete(id, events, passed);
+            }
             None => notice.into_iter().for_each(|notice| self.send_or_hold(notice)),
         }
         self.finish_round();
     }
 
-    fn send_fragment(&mut self, response: WatchResponse) {
-        if self.max_sendable_revision().is_some_and(|ceiling| header_revision(&response) > ceiling)
-        {
+    /// Gives up the round if it would hold back a revision that cannot wait.
+    fn release_before(&mut self, revision: i64) {
+        if self.max_sendable_revision().is_some_and(|ceiling| revision > ceiling) {
             self.release();
         }
-        self.send(WatchResponse { fragment: true, ..response });
+    }
+
+    /// Sends the split revision if it is large, and removes its last part from `events`.
+    fn send_large(&mut self, events: &mut Vec<Event>, filters: Filters) {
+        let Some(split) = self.split.take_if(|split| split.is_large) else { return };
+        let SplitRevision { id, revision, .. } = split;
+        let last = events.partition_point(|event| revision_of(event) <= revision);
+        let encoded_bytes =
+            split.encoded_bytes + message::encoded_len_repeated(EVENTS_TAG, &events[..last]);
+        events.drain(..last);
+        self.release_before(revision);
+        self.sent = self.sent.max(revision);
+        let large = LargeRevision { id, revision, filters, encoded_bytes };
+        self.outputs.push_back(Output::Large(large));
     }
 
     /// Sends changes that end with a whole revision.
@@ -351,7 +424,20 @@ impl<S> Multiplexer<S> {
 
     fn send(&mut self, response: WatchResponse) {
         self.sent = self.sent.max(header_revision(&response));
-        self.responses.push_back(response);
+        self.outputs.push_back(Output::Response(response));
+    }
+}
+
+impl SplitRevision {
+    /// Adds a part. Above `bytes_max`, only the size of the parts is kept.
+    fn join(&mut self, mut events: Vec<Event>, bytes_max: usize) {
+        self.encoded_bytes += message::encoded_len_repeated(EVENTS_TAG, &events);
+        self.bytes += bytes_of(&events);
+        self.joined.append(&mut events);
+        self.is_large |= self.bytes > bytes_max;
+        if self.is_large {
+            (self.joined, self.bytes) = (Vec::new(), 0);
+        }
     }
 }
 
@@ -379,7 +465,8 @@ fn empty(watch_id: i64, revision: i64) -> WatchResponse {
     WatchResponse { header, watch_id, ..WatchResponse::default() }
 }
 
-fn revision_of(event: &Event) -> i64 {
+/// The revision of a change.
+pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 

@@ -179,7 +179,11 @@ impl World {
             self.note("joined");
         }
         loop {
-            while let Some(response) = self.multiplexer.next_response() {
+            while let Some(output) = self.multiplexer.next_output() {
+                let response = match output {
+                    Output::Response(response) => response,
+                    Output::Large(large) => self.read_again(large),
+                };
                 self.check(response);
             }
             if !self.multiplexer.is_round_due() {
@@ -192,6 +196,15 @@ impl World {
             }
             self.multiplexer.begin_round(self.revision);
         }
+    }
+
+    fn read_again(&mut self, large: LargeRevision) -> WatchResponse {
+        self.note("large");
+        let mut events = self.watches[&large.id].selected(&self.log);
+        events.retain(|event| revision_of(event) == large.revision && large.filters.keeps(event));
+        let only_events = WatchResponse { events, ..WatchResponse::default() };
+        assert_eq!(only_events.encoded_len(), large.encoded_bytes);
+        WatchResponse { events: only_events.events, ..empty(large.id, large.revision) }
     }
 
     fn check(&mut self, response: WatchResponse) {
@@ -256,18 +269,24 @@ fn a_client_can_resume_after_any_response_and_each_request_for_progress_is_answe
             asked_at: None,
             seen,
         };
+        if seed % 2 == 1 {
+            world.multiplexer.joined_bytes_max = 2 * size_of::<Event>();
+        }
         (0..250).for_each(|_| world.step());
         world.settle();
         assert_eq!((world.asked_at, world.multiplexer.gathered_bytes()), (None, 0));
         world.watches.values().for_each(|ends| ends.assert_complete(&world.log, world.revision));
         seen = world.seen;
     }
-    assert!(seen.len() == 5 && seen.values().all(|count| *count > 0), "{seen:?}");
+    assert!(seen.len() == 6 && seen.values().all(|count| *count > 0), "{seen:?}");
 }
 
 /// The id, the revision and the number of events of each response.
 fn responses(multiplexer: &mut Multiplexer<()>) -> Vec<(i64, i64, usize)> {
-    let all = std::iter::from_fn(|| multiplexer.next_response());
+    let all = std::iter::from_fn(|| match multiplexer.next_output()? {
+        Output::Response(response) => Some(response),
+        Output::Large(large) => panic!("{large:?}"),
+    });
     all.map(|response| (response.watch_id, header_revision(&response), response.events.len()))
         .collect()
 }
