@@ -42,14 +42,16 @@ func (p *pair) compareLimits() {
 		p.compare(call{get, &pb.RangeRequest{Key: all, RangeEnd: all, Limit: limit, SortOrder: pb.RangeRequest_DESCEND}})
 		p.compare(call{rangeStream, &pb.RangeRequest{Key: all, RangeEnd: all, Limit: limit}})
 	}
+	p.compare(call{txn, &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{getOp(&pb.RangeRequest{Key: a})}, 2)}})
 	p.compare(call{timeToLive, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true}})
 
 	p.exceed(writeLimit, codes.ResourceExhausted, call{put, &pb.PutRequest{Key: a, Value: repeated(3 << 20)}})
 	p.exceed(nestingLimit, codes.OK, call{txn, nested(17)})
-	p.exceed(txnLimit, codes.OK, call{txn, &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{getOp(&pb.RangeRequest{Key: a})}, 2)}})
+	twice := slices.Repeat([]*pb.RequestOp{getOp(&pb.RangeRequest{Key: a})}, 2)
+	p.exceed(txnLimit, codes.OK, call{txn, &pb.TxnRequest{Success: twice, Failure: []*pb.RequestOp{putOp(&pb.PutRequest{Key: a})}}})
 	p.exceed(keyLimit, codes.OK, call{put, &pb.PutRequest{Key: repeated(8193)}})
-	p.exceed(leaseLimit, codes.OK, call{put, &pb.PutRequest{Key: []byte("c"), Lease: 1}})
-	p.exceed(deletionLimit, codes.OK, call{deleteRange, &pb.DeleteRangeRequest{Key: all, RangeEnd: all}})
+	p.compare(call{put, &pb.PutRequest{Key: []byte("c"), Lease: 1}})
+	p.compare(call{deleteRange, &pb.DeleteRangeRequest{Key: all, RangeEnd: all}})
 }
 
 // exceed sends a request that Quorate must refuse, and that etcd answers with this code.

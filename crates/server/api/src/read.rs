@@ -1,6 +1,7 @@
 //! Reads of the replicated state that have one response. Any node can serve them.
 
 mod intact;
+pub(crate) mod large;
 
 use std::sync::Arc;
 

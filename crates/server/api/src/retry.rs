@@ -69,6 +69,16 @@ const fn decide(reason: Reason, may_have_applied: bool, has_time: bool) -> Retry
 }
 
 impl Api {
+    /// Fails if this node has an outage that does not end soon.
+    pub(crate) async fn outlast_outage(&self) -> Result<(), Refusal> {
+        let outage = || self.admission().outages.current(Needs::CurrentState);
+        if outage().is_some() {
+            sleep_until(Instant::now() + OUTAGE_WAIT).await;
+            outage().map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
     /// Executes a request for keys or sessions at most once, and retries it through a failover.
     /// This method replaces the request's id. Other requests get one attempt. A request that arrives
     /// during an outage gets none, so that its client uses another node soon.
@@ -93,11 +103,7 @@ impl Api {
         mut op: Op,
         mut call: Call,
     ) -> Result<outcome::Result, Refusal> {
-        let outage = || self.admission().outages.current(Needs::CurrentState);
-        if outage().is_some() {
-            sleep_until(Instant::now() + OUTAGE_WAIT).await;
-            outage().map_or(Ok(()), Err)?;
-        }
+        self.outlast_outage().await?;
         if !matches!(policy(&op).retry, Retry::ByNode(_)) || op.request_id_mut().is_none() {
             return self.execute(op, call).await;
         }

@@ -56,6 +56,11 @@ impl Buffers {
         }
     }
 
+    /// The quotas for a response whose parts wait for memory.
+    pub(crate) fn in_parts(self) -> Self {
+        Self { memory: self.memory.in_parts(), ..self }
+    }
+
     /// Wraps a request so that its messages are checked and counted. Keep the second result as
     /// long as the handler may keep the request.
     pub(crate) fn count_request(

@@ -194,6 +194,8 @@ impl Requests {
             let _held = (operation.kind == Kind::Stream).then_some(held);
             open.record_status(response.headers());
             let end = Box::pin(this.admission.drain().ends(operation));
+            let is_in_parts = response.extensions().get::<responses::InParts>().is_some();
+            let buffers = if is_in_parts { buffers.in_parts() } else { buffers };
             Ok(response.map(|body| {
                 let body = Outgoing::of(buffers, body, permit);
                 Body::new(DrainingBody { protocol, body, end, is_finished: false, open, _held })

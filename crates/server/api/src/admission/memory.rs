@@ -29,6 +29,8 @@ pub struct Memory {
     quotas: Arc<Quotas>,
     connection: Option<Caller>,
     operation: &'static Operation,
+    /// Whether responses wait for memory instead of being refused.
+    is_streamed: bool,
 }
 
 impl Memory {
@@ -53,7 +55,13 @@ impl Memory {
         connection: Option<Caller>,
         operation: &'static Operation,
     ) -> Self {
-        Self { quotas, connection, operation }
+        Self { quotas, connection, operation, is_streamed: matches!(operation.kind, Kind::Stream) }
+    }
+
+    /// The same quotas for a response that is sent in parts. These wait like the responses of a stream.
+    #[must_use]
+    pub fn in_parts(self) -> Self {
+        Self { is_streamed: true, ..self }
     }
 
     /// The size of the largest message that may be decoded, in bytes.
@@ -115,9 +123,9 @@ impl Memory {
     /// # Errors
     /// If a quota is used up: `OUTCOME_UNKNOWN` for a change, otherwise `OVERLOADED`.
     pub fn hold_response(&self, bytes: usize) -> Result<Permit, Refusal> {
-        self.share().take(bytes).or_else(|full| match self.operation.kind {
-            Kind::Stream => Ok(self.share().count(bytes)),
-            _ => Err(self.quotas.refuse_bytes(full, self.operation, bytes, true)),
+        self.share().take(bytes).or_else(|full| match self.is_streamed {
+            true => Ok(self.share().count(bytes)),
+            false => Err(self.quotas.refuse_bytes(full, self.operation, bytes, true)),
         })
     }
 
@@ -128,7 +136,7 @@ impl Memory {
         &self,
     ) -> Option<impl Future<Output = Result<(), Refusal>> + Send + use<>> {
         // Renewals are small, and delaying them would let sessions expire.
-        if self.operation.kind != Kind::Stream || self.operation.class == Class::Sessions {
+        if !self.is_streamed || self.operation.class == Class::Sessions {
             return None;
         }
         let share = self.share();

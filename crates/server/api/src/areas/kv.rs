@@ -12,8 +12,8 @@ use crate::{
 use quorate_proto::{
     command::v1::{Refusal, command::Op, outcome},
     kv::v1::{
-        GetRetentionRequest, GetRetentionResponse, RangeRequest, RangeResponse, WatchRequest,
-        WatchResponse,
+        GetRetentionRequest, GetRetentionResponse, GetWriteLimitsRequest, GetWriteLimitsResponse,
+        RangeRequest, RangeResponse, WatchRequest, WatchResponse,
     },
 };
 use quorate_replica::{
@@ -49,6 +49,16 @@ impl Read for GetRetentionRequest {
     }
 }
 
+impl Read for GetWriteLimitsRequest {
+    fn is_short(&self) -> bool {
+        true
+    }
+
+    fn run(&self, view: &View) -> Result<GetWriteLimitsResponse, Refusal> {
+        view.write_limits().map_err(to_refusal)
+    }
+}
+
 impl Watch for WatchRequest {
     type Response = WatchResponse;
 
@@ -72,8 +82,8 @@ impl Watch for WatchRequest {
 }
 
 impl Api {
-    /// Reads a whole range of any size. The range counts against the memory of the caller's
-    /// connection while it is read.
+    /// Reads a whole range with a small limit; [`Api::read_ranges`] serves the others. The range counts
+    /// against the memory of the caller's connection while it is read.
     ///
     /// # Errors
     /// As [`Api::read`]; `TOO_LARGE` if it needs more memory than a connection gets.

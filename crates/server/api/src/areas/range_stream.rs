@@ -24,8 +24,8 @@ use quorate_replica::{
 };
 use quorate_state_machine::{Keyspace, Require, Requires, View};
 
-/// Requests a range in parts; `limit` applies to all together. With `whole` there is one part, as
-/// from [`Api::range_whole`]. Only the last
+/// Requests a range in parts; `limit` applies to all together. With `whole` they are read from one
+/// view, as in [`Api::read_ranges`]. Only the last
 /// part has `revision`, `more` and `count`, which is that of the whole range. The key that
 /// reaches the limit is in that part, because Kubernetes reads no further.
 #[derive(Clone, Debug)]
@@ -47,7 +47,8 @@ impl Watch for RangeStream {
     ) -> Result<Updates<RangeResponse>, Refusal> {
         let request = self.0.clone();
         request.check(&call)?;
-        if request.whole.is_some() {
+        if request.whole.is_some() && request.limit == 1 {
+            // One key needs no turn.
             let reader = Arc::clone(api);
             return Ok(updates(api.scope(call.clone()), async move |queue: Queue<_>| {
                 let Ok(slot) = queue.reserve_read().await else { return Ok(()) };
@@ -56,11 +57,36 @@ impl Watch for RangeStream {
                 Ok(())
             }));
         }
+        if request.whole.is_some() {
+            if !request.stale {
+                api.barrier(call.deadline).await?;
+            }
+            let (scope, api) = (api.scope(call.clone()), Arc::clone(api));
+            return Ok(updates(scope, move |queue| send_sorted(api, call, request, queue)));
+        }
         let newest = revision(&api.view(request.stale, &call).await?, Keyspace::User)?;
         let (pages, reader) = (Pages::new(request, newest.value()), Arc::clone(api));
         let tenant = call.tenant;
         Ok(updates(api.scope(call), move |queue| send(reader, tenant, pages, queue)))
     }
+}
+
+async fn send_sorted(
+    api: Arc<Api>,
+    call: Call,
+    request: RangeRequest,
+    queue: Queue<RangeResponse>,
+) -> Result<(), Refusal> {
+    let size = |kv: &KeyValue, value_bytes| kv.encoded_len() + value_bytes;
+    let (summary, pages) = api.open_pages(&Arc::new(request), &call, size).await?;
+    if pages.is_empty() {
+        return queue.send(summary).await.or(Ok(()));
+    }
+    let part = |kvs, is_last| match is_last {
+        true => RangeResponse { kvs, ..summary.clone() },
+        false => RangeResponse { kvs, ..RangeResponse::default() },
+    };
+    pages.send(&queue, part).await
 }
 
 async fn send(

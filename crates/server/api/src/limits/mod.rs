@@ -1,6 +1,8 @@
 //! What the calls of a node share: quotas of concurrent calls and memory, and overload control.
 
+pub(crate) mod large_writes;
 pub(crate) mod overload;
 pub(crate) mod quotas;
 pub(crate) mod sql_memory;
 pub(crate) mod tenants;
+pub(crate) mod turns;

@@ -6,10 +6,11 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     convert::{self, unsigned},
+    services::ranges::{encoded_size, respond},
     status::{TOO_LARGE, refused, status},
     translator::{Responses, Translator, parts, streamed},
 };
-use quorate_api::RangeStream;
+use quorate_api::{RangeStream, only_reads};
 use quorate_etcd_proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
 use quorate_proto::kv::v1::{CompactRequest, WholeRange};
 
@@ -24,13 +25,15 @@ impl Kv for Translator {
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let (call, request) = parts(request);
         let request = convert::range(request)?;
-        let read = if request.whole.is_some() {
-            // Boxed, so that the future of a read of one key stays small.
-            Box::pin(self.api.range_whole(request, call)).await
-        } else {
-            self.api.read(request, call).await
-        };
-        Ok(Response::new(convert::range_response(read.map_err(refused)?, |at| self.header(at))))
+        if request.range_end.is_empty() {
+            let read = self.api.read(request, call).await.map_err(refused)?;
+            return Ok(Response::new(convert::range_response(read, |at| self.header(at))));
+        }
+        // Boxed, so that the future of a read of one key stays small.
+        let read = Box::pin(self.api.read_ranges(request, call, encoded_size)).await;
+        let translator = self.clone();
+        let convert = move |read| convert::range_response(read, |at| translator.header(at));
+        Ok(respond(read.map_err(refused)?, convert))
     }
 
     type RangeStreamStream = Responses<pb::RangeStreamResponse>;
@@ -96,6 +99,12 @@ impl Kv for Translator {
         let size = if is_read_only(&request) { Ok(()) } else { check_size(&request) };
         let request = convert::txn(request)?;
         size?;
+        if only_reads(&request) {
+            let read = Box::pin(self.api.read_ranges(request, call, encoded_size)).await;
+            let translator = self.clone();
+            let convert = move |read| convert::txn_response(read, |at| translator.header(at));
+            return Ok(respond(read.map_err(refused)?, convert));
+        }
         let done = self.api.change_retried(request, call).await.map_err(refused)?;
         Ok(Response::new(convert::txn_response(done, |at| self.header(at))))
     }

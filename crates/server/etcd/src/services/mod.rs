@@ -8,4 +8,5 @@ mod lease;
 mod lock;
 mod maintenance;
 mod queue;
+mod ranges;
 mod watch;

@@ -31,12 +31,12 @@ const MULTIPLE: usize = 6;
 const FIXED_BYTES: usize = 16 << 20;
 /// What a parsed document may take in addition.
 const DOCUMENT_BYTES: usize = 112 << 20;
-/// The same for the values by which a range of etcd sorts its keys: the share of a connection.
-const SORTED_BYTES: usize = 64 << 20;
 /// The same for the deletion of 4 MiB of keys, which writes each key several times.
 const DELETED_BYTES: usize = 48 << 20;
 /// The same for the services of an xDS stream, and for the attributes of a batch of CloudEvents.
 const PARTS_BYTES: usize = 16 << 20;
+/// The most that a response counts if it is sent in parts: one value.
+const PART_BYTES: usize = 2 << 20;
 const LONG_KEYS: [&str; 2] = [r#"{"ID":8#}"#, r#"{"key":"longest/","range_end":"longest0"}"#];
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -131,12 +131,15 @@ impl Node {
         let extra = match &*rpc.name {
             "config/Publish" | "flagd/Fetch" | "http/Spring" => DOCUMENT_BYTES,
             "xds/Services" | "http/Attributes" => PARTS_BYTES,
-            "etcd/Range" | "json/Range" if what.contains(r#""sort_target":4,"keys_only""#) => {
-                SORTED_BYTES
-            }
             "etcd/LeaseRevoke" | "kv/DeleteRange" if LONG_KEYS.contains(&what) => DELETED_BYTES,
             _ => 0,
         };
+        // These are encoded while they are sent.
+        let is_in_parts = matches!(
+            rpc.name.split_once('/'),
+            Some(("etcd" | "json", "Range" | "RangeStream" | "Txn"))
+        );
+        let response = if is_in_parts { response.min(PART_BYTES) } else { response };
         if peak > MULTIPLE * (message.len() + response) + FIXED_BYTES + extra {
             self.faults.push(report);
         }

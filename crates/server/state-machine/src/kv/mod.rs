@@ -3,6 +3,8 @@
 pub(crate) mod audit;
 pub(crate) mod compaction;
 pub(crate) mod deletions;
+pub(crate) mod large;
+pub(crate) mod listing;
 pub(crate) mod put_stream;
 pub(crate) mod range;
 pub(crate) mod retention;

@@ -38,7 +38,11 @@ pub(crate) fn range(
 ) -> Result<RangeResponse, Error> {
     match request.whole {
         None => read::page(reader, head, request, budget),
-        Some(_) => whole(reader, head, request, (budget, &mut |_| Ok(()))),
+        Some(_) => {
+            let limit = *budget;
+            // A candidate takes several times the bytes that it has in a response.
+            whole(reader, head, request, (budget, &mut |bytes| limit.check_kept(bytes / 3)))
+        }
     }
 }
 
@@ -208,7 +212,7 @@ fn memory(kv: &KeyValue) -> usize {
     2 * size_of::<Candidate>() + size_of::<KeyValue>() + 2 * kv.key.len() + kv.value.len()
 }
 
-fn selects(options: &WholeRange, kv: &KeyValue) -> bool {
+pub(super) fn selects(options: &WholeRange, kv: &KeyValue) -> bool {
     let within =
         |revision, min, max: Option<u64>| (min..=max.unwrap_or(u64::MAX)).contains(&revision);
     within(kv.mod_revision, options.min_mod_revision, options.max_mod_revision)

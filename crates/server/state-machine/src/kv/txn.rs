@@ -7,11 +7,12 @@ use core::cmp::Ordering;
 use std::vec;
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::{
     core::{
-        Command, Disk, Error, Keyspace, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
-        Require, Requirement, Requires, Retry, WriteBuffer,
+        Command, Disk, Error, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record, Require,
+        Requirement, Requires, Retry, WriteBuffer,
         budget::Budget,
         done, invalid,
         limits::check_range,
@@ -20,7 +21,7 @@ use crate::{
             read::{self, validate_range},
         },
     },
-    kv::{self, audit::range_deletions, check_held_lock},
+    kv::{self, audit::range_deletions, check_held_lock, large},
     lock,
 };
 use quorate_proto::{
@@ -203,6 +204,7 @@ pub(crate) fn txn(
     buffer: &mut WriteBuffer<'_>,
     request: &TxnRequest,
 ) -> Result<TxnResponse, Error> {
+    large::allow(buffer);
     let mut results = Vec::new();
     choose_branches(buffer, request, &mut results)?;
     let before = buffer.head.kv_revision();
@@ -218,7 +220,7 @@ struct BranchChoices {
 }
 
 /// Evaluates the comparisons of a transaction, and of those in its chosen branch.
-fn choose_branches(
+pub(crate) fn choose_branches(
     buffer: &mut WriteBuffer<'_>,
     request: &TxnRequest,
     results: &mut Vec<bool>,
@@ -289,7 +291,9 @@ fn run(
             let mut budget = buffer.budget;
             let response = kv::range::range(buffer, &buffer.head, request, &mut budget);
             buffer.budget = budget;
-            Response::Range(response?)
+            let response = response?;
+            buffer.budget.keep(response.encoded_len())?;
+            Response::Range(response)
         }
         Request::Put(request) => Response::Put(kv::put(buffer, request)?),
         Request::DeleteRange(request) => Response::DeleteRange(kv::delete_range(buffer, request)?),
@@ -306,7 +310,7 @@ fn passes(buffer: &mut WriteBuffer<'_>, compare: &Compare) -> Result<bool, Store
     }
     let mut budget = buffer.budget;
     let passes = if compare.range_end.is_empty() {
-        let current = keyspace::current(buffer, Keyspace::User, &compare.key)?;
+        let current = read::existing(buffer, &buffer.head, &compare.key)?;
         let kv = current.map(|row| compared(buffer, compare, &compare.key, row, &mut budget));
         holds(compare, kv.transpose()?.as_ref())
     } else {
@@ -323,14 +327,15 @@ fn passes_range(
 ) -> Result<bool, StoreError> {
     let range = KeyRange::from_wire(&compare.key, &compare.range_end);
     let mut empty = true;
-    if !range.is_empty() {
-        for row in keyspace::currents(buffer, Keyspace::User, &range) {
-            let (key, current) = row?;
+    for row in read::existing_in(buffer, &buffer.head, &range)? {
+        let passes = if let Some((key, current)) = row? {
             empty = false;
-            let kv = compared(buffer, compare, &key, current, budget)?;
-            if budget.is_exceeded() || !holds(compare, Some(&kv)) {
-                return Ok(false);
-            }
+            holds(compare, Some(&compared(buffer, compare, &key, current, budget)?))
+        } else {
+            budget.spend(1, 0)
+        };
+        if budget.is_exceeded() || !passes {
+            return Ok(false);
         }
     }
     // As in etcd, a range without keys compares like a key that is missing.

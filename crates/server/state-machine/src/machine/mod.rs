@@ -8,7 +8,7 @@ mod failure;
 mod handle_tests;
 #[cfg(test)]
 mod load_tests;
-mod read_txn;
+pub(crate) mod read_txn;
 pub(crate) mod reports;
 pub(crate) mod restore;
 mod timers;

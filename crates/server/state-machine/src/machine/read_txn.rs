@@ -4,15 +4,48 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        Error, View, WriteBuffer, catch_refusal, command::Command as _, request_id::Requests,
-        rows::head, settings::MachineConfig,
+        Error, View, WriteBuffer,
+        budget::Budget,
+        catch_refusal,
+        command::Command as _,
+        request_id::Requests,
+        rows::head,
+        settings::{Limits, MachineConfig},
     },
-    kv::txn::{only_reads, txn},
+    kv::txn::{choose_branches, only_reads, txn},
     machine::reports::Areas,
 };
-use quorate_proto::kv::v1::{TxnRequest, TxnResponse};
+use quorate_proto::kv::v1::{
+    RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
+    response_op::Response,
+};
+
+/// A callback that answers the ranges of a request, in the order of its response.
+pub type RangeReader<'a> = &'a mut dyn FnMut(&RangeRequest) -> Result<RangeResponse, Error>;
 
 impl View {
+    /// Runs a valid transaction that [`only_reads`], without a limit on its comparisons. `range`
+    /// answers the ranges of the chosen branches.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the error of `range`.
+    ///
+    /// # Panics
+    /// If a chosen branch writes.
+    pub fn txn_with(
+        &self,
+        request: &TxnRequest,
+        range: RangeReader<'_>,
+    ) -> Result<TxnResponse, Error> {
+        let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
+        let state = head::load(reader)?;
+        let mut buffer = WriteBuffer::new(reader, &config, &Areas, state, Requests::default());
+        buffer.budget = Budget::new(Limits::NONE);
+        let mut choices = Vec::new();
+        choose_branches(&mut buffer, request, &mut choices)?;
+        respond(request, &mut choices.into_iter(), buffer.head.kv_revision().value(), range)
+    }
+
     /// `kv.v1.KvService/Txn` for a request that [`only_reads`], with the same limits as in the log.
     ///
     /// # Errors
@@ -32,4 +65,23 @@ impl View {
         let bytes = decision.as_ref().map_or(0, TxnResponse::encoded_len);
         Ok(buffer.budget.check(bytes).and(decision)?)
     }
+}
+
+fn respond(
+    request: &TxnRequest,
+    choices: &mut impl Iterator<Item = bool>,
+    revision: u64,
+    range: RangeReader<'_>,
+) -> Result<TxnResponse, Error> {
+    let succeeded = choices.next().expect("each transaction on the path was evaluated");
+    let mut responses = Vec::new();
+    for op in if succeeded { &request.success } else { &request.failure } {
+        let response = match &op.request {
+            Some(Request::Range(request)) => Response::Range(range(request)?),
+            Some(Request::Txn(nested)) => Response::Txn(respond(nested, choices, revision, range)?),
+            _ => unreachable!("a view does not change"),
+        };
+        responses.push(ResponseOp { response: Some(response) });
+    }
+    Ok(TxnResponse { succeeded, responses, revision })
 }

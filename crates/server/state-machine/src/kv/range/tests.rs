@@ -30,6 +30,16 @@ fn model(all: &[KeyValue], request: &RangeRequest) -> (Vec<KeyValue>, bool) {
     (kvs, more)
 }
 
+/// Reads the pages of a listing, and checks the size that it has announced.
+fn listed(view: &View, later: &View, request: &RangeRequest) -> RangeResponse {
+    let listing = view.list(request, |kv, value| kv.key.len() + value, &mut |_| Ok(())).unwrap();
+    let pages = (0..listing.pages()).flat_map(|number| listing.page(later, number).unwrap());
+    let kvs = Vec::from_iter(pages);
+    let bytes = kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();
+    assert_eq!(listing.encoded_bytes, bytes);
+    RangeResponse { kvs, ..listing.summary }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
@@ -38,7 +48,10 @@ proptest! {
         let (mut h, mut rng) = (Harness::new(), Rng::new(seed));
         for _ in 0..60 {
             let key = format!("k{}", rng.below(20));
-            h.put(&key, &rng.below(5).to_string());
+            // Values that are equal, share a long prefix, or differ only in trailing zeros.
+            let parts = ["\0", "aaaaaa", "b"];
+            let value = String::from_iter((0..rng.below(4)).map(|_| parts[rng.below(3) as usize]));
+            h.put(&key, &value);
             h.apply(delete(&format!("k{}", rng.below(60)), ""));
         }
         for _ in 0..50 {
@@ -61,7 +74,11 @@ proptest! {
                 whole: Some(whole),
                 ..plain
             };
-            let found = h.view().range(&request).unwrap();
+            let view = h.view();
+            let found = view.range(&request).unwrap();
+            prop_assert_eq!(&listed(&view, &view, &request), &found, "{:?}", request);
+            h.put(&format!("k{}", rng.below(20)), "aaaaaab");
+            prop_assert_eq!(&listed(&view, &h.view(), &request), &found, "{:?}", request);
             prop_assert_eq!(found.count, all.len() as u64);
             prop_assert_eq!((found.kvs, found.more), model(&all, &request), "{:?}", request);
         }
