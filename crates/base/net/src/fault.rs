@@ -3,9 +3,9 @@
 //! A client receives some refusals only after its own half of the handshake is complete, as an
 //! alert inside a broken connection. Therefore errors are searched down to their last cause.
 
-use std::{error::Error as StdError, fmt, io};
+use std::{error::Error as StdError, fmt, io, sync::Arc};
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
 
 /// Why a TLS connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,6 +202,102 @@ impl Fault {
         let alert = alerts.into_iter().find(|alert| format!("{alert:?}") == word);
         alert.map(Self::of_alert)
     }
+}
+
+/// A certificate has a key whose signatures cannot be verified.
+#[derive(Debug, thiserror::Error)]
+#[error("unsupported key")]
+pub(crate) struct UnsupportedKey;
+
+impl From<UnsupportedKey> for Error {
+    fn from(error: UnsupportedKey) -> Self {
+        CertificateError::Other(OtherError(Arc::new(error))).into()
+    }
+}
+
+/// Why a listener has rejected a caller, and what its operator can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Diagnosis {
+    pub(crate) why: &'static str,
+    pub(crate) remedy: Option<&'static str>,
+}
+
+impl Diagnosis {
+    pub(crate) const fn of_fault(fault: Fault) -> Self {
+        let remedy = match fault {
+            Fault::NoCertificate => Some(
+                "give the client a certificate; if it has one, it withholds it because another CA \
+                 has signed it, or because its key is not RSA, P-256, P-384 or Ed25519",
+            ),
+            Fault::UnknownCa => Some(
+                "have it signed by a CA that this listener trusts, with an RSA key of 2048 bits or \
+                 more if it uses RSA, and let the caller send the intermediate certificates",
+            ),
+            Fault::Expired => Some("renew it, or the intermediate certificate that has expired"),
+            Fault::NotYetValid => Some("check the clocks of this node and of the CA"),
+            Fault::WrongName => Some("issue it for the name in --peer-tls-name"),
+            Fault::BadCertificate => Some("issue a new certificate with the default extensions"),
+            _ => None,
+        };
+        Self { why: fault.description(), remedy }
+    }
+
+    /// Of the error of an incoming handshake.
+    pub(crate) fn of_handshake(error: &io::Error) -> Self {
+        let flaw = match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+            Some(Error::InvalidCertificate(error)) => flaw(error),
+            _ => None,
+        };
+        flaw.map_or_else(
+            || Self::of_fault(Fault::of_handshake(error, true)),
+            |(why, remedy)| Self { why, remedy: Some(remedy) },
+        )
+    }
+}
+
+/// What is wrong with a certificate of an unacceptable kind, and the remedy.
+fn flaw(error: &CertificateError) -> Option<(&'static str, &'static str)> {
+    const PURPOSE: (&str, &str) = (
+        "its extended key usage lacks clientAuth; anyExtendedKeyUsage does not count",
+        "issue it, and each intermediate certificate, with extendedKeyUsage=clientAuth",
+    );
+    Some(match error {
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            PURPOSE
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => (
+            "its CA has signed it with an unsupported algorithm, such as SHA-1 or P-521",
+            "sign it with SHA-256 or SHA-384, by a CA whose key is RSA, P-256, P-384 or Ed25519",
+        ),
+        CertificateError::Other(OtherError(inner)) if inner.is::<UnsupportedKey>() => (
+            "its key is of an unsupported kind, such as P-521, Ed448 or RSA below 2048 bits",
+            "issue it for a new key: RSA of 2048 to 8192 bits, P-256, P-384 or Ed25519",
+        ),
+        // rustls passes these errors of webpki on without a type of its own.
+        CertificateError::Other(other) => match other.to_string().as_str() {
+            "UnsupportedCertVersion" => (
+                "its certificate has X.509 version 1",
+                "sign it again with an extension, which makes it version 3: pass `openssl x509 \
+                 -req` an -extfile with extendedKeyUsage=clientAuth",
+            ),
+            "CaUsedAsEndEntity" => (
+                "its certificate is that of a CA",
+                "let the CA issue a certificate for the caller, with basicConstraints=CA:FALSE",
+            ),
+            "EndEntityUsedAsCa" | "PathLenConstraintViolated" | "NameConstraintViolation" => (
+                "its issuer may not sign it, by its basic constraints or name constraints",
+                "have it signed by a CA whose constraints allow it",
+            ),
+            "UnsupportedCriticalExtension" => (
+                "its certificate has an unknown critical extension",
+                "issue it without that extension, or do not mark it as critical",
+            ),
+            "EmptyEkuExtension" => PURPOSE,
+            _ => return None,
+        },
+        _ => return None,
+    })
 }
 
 /// A failed handshake of an outgoing connection.

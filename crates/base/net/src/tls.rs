@@ -31,7 +31,9 @@ use crate::{
     bundle::{OwnCertificate, TrustedCas, now, unix},
     client_config::{ALPN_H2, client_config_of},
     expiry::{Expiry, Warning},
+    fault::UnsupportedKey,
     files::{Origin, provider},
+    x509::Fields,
 };
 use quorate_types::{Duration, lock};
 
@@ -498,6 +500,10 @@ impl ClientCertVerifier for CallerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, RustlsError> {
         let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
+        // The handshake would fail at its next step, with an error that hides the cause.
+        if Fields::parse(end_entity).is_ok_and(|fields| fields.has_unsupported_key) {
+            return Err(UnsupportedKey.into());
+        }
         if let Some(name) = &self.name {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
         }

@@ -1,7 +1,7 @@
 //! The fields of a certificate that rustls does not expose (RFC 5280 §4.1).
 //!
 //! They are read only from this process's own files and from certificates that rustls has verified,
-//! and never decide whether a certificate is trusted.
+//! and never make a certificate trusted.
 
 use std::net::IpAddr;
 
@@ -10,9 +10,12 @@ use x509_parser::{
     error::X509Error,
     extensions::{GeneralName, ParsedExtension},
     oid_registry::{
-        OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_KEY_USAGE, OID_X509_EXT_SUBJECT_ALT_NAME,
+        OID_EC_P256, OID_NIST_EC_P384, OID_SIG_ED25519, OID_X509_EXT_BASIC_CONSTRAINTS,
+        OID_X509_EXT_KEY_USAGE, OID_X509_EXT_SUBJECT_ALT_NAME,
     },
     parse_x509_certificate,
+    public_key::PublicKey,
+    x509::SubjectPublicKeyInfo,
 };
 
 /// The most names of a client certificate that are looked up, and the longest one in bytes.
@@ -34,6 +37,8 @@ pub(crate) struct Fields {
     pub(crate) is_ca: bool,
     /// Whether the key usage, if there is one, permits signatures.
     pub(crate) may_sign: bool,
+    /// Whether its key is of a kind whose signatures ring cannot verify.
+    pub(crate) has_unsupported_key: bool,
 }
 
 impl Fields {
@@ -50,6 +55,7 @@ impl Fields {
             identities: Vec::new(),
             is_ca: false,
             may_sign: true,
+            has_unsupported_key: is_unsupported(certificate.public_key()),
         };
         let used =
             [OID_X509_EXT_KEY_USAGE, OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME];
@@ -73,6 +79,22 @@ impl Fields {
 
     pub(crate) fn is_self_issued(&self) -> bool {
         self.issuer == self.subject
+    }
+}
+
+fn is_unsupported(key: &SubjectPublicKeyInfo<'_>) -> bool {
+    match key.parsed() {
+        Ok(PublicKey::RSA(rsa)) => {
+            let bytes = rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+            !(2_048..=8_192).contains(&(bytes * 8))
+        }
+        Ok(PublicKey::EC(_)) => {
+            let curve = key.algorithm.parameters.as_ref().and_then(|curve| curve.as_oid().ok());
+            !curve.is_some_and(|curve| curve == OID_EC_P256 || curve == OID_NIST_EC_P384)
+        }
+        Ok(_) => key.algorithm.algorithm != OID_SIG_ED25519,
+        // The handshake decides.
+        Err(_) => false,
     }
 }
 

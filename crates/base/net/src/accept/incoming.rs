@@ -261,7 +261,7 @@ async fn handshake(
             Some(Connection::new(Io::Tls(Box::new(stream)), first, slot))
         }
         Ok(Err((error, tcp))) => {
-            shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
+            shared.refuse_handshake(from, &error);
             // The alert with the reason is being sent.
             close_lingering(tcp, &[]).await;
             None

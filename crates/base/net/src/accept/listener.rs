@@ -1,12 +1,12 @@
 //! The options of a listener, and what its connections share: time limits, and the counts and log
 //! messages of rejected connections.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::pool::Pool;
-use crate::{Fault, Meter, Tls};
+use crate::{Fault, Meter, Tls, fault::Diagnosis};
 use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
 use quorate_types::Duration;
@@ -64,14 +64,26 @@ impl ListenerShared {
 
     /// Records a rejected connection.
     pub(super) fn refuse(&self, from: SocketAddr, fault: Fault, detail: &str) {
+        self.record(from, fault, Diagnosis::of_fault(fault), detail);
+    }
+
+    /// Records a connection whose handshake has failed.
+    pub(super) fn refuse_handshake(&self, from: SocketAddr, error: &io::Error) {
+        let fault = Fault::of_handshake(error, true);
+        self.record(from, fault, Diagnosis::of_handshake(error), &error.to_string());
+    }
+
+    fn record(&self, from: SocketAddr, fault: Fault, diagnosis: Diagnosis, detail: &str) {
         let (listener, reason) = (self.options.listener, fault.name());
         self.options.meter.handshake_failed(listener, reason);
         if fault == Fault::Closed {
             // Port scanners and health checks close connections early.
             tracing::debug!(listener, %from, reason, detail, "connection refused");
         } else if let Some(left_out) = self.may_log() {
-            let why = fault.description();
-            tracing::warn!(listener, %from, reason, why, detail, left_out, "connection refused");
+            let Diagnosis { why, remedy } = diagnosis;
+            tracing::warn!(
+                listener, %from, reason, why, remedy, detail, left_out, "connection refused"
+            );
         }
     }
 
