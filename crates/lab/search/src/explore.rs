@@ -247,6 +247,7 @@ impl Explorer {
             incarnation: Uuid::from_u128(node_id.into()).to_string(),
             peer_address: format!("127.0.0.1:{node_id}"),
             client_address: format!("127.0.0.1:{node_id}"),
+            etcd_url: String::new(),
         };
         let state_format = (self.rng.below(u64::from(self.level) + 3) as u32).min(self.level);
         self.propose_own(Op::FoundCluster(FoundCluster {

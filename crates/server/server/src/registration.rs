@@ -9,6 +9,7 @@
 //! The node behaves like any service: it registers with a TTL and renews. It registers again if
 //! the registration is lost. During an outage it lets the registration expire, so that the other
 //! nodes stop naming it to clients. Failures never affect serving; they are retried.
+//! The URL of etcd's API is also stored with the member, because etcd lists members that are down.
 
 use tokio::{
     sync::watch,
@@ -17,7 +18,7 @@ use tokio::{
 
 use quorate_proto::{
     NODE_SERVICE,
-    command::v1::{Reason, Refusal, command::Op, outcome},
+    command::v1::{Reason, Refusal, RegisterMember, command::Op, outcome},
     discovery::v1::{DeregisterRequest, InstanceState, RegisterRequest, SetInstanceStateRequest},
     refusal,
 };
@@ -25,6 +26,9 @@ use quorate_replica::{Handle, Needs};
 use quorate_types::{Duration, SessionId};
 
 const SERVICE: &str = NODE_SERVICE;
+
+/// The key of the metadata with the URL of etcd's API.
+pub(crate) const ETCD_URL_KEY: &str = "etcd_url";
 
 /// How long a crashed node stays registered.
 const TTL: Duration = Duration::from_secs(15);
@@ -91,6 +95,34 @@ impl Registration {
                 session = None;
             }
         }
+    }
+
+    /// Keeps the URL of etcd's API in the list of members current, as long as it is polled.
+    pub(crate) async fn keep_etcd_url(self) -> ! {
+        let mut members = self.handle.directory().watch();
+        loop {
+            if let Some(member) = self.outdated_member() {
+                self.change(Op::RegisterMember(member), ATTEMPT_TIMEOUT).await;
+            }
+            // A raise of the feature level is not among these changes.
+            let _changed = timeout(RETRY_INTERVAL, members.changed()).await;
+        }
+    }
+
+    /// This member's registration with its current URL, if the stored one has another.
+    fn outdated_member(&self) -> Option<RegisterMember> {
+        let (directory, etcd_url) = (self.handle.directory(), self.metadata(ETCD_URL_KEY));
+        let is_outdated = directory.roster().get(directory.node_id)?.etcd_url != etcd_url;
+        // The replica registers the disk, because it stops the node if that is refused.
+        let is_due =
+            is_outdated && directory.is_registered() && self.handle.status().feature_level >= 2;
+        is_due.then(|| RegisterMember {
+            node_id: directory.node_id.value(),
+            incarnation: directory.incarnation.to_string(),
+            peer_address: directory.peer_address.clone(),
+            client_address: directory.client_address.clone(),
+            etcd_url,
+        })
     }
 
     async fn register(&self) -> Result<SessionId, Refusal> {

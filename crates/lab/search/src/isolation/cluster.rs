@@ -44,6 +44,7 @@ impl Cluster {
             incarnation: CLUSTER_ID.to_string(),
             peer_address: address.clone(),
             client_address: address,
+            etcd_url: String::new(),
         };
         let (cluster_id, members) = (CLUSTER_ID.to_string(), vec![node]);
         self.require(None, FoundCluster { cluster_id, members, state_format: FEATURE_LEVEL })?;

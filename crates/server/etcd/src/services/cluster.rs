@@ -36,11 +36,12 @@ pub(super) fn is_learner(member: &Member) -> bool {
     !matches!(member.state(), MemberState::Voter | MemberState::Leaving)
 }
 
-/// `nodes` are the instances of the nodes that run.
+/// `nodes` are the instances of the nodes that run. Below feature level 2, only they have URLs.
 fn member(member: &Member, nodes: &[Instance]) -> pb::Member {
     let name = format!("node-{}", member.node_id);
     let node = nodes.iter().find(|node| node.instance_id == name);
-    let url = node.and_then(|node| node.metadata.get("etcd_url"));
+    let stored = Some(&member.etcd_url).filter(|url| !url.is_empty());
+    let url = node.map_or(stored, |node| node.metadata.get("etcd_url"));
     let peer = Some(&member.peer_address).filter(|address| !address.is_empty());
     pb::Member {
         id: member.node_id,

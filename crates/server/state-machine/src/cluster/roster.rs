@@ -146,6 +146,7 @@ impl Roster {
                 member.incarnation = registered.incarnation;
                 member.peer_address = registered.peer_address;
                 member.client_address = registered.client_address;
+                member.etcd_url = registered.etcd_url;
             }
         }
         roster.derive_states();

@@ -25,6 +25,7 @@ fn cluster() -> Harness {
         incarnation: disk(node_id),
         peer_address: format!("host{node_id}:1"),
         client_address: format!("host{node_id}:2"),
+        etcd_url: String::new(),
     });
     let (cluster_id, members) = (disk(99), members.collect());
     state.apply(Op::FoundCluster(FoundCluster { cluster_id, members, state_format: 1 }));

@@ -13,6 +13,7 @@ fn member(node_id: u64, incarnation: &str) -> RegisterMember {
         incarnation: incarnation.to_owned(),
         peer_address: format!("10.0.0.{node_id}:7201"),
         client_address: String::new(),
+        etcd_url: String::new(),
     }
 }
 

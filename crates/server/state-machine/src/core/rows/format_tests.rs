@@ -29,6 +29,7 @@ fn filled() -> Harness {
         incarnation: UUID.into(),
         peer_address: "10.0.0.1:7201".into(),
         client_address: "10.0.0.1:7200".into(),
+        etcd_url: String::new(),
     };
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: UUID.into(),
