@@ -9,14 +9,20 @@ use quorate::{
     },
     testing::Cluster,
 };
-use quorate_etcd_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use quorate_etcd_proto::etcdserverpb::{
+    AuthenticateRequest, SnapshotRequest, auth_client::AuthClient,
+    maintenance_client::MaintenanceClient,
+};
 use quorate_net::{Dial, Token, client_config};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair, SanType,
+};
 use tempfile::TempDir;
 use tonic::Code;
 
 use super::client::{Etcd, assert_error, endpoint, key, next, put, watch};
-use crate::{LIMIT, PROGRAM, proto};
+use crate::{LIMIT, PROGRAM, eventually, proto};
 
 const DENIED: &str = "etcdserver: permission denied";
 
@@ -106,6 +112,39 @@ pub(super) async fn a_client_certificate_identifies_its_user(secured: &Secured) 
     let web = secured.connect(Some((certificate.as_bytes(), own.serialize_pem().as_bytes()))).await;
     assert_eq!(web.get("web-a").await, None);
     assert_error(web.kv().range(key("other")).await, Code::PermissionDenied, DENIED);
+}
+
+pub(super) async fn a_refused_certificate_is_logged_with_its_flaw_and_the_remedy(
+    secured: &Secured,
+) {
+    let (mut any, mut authority) = (CertificateParams::default(), CertificateParams::default());
+    any.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any];
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = fs::read(secured.cluster.ca_file()).expect("it exists");
+    for (params, remedy) in [(any, "extendedKeyUsage=clientAuth"), (authority, "CA:FALSE")] {
+        let own = KeyPair::generate().expect("a key");
+        let certificate = params.signed_by(&own, &secured.authority).expect("it is signed").pem();
+        let config =
+            client_config(&ca, Some((certificate.as_bytes(), own.serialize_pem().as_bytes())));
+        let dial = Dial::fixed(config.expect("they match"));
+        let etcd = Etcd::over(endpoint(&secured.cluster, 1).connect_with_connector_lazy(dial));
+        etcd.kv().range(key("a")).await.expect_err("it is refused");
+        eventually(remedy, async || secured.cluster.log(1).find(remedy)).await;
+    }
+}
+
+pub(super) async fn a_snapshot_needs_an_administrator_and_is_audited(secured: &Secured) {
+    let (token, admin) = (secured.user("sam").await, secured.admin().await);
+    let save = async |etcd: Etcd| {
+        MaintenanceClient::new(etcd.service()).snapshot(SnapshotRequest {}).await
+    };
+    assert_error(save(admin.with("token", token.expose())).await, Code::PermissionDenied, DENIED);
+    // The state in the backup has the audit event already.
+    let (mut parts, mut bytes) = (save(admin).await.expect("it begins").into_inner(), Vec::new());
+    while let Some(part) = parts.message().await.expect("it continues") {
+        bytes.extend_from_slice(&part.blob);
+    }
+    assert!(String::from_utf8_lossy(&bytes).contains("SaveSnapshot"));
 }
 
 pub(super) async fn a_revocation_ends_only_the_watches_that_it_concerns(secured: &Secured) {

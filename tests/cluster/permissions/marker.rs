@@ -343,6 +343,12 @@ async fn metrics_and_the_status_name_nothing_that_their_reader_may_not_read(tena
         let text = http(cluster.admin_address(1), caller, "GET /metrics", "").await;
         assert!(!text.contains(MARKER) && !text.contains("vault"), "{text}");
     }
+    let forged = shop.with(Some("qt_forged"));
+    for (caller, status) in [(&anonymous, "200"), (shop, "200"), (&forged, "401")] {
+        let text = http(cluster.etcd_address(1), caller, "GET /metrics", "").await;
+        assert!(text.lines().next().is_some_and(|line| line.contains(status)), "{text}");
+        assert!(!text.contains(MARKER) && !text.contains("vault"), "{text}");
+    }
     // A node records requests only after someone has begun to observe it.
     admin.ok("cluster/Observe", "").await;
     admin.ok("kv/Put", &format!("key:'{MARKER}' value:'{MARKER}'")).await;

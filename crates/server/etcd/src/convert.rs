@@ -17,6 +17,7 @@ use quorate_etcd_proto::{
     },
     mvccpb,
 };
+use quorate_proto::cluster::v1::NodeStatus;
 use quorate_proto::kv::v1::{
     self as kv,
     compare::{Operator, Target},
@@ -270,6 +271,12 @@ fn operation_response(op: kv::ResponseOp) -> pb::ResponseOp {
         Native::Txn(inner) => Response::ResponseTxn(txn_response(inner, |_: u64| bare(0))),
     });
     pb::ResponseOp { response }
+}
+
+/// The size that a node's state can reach on its disk.
+pub(crate) fn quota_bytes(node: &NodeStatus) -> i64 {
+    let spare = node.disk_free_bytes.saturating_sub(node.disk_min_free_bytes);
+    signed(node.state_bytes.saturating_add(spare))
 }
 
 #[cfg(test)]

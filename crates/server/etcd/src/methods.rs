@@ -38,6 +38,7 @@ pub(crate) static METHODS: &[Operation] = &[
     read("/etcdserverpb.Maintenance/Defragment", Class::Keys, Credential),
     read("/etcdserverpb.Maintenance/Hash", Class::Lists, STATUS),
     read("/etcdserverpb.Maintenance/HashKV", Class::Lists, STATUS),
+    finite_stream("/etcdserverpb.Maintenance/Snapshot", Class::Lists, OfRequest),
     change("/etcdserverpb.Maintenance/MoveLeader", Class::Sessions, LEADERSHIP),
     stream("/etcdserverpb.Watch/Watch", Class::Keys, OfRequest),
     wait("/v3electionpb.Election/Campaign", Class::Locks, OfRequest),

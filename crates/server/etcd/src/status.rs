@@ -152,7 +152,6 @@ pub(crate) fn unsupported(path: &str) -> Option<Status> {
         ("Cluster", "MemberRemove") => "run `quorate cluster remove`",
         ("Cluster", "MemberPromote") => "run `quorate cluster promote`",
         ("Cluster", "MemberUpdate") => "run `quorate cluster replace`",
-        ("Maintenance", "Snapshot") => "take backups with `quorate cluster snapshot`",
         ("Maintenance", "Downgrade") => "start nodes with `--feature-level-max` before an upgrade",
         _ => return None,
     };

@@ -29,7 +29,10 @@ mod transaction;
 
 pub use auth::{GroupCounts, Named};
 pub use methods::MethodMetrics;
-pub use metrics::{CONTENT_TYPE, Metrics, Queue};
+pub use metrics::{
+    CONTENT_TYPE, Metrics, Queue,
+    etcd::{EtcdMethod, EtcdReading},
+};
 pub use overload::OverloadReading;
 pub use readers::{Reader, ReaderKind};
 pub use sql::QueryKind;

@@ -47,6 +47,7 @@ pub struct MethodMetrics {
 struct Core {
     service: Arc<str>,
     method: Arc<str>,
+    started: AtomicU64,
     open: AtomicI64,
     ended: [AtomicU64; CODES.len()],
     duration: Histogram,
@@ -57,6 +58,7 @@ impl MethodMetrics {
         let core = Core {
             service: service.into(),
             method: method.into(),
+            started: AtomicU64::new(0),
             open: AtomicI64::new(0),
             ended: [const { AtomicU64::new(0) }; CODES.len()],
             duration: Histogram::new(&TIMES),
@@ -78,6 +80,7 @@ impl MethodMetrics {
 
     /// Records the start of a request; call [`MethodMetrics::closed`] at its end.
     pub fn opened(&self) {
+        self.core.started.fetch_add(1, Ordering::Relaxed);
         self.core.open.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -87,6 +90,20 @@ impl MethodMetrics {
         core.open.fetch_sub(1, Ordering::Relaxed);
         core.ended[code.min(CODES.len() - 1)].fetch_add(1, Ordering::Relaxed);
         core.duration.observe_time(duration, 1);
+    }
+
+    /// The numbers of completed requests, by gRPC code.
+    pub(crate) fn ended(&self) -> [u64; CODES.len()] {
+        self.core.ended.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
+    /// The number of requests that have begun. It never decreases.
+    pub(crate) fn started(&self) -> u64 {
+        self.core.started.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn durations(&self) -> &Histogram {
+        &self.core.duration
     }
 
     /// The name of a gRPC code as in its specification.

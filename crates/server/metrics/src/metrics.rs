@@ -5,6 +5,8 @@
 //! none has a name that a user chose; those are in `auth.rs`.
 //! docs/reference/metrics.md documents all metrics; a test compares it with the exported ones.
 
+pub(crate) mod etcd;
+
 use std::{fmt, sync::Arc};
 
 use prometheus_client::{

@@ -1,19 +1,22 @@
-//! `etcdserverpb.Maintenance`: the status, alarms and hashes of nodes, and transfers of leadership.
+//! `etcdserverpb.Maintenance`: the status, alarms and hashes of nodes, backups, and transfers of leadership.
 
+use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::cluster::is_learner;
 use crate::{
     VERSION,
-    convert::{signed, unsigned},
+    convert::{quota_bytes, signed, unsigned},
     status::{BAD_TRANSFEREE, NO_LEADER, status},
-    translator::{Translator, parts},
+    translator::{Responses, Translator, parts, streamed},
 };
+use quorate_api::BackupEncoder;
 use quorate_etcd_proto::etcdserverpb::{
     self as pb, AlarmType, alarm_request::AlarmAction, maintenance_server::Maintenance,
 };
 use quorate_proto::cluster::v1::{
-    Alarm, ListMembersRequest, NodeStatus, StatusRequest, TransferLeadershipRequest,
+    Alarm, ListMembersRequest, NodeStatus, SaveSnapshotRequest, StatusRequest,
+    TransferLeadershipRequest, save_snapshot_response::Part,
 };
 
 #[tonic::async_trait]
@@ -48,7 +51,6 @@ impl Maintenance for Translator {
         let alarms = alarms(node).into_iter().map(|raised| {
             format!("memberID:{} alarm:{}", raised.member_id, raised.alarm().as_str_name())
         });
-        let spare = node.disk_free_bytes.saturating_sub(node.disk_min_free_bytes);
         Ok(Response::new(pb::StatusResponse {
             header: self.header(node.revision),
             version: VERSION.to_owned(),
@@ -64,7 +66,7 @@ impl Maintenance for Translator {
                 .iter()
                 .any(|member| member.node_id == node.node_id && is_learner(member)),
             storage_version: VERSION.to_owned(),
-            db_size_quota: signed(node.state_bytes.saturating_add(spare)),
+            db_size_quota: quota_bytes(node),
             downgrade_info: Some(pb::DowngradeInfo::default()),
         }))
     }
@@ -101,6 +103,30 @@ impl Maintenance for Translator {
             },
             hash_revision: signed(keys.revision),
         }))
+    }
+
+    type SnapshotStream = Responses<pb::SnapshotResponse>;
+
+    async fn snapshot(
+        &self,
+        request: Request<pb::SnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let (call, _) = parts(request);
+        let backup = self.api.watch(SaveSnapshotRequest::default(), call).await.map_err(status)?;
+        let (translator, mut encoder) = (self.clone(), BackupEncoder::default());
+        Ok(streamed(backup.map(move |response| {
+            let part = response.map_err(status)?.part.expect("each response has a part");
+            Ok::<_, Status>(pb::SnapshotResponse {
+                header: match &part {
+                    Part::Header(header) => translator.header(header.revision),
+                    Part::Chunk(_) | Part::End(_) => None,
+                },
+                // The size is not known in advance, and 0 marks the last response.
+                remaining_bytes: u64::from(!matches!(part, Part::End(_))),
+                blob: encoder.encode(&part)?.into(),
+                version: VERSION.to_owned(),
+            })
+        })))
     }
 
     async fn move_leader(

@@ -8,7 +8,8 @@
 //! Elements are one header (an encoded `SnapshotHeader`), chunks (the snapshot as divided by
 //! `SnapshotWriter`) and one trailer: the number of chunks, the number of bytes in them,
 //! and the XXH3-128 of everything before the trailer, which is the file's digest. Numbers are big
-//! endian. Nothing may follow the trailer. This file knows no paths and no stores.
+//! endian. A chunk may be empty. Nothing may follow the trailer.
+//! This file knows no paths and no stores.
 
 use std::{
     fmt,
@@ -18,7 +19,7 @@ use std::{
 use prost::Message as _;
 use xxhash_rust::xxh3::Xxh3;
 
-use quorate_proto::cluster::v1::SnapshotHeader;
+use quorate_proto::cluster::v1::{SnapshotHeader, save_snapshot_response::Part};
 
 const MAGIC: &[u8; 8] = b"QRBACKUP";
 
@@ -39,8 +40,11 @@ const PIECE_BYTES: usize = 64 << 10;
 
 const TRAILER_BODY_BYTES: u32 = 8 + 8 + 16;
 
+/// The size of an element's tag, length and checksum.
+const FRAME_BYTES: usize = 1 + 4 + 4;
+
 /// The size of the trailer with its tag, length and checksum.
-pub(super) const TRAILER_BYTES: usize = 1 + 4 + TRAILER_BODY_BYTES as usize + 4;
+pub(super) const TRAILER_BYTES: usize = FRAME_BYTES + TRAILER_BODY_BYTES as usize;
 
 /// Identifies a backup: the XXH3-128 of everything before its trailer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +110,51 @@ impl<W: Write> BackupWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.hash.update(bytes);
         self.out.write_all(bytes)
+    }
+}
+
+/// Turns the parts of a snapshot into the bytes of a backup, for a client that only stores them.
+///
+/// `etcdctl` accepts a file only if its size is 32 above a multiple of 512, which it takes for the
+/// sign of a checksum. Empty chunks pad the backup to such a size, so every release can read it.
+#[derive(Default)]
+pub struct BackupEncoder {
+    /// `None` before the header and after the end.
+    writer: Option<BackupWriter<Vec<u8>>>,
+    encoded_bytes: usize,
+}
+
+impl BackupEncoder {
+    /// The next bytes of the file.
+    ///
+    /// # Errors
+    /// If the parts are not a header, chunks and an end, in this order.
+    pub fn encode(&mut self, part: &Part) -> io::Result<Vec<u8>> {
+        let mut writer = match (part, self.writer.take()) {
+            (Part::Header(header), None) => BackupWriter::begin(Vec::new(), header)?,
+            (Part::Chunk(chunk), Some(mut writer)) => {
+                writer.chunk(&chunk.data)?;
+                writer
+            }
+            (Part::End(_), Some(mut writer)) => {
+                // `FRAME_BYTES` is odd, so fewer than 512 chunks reach each remainder.
+                while (self.encoded_bytes + writer.out.len() + TRAILER_BYTES) % 512 != 32 {
+                    writer.chunk(&[])?;
+                }
+                return writer.finish();
+            }
+            _ => return Err(io::Error::other("the parts of the snapshot are out of order")),
+        };
+        let bytes = std::mem::take(&mut writer.out);
+        self.encoded_bytes += bytes.len();
+        self.writer = Some(writer);
+        Ok(bytes)
+    }
+}
+
+impl fmt::Debug for BackupEncoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupEncoder").finish_non_exhaustive()
     }
 }
 

@@ -18,5 +18,5 @@ mod tests;
 pub use damaged::DamagedMember;
 pub use error::BackupError;
 pub use file::{BackupFile, Loaded, Partial, digest_of, load, verify};
-pub use format::Digest;
+pub use format::{BackupEncoder, Digest};
 pub use stopped::{StoppedError, StoppedMember};
