@@ -14,6 +14,7 @@ use crate::cli::{
         history::{HistoryArgs, RollbackArgs, history, rollback},
         import::{ImportArgs, import},
         inspect::{CountArgs, DescribeArgs, count, describe, keys_with_prefix},
+        limits::{LimitsArgs, limits},
         load::{LoadArgs, load},
         rename::{RenameArgs, rename},
         retention::{RetentionArgs, retention},
@@ -55,7 +56,7 @@ pub enum KvCommand {
         alias = "set"
     )]
     Put(PutArgs),
-    /// Delete a key, or all keys under a prefix (at most 10,000 without --in-batches)
+    /// Delete a key, or all keys under a prefix
     #[command(
         after_help = "Examples:\n  quorate kv delete greeting\n  quorate kv delete --prefix jobs/\n  quorate kv delete --prefix cache/ --in-batches\n  quorate kv delete --prefix \"\" --all"
     )]
@@ -102,6 +103,11 @@ pub enum KvCommand {
         after_help = "Examples:\n  quorate kv retention\n  quorate kv retention --age 1h\n  quorate kv retention --manual"
     )]
     Retention(RetentionArgs),
+    /// Show or set how much one deletion, transaction or lease may cover
+    #[command(
+        after_help = "Examples:\n  quorate kv limits\n  quorate kv limits --keys 2000000 --bytes 512MiB"
+    )]
+    Limits(LimitsArgs),
     /// Copy the keys and leases of a running etcd, and verify the copy
     #[command(
         after_help = "Examples:\n  quorate kv import --from-etcd 127.0.0.1:2379\n  quorate kv import --from-etcd https://a:2379,https://b:2379 --etcd-cacert ca.pem --prefix /registry/\n\nStop the programs that write to etcd first. The import discards the history of all keys in this\ncluster, and ends their watches. See docs/guides/etcd.md."
@@ -210,6 +216,7 @@ impl KvCommand {
             Self::Txn(args) => txn(context, args).await,
             Self::Compact { revision } => compact(context, revision).await,
             Self::Retention(args) => retention(context, args).await,
+            Self::Limits(args) => limits(context, args).await,
             Self::Import(args) => import(context, *args).await,
         }
     }

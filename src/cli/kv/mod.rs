@@ -5,6 +5,7 @@ mod command;
 mod history;
 mod import;
 mod inspect;
+mod limits;
 mod load;
 mod rename;
 mod retention;

@@ -30,7 +30,9 @@ pub(super) async fn a_follower_knows_the_time_to_live(follower: &Etcd, leader: &
     assert_eq!(time().await.ttl, -1);
 }
 
-pub(super) async fn the_keys_of_a_full_lease_are_read_at_once_and_end_in_one_revision(etcd: &Etcd) {
+pub(super) async fn the_keys_of_a_large_lease_are_read_at_once_and_end_in_one_revision(
+    etcd: &Etcd,
+) {
     etcd.grant(10).await;
     let value = "v".repeat(450);
     let leased = |number: usize| PutRequest { lease: 10, ..put(&format!("full/{number}"), &value) };
@@ -38,17 +40,17 @@ pub(super) async fn the_keys_of_a_full_lease_are_read_at_once_and_end_in_one_rev
         let success = (0..125).map(|number| put_op(leased(batch * 125 + number))).collect();
         etcd.kv().txn(TxnRequest { success, ..Default::default() }).await.expect("they fit");
     }
-    let refused = etcd.kv().put(leased(10_000)).await;
-    assert_error(refused, Code::InvalidArgument, "etcdserver: request is too large");
+    // One entry no longer deletes all of them.
+    etcd.put(leased(10_000)).await;
     etcd.put(put("full/without", "")).await;
 
     let all = etcd.range(prefix("full/")).await;
-    assert_eq!((all.kvs.len(), all.count, all.more), (10_001, 10_001, false));
+    assert_eq!((all.kvs.len(), all.count, all.more), (10_002, 10_002, false));
     let parts = etcd.kv().range_stream(prefix("full/")).await.expect("it opens").into_inner();
     let parts: Vec<_> = parts.try_collect().await.expect("it is read");
     let parts = Vec::from_iter(parts.into_iter().filter_map(|part| part.range_response));
     assert!(parts.len() > 1 && parts.iter().flat_map(|part| &part.kvs).eq(&all.kvs));
-    assert_eq!(parts.last().map(|last| last.count), Some(10_001));
+    assert_eq!(parts.last().map(|last| last.count), Some(10_002));
 
     let mut watches = etcd.watches().await;
     for fragment in [false, true] {
@@ -57,7 +59,7 @@ pub(super) async fn the_keys_of_a_full_lease_are_read_at_once_and_end_in_one_rev
     }
     etcd.revoke(10).await;
     let (mut events, mut shapes) = (Vec::new(), Vec::new());
-    while events.len() < 20_000 {
+    while events.len() < 20_002 {
         let response = watches.next().await;
         shapes.push((response.watch_id, response.fragment));
         events.extend(response.events);

@@ -25,16 +25,14 @@ type rule struct {
 }
 
 const (
-	keyLimit      = "Key"
-	writeLimit    = "Write"
-	deletionLimit = "Deletion"
-	txnLimit      = "Transaction"
-	nestingLimit  = "Nested transactions"
-	leaseLimit    = "Keys of a lease"
+	keyLimit     = "Key"
+	writeLimit   = "Write"
+	txnLimit     = "Transaction"
+	nestingLimit = "Nested transactions"
 )
 
 var rules = []rule{
-	{name: keyLimit}, {name: writeLimit}, {name: deletionLimit}, {name: txnLimit}, {name: nestingLimit}, {name: leaseLimit},
+	{name: keyLimit}, {name: writeLimit}, {name: txnLimit}, {name: nestingLimit},
 	{name: "Range with `keys_only`", erases: eachRange(func(request *pb.RangeRequest, response *pb.RangeResponse) {
 		if request.KeysOnly && request.SortTarget != pb.RangeRequest_VALUE {
 			for _, kv := range response.Kvs {

@@ -231,7 +231,7 @@ class Kv(Handle[F]):
     ) -> int:
         """Deletes a key, or atomically all keys with this prefix, and returns their number.
 
-        Raises `TooLarge` and deletes nothing if there are more than 10,000.
+        Raises `TooLarge` and deletes nothing if they exceed `quorate kv limits`, a million by default.
         """
         request = pb.kv.DeleteRangeRequest(require_lock=lock.proof if lock else None, request_id=as_uuid(request_id))
         request.MergeFrom(_deletion(key, prefix))

@@ -216,6 +216,9 @@ pub struct Member {
     /// The member whose vote it takes; 0 if none.
     #[prost(uint64, tag = "8")]
     pub replaces: u64,
+    /// The URL at which it last served etcd's API; empty if it does not, or below feature level 2.
+    #[prost(string, tag = "9")]
+    pub etcd_url: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Member {
     const NAME: &'static str = "Member";

@@ -22,7 +22,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
+        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -49,6 +49,9 @@ pub mod command {
         /// Sets how much history is kept.
         #[prost(message, tag = "27")]
         SetRetention(super::super::super::kv::v1::SetRetentionRequest),
+        /// Sets how much one write of keys may cover.
+        #[prost(message, tag = "160")]
+        SetWriteLimits(super::super::super::kv::v1::SetWriteLimitsRequest),
         /// Raises the revision of keys.
         #[prost(message, tag = "28")]
         SkipRevisions(super::super::super::kv::v1::SkipRevisionsRequest),
@@ -1207,6 +1210,9 @@ pub struct RegisterMember {
     /// Its address for clients.
     #[prost(string, tag = "4")]
     pub client_address: ::prost::alloc::string::String,
+    /// The URL at which it serves etcd's API; empty if it does not.
+    #[prost(string, tag = "5")]
+    pub etcd_url: ::prost::alloc::string::String,
 }
 impl ::prost::Name for RegisterMember {
     const NAME: &'static str = "RegisterMember";
@@ -1314,7 +1320,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
+        tags = "1, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1341,6 +1347,9 @@ pub mod outcome {
         /// Of a new retention.
         #[prost(message, tag = "27")]
         SetRetention(super::super::super::kv::v1::SetRetentionResponse),
+        /// Of `set_write_limits`.
+        #[prost(message, tag = "160")]
+        SetWriteLimits(super::super::super::kv::v1::SetWriteLimitsResponse),
         /// Of skipped revisions.
         #[prost(message, tag = "28")]
         SkipRevisions(super::super::super::kv::v1::SkipRevisionsResponse),

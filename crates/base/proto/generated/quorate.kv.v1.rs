@@ -253,7 +253,7 @@ pub struct PutRequest {
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
     /// Binds the key to this lease instead of a session. NOT_FOUND if it does not exist.
-    /// INVALID_ARGUMENT (TOO_LARGE) if it has 10,000 keys, or keys of 4 MiB in all.
+    /// INVALID_ARGUMENT (TOO_LARGE) if its keys would exceed the WriteLimits.
     #[prost(int64, tag = "7")]
     pub lease_id: i64,
     /// Keeps the key's value; `value` must be empty. NOT_FOUND (KEY_NOT_FOUND) without such a key.
@@ -939,6 +939,102 @@ impl ::prost::Name for GetRetentionResponse {
         "/quorate.kv.v1.GetRetentionResponse".into()
     }
 }
+/// How much one deletion or transaction may count, compare, write or delete, and one lease may hold.
+/// At feature level 1 that is 10,000 deleted or leased keys, 20,000 other keys, and 4 MiB.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WriteLimits {
+    /// The number of keys, from 1,024 to 16,777,216. A new cluster has 1,048,576.
+    #[prost(uint64, tag = "1")]
+    pub keys: u64,
+    /// The bytes of these keys, and of the values that are read, from 4 MiB to 4 GiB. A new cluster has
+    /// 256 MiB.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+impl ::prost::Name for WriteLimits {
+    const NAME: &'static str = "WriteLimits";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.WriteLimits".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.WriteLimits".into()
+    }
+}
+/// Changes the limits of writes. Larger leases keep their keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetWriteLimitsRequest {
+    /// The new number of keys; 0 keeps it.
+    #[prost(uint64, tag = "1")]
+    pub keys: u64,
+    /// The new number of bytes; 0 keeps it.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Makes retries safe; as in PutRequest.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SetWriteLimitsRequest {
+    const NAME: &'static str = "SetWriteLimitsRequest";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.SetWriteLimitsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.SetWriteLimitsRequest".into()
+    }
+}
+/// The response to a SetWriteLimitsRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetWriteLimitsResponse {
+    /// The limits afterwards.
+    #[prost(message, optional, tag = "1")]
+    pub limits: ::core::option::Option<WriteLimits>,
+}
+impl ::prost::Name for SetWriteLimitsResponse {
+    const NAME: &'static str = "SetWriteLimitsResponse";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.SetWriteLimitsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.SetWriteLimitsResponse".into()
+    }
+}
+/// Requests the limits of writes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetWriteLimitsRequest {
+    /// Reads the local state of the node that answers; as in RangeRequest.
+    #[prost(bool, tag = "1")]
+    pub stale: bool,
+}
+impl ::prost::Name for GetWriteLimitsRequest {
+    const NAME: &'static str = "GetWriteLimitsRequest";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.GetWriteLimitsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.GetWriteLimitsRequest".into()
+    }
+}
+/// The response to a GetWriteLimitsRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetWriteLimitsResponse {
+    /// The limits.
+    #[prost(message, optional, tag = "1")]
+    pub limits: ::core::option::Option<WriteLimits>,
+}
+impl ::prost::Name for GetWriteLimitsResponse {
+    const NAME: &'static str = "GetWriteLimitsResponse";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.GetWriteLimitsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.GetWriteLimitsResponse".into()
+    }
+}
 /// Raises the revision.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SkipRevisionsRequest {
@@ -1149,9 +1245,9 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "PutStream"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Deletes one key or a range of at most 10,000 keys. Deleting nothing succeeds and gets no
-        /// revision. INVALID_ARGUMENT (TOO_LARGE) if the range, its keys (4 MiB) or the response (2 MiB)
-        /// is too large; nothing is deleted then: delete the range in parts.
+        /// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
+        /// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
+        /// nothing is deleted then: delete the range in parts.
         pub async fn delete_range(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRangeRequest>,
@@ -1178,9 +1274,8 @@ pub mod kv_service_client {
         }
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
         /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        /// INVALID_ARGUMENT (TOO_LARGE) if it reads and changes more than 20,000 keys, reads more than
-        /// 4 MiB of keys and values, or its response is larger than 2 MiB. Nothing is changed in these
-        /// cases.
+        /// INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
+        /// 2 MiB. Nothing is changed in these cases.
         pub async fn txn(
             &mut self,
             request: impl tonic::IntoRequest<super::TxnRequest>,
@@ -1304,6 +1399,56 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "GetRetention"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sets how much one deletion, transaction or lease may cover. It needs feature level 2.
+        pub async fn set_write_limits(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetWriteLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetWriteLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/SetWriteLimits",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "SetWriteLimits"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns that setting.
+        pub async fn get_write_limits(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetWriteLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetWriteLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/GetWriteLimits",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "GetWriteLimits"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Raises the revision without changing a key, and discards all history, so that revisions stay
         /// above those of a store that this one replaces. Watches of keys end as compacted.
         pub async fn skip_revisions(
@@ -1376,9 +1521,9 @@ pub mod kv_service_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::PutStreamRequest>>,
         ) -> std::result::Result<tonic::Response<Self::PutStreamStream>, tonic::Status>;
-        /// Deletes one key or a range of at most 10,000 keys. Deleting nothing succeeds and gets no
-        /// revision. INVALID_ARGUMENT (TOO_LARGE) if the range, its keys (4 MiB) or the response (2 MiB)
-        /// is too large; nothing is deleted then: delete the range in parts.
+        /// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
+        /// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
+        /// nothing is deleted then: delete the range in parts.
         async fn delete_range(
             &self,
             request: tonic::Request<super::DeleteRangeRequest>,
@@ -1388,9 +1533,8 @@ pub mod kv_service_server {
         >;
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
         /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        /// INVALID_ARGUMENT (TOO_LARGE) if it reads and changes more than 20,000 keys, reads more than
-        /// 4 MiB of keys and values, or its response is larger than 2 MiB. Nothing is changed in these
-        /// cases.
+        /// INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
+        /// 2 MiB. Nothing is changed in these cases.
         async fn txn(
             &self,
             request: tonic::Request<super::TxnRequest>,
@@ -1427,6 +1571,22 @@ pub mod kv_service_server {
             request: tonic::Request<super::GetRetentionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetRetentionResponse>,
+            tonic::Status,
+        >;
+        /// Sets how much one deletion, transaction or lease may cover. It needs feature level 2.
+        async fn set_write_limits(
+            &self,
+            request: tonic::Request<super::SetWriteLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetWriteLimitsResponse>,
+            tonic::Status,
+        >;
+        /// Returns that setting.
+        async fn get_write_limits(
+            &self,
+            request: tonic::Request<super::GetWriteLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetWriteLimitsResponse>,
             tonic::Status,
         >;
         /// Raises the revision without changing a key, and discards all history, so that revisions stay
@@ -1904,6 +2064,96 @@ pub mod kv_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetRetentionSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.kv.v1.KvService/SetWriteLimits" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetWriteLimitsSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::SetWriteLimitsRequest>
+                    for SetWriteLimitsSvc<T> {
+                        type Response = super::SetWriteLimitsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetWriteLimitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::set_write_limits(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetWriteLimitsSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.kv.v1.KvService/GetWriteLimits" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetWriteLimitsSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::GetWriteLimitsRequest>
+                    for GetWriteLimitsSvc<T> {
+                        type Response = super::GetWriteLimitsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetWriteLimitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::get_write_limits(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetWriteLimitsSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -461,6 +461,16 @@ impl Unary for crate::kv::v1::GetRetentionRequest {
     const METHOD: Method = Method { service: "quorate.kv.v1.KvService", name: "GetRetention", path: "/quorate.kv.v1.KvService/GetRetention", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
+impl Unary for crate::kv::v1::SetWriteLimitsRequest {
+    type Response = crate::kv::v1::SetWriteLimitsResponse;
+    const METHOD: Method = Method { service: "quorate.kv.v1.KvService", name: "SetWriteLimits", path: "/quorate.kv.v1.KvService/SetWriteLimits", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::kv::v1::GetWriteLimitsRequest {
+    type Response = crate::kv::v1::GetWriteLimitsResponse;
+    const METHOD: Method = Method { service: "quorate.kv.v1.KvService", name: "GetWriteLimits", path: "/quorate.kv.v1.KvService/GetWriteLimits", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
 impl Unary for crate::kv::v1::SkipRevisionsRequest {
     type Response = crate::kv::v1::SkipRevisionsResponse;
     const METHOD: Method = Method { service: "quorate.kv.v1.KvService", name: "SkipRevisions", path: "/quorate.kv.v1.KvService/SkipRevisions", effect: Effect::Write };

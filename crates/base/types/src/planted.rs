@@ -315,6 +315,10 @@ pub enum Planted {
     DeltaKeepsCredentials,
     /// The keys of a lease are deleted a few at a time, like those of other sessions.
     LeaseEndsInSteps,
+    /// The keys of a large deletion are visible until their rows are removed.
+    DeletedKeysStayVisible,
+    /// A watch passes a large deletion whose changes are not written yet.
+    WatchPassesDeletion,
     /// The id of an ended lease still leads to its session.
     LeaseIdSurvives,
     /// A nested transaction compares after the writes before it.

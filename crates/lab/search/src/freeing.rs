@@ -15,11 +15,13 @@ use crate::{
     requests::{NAMES, TENANTS, operation_of, token_hash},
 };
 use quorate_proto::{
-    AUDIT_STREAM,
+    AUDIT_STREAM, NODE_SERVICE,
     auth::v1::{CreateNamespaceRequest, InitRequest, Mode, Quotas, Secret, UpdateNamespaceRequest},
     command::v1::{Command, Reason, command::Op, outcome},
+    discovery::v1::RegisterRequest,
     event::v1::{AppendRequest, Event},
     group::v1::{CreateRequest, ExtendRequest, Extension, FetchRequest, Group},
+    kv::v1::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request},
     session::v1::OpenSessionRequest,
     transaction::v1::{
         Branch, BranchId, CommitRequest, FinishRequest, FinishedBranches, RegisterResourceRequest,
@@ -85,8 +87,9 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
     }
 }
 
-/// Commands to follow `head` that extend a delivery and finish a branch, which random ones seldom do.
-pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 8] {
+/// Commands to follow `head` that extend a delivery, finish a branch, delete a key in a transaction and
+/// register a node, which random ones seldom do.
+pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 11] {
     let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
     let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
     let group = Some(Group { name: name(), stream: name(), ..Group::default() });
@@ -95,6 +98,9 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 8] {
     let transaction_id = format!("{}-{:x}-1", cluster.simple(), index + 5);
     let branches = vec![Branch { resource: resource.clone(), ..Branch::default() }];
     let ids = vec![BranchId { transaction_id: transaction_id.clone(), number: 0 }];
+    let deletion = DeleteRangeRequest { key: name().into(), ..Default::default() };
+    let success = vec![RequestOp { request: Some(Request::DeleteRange(deletion)) }];
+    let (service, address) = (NODE_SERVICE.to_owned(), "127.0.0.1:1".to_owned());
     [
         AppendRequest { stream: name(), events, ..Default::default() }.into(),
         CreateRequest { group, ..Default::default() }.into(),
@@ -104,6 +110,9 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 8] {
         RegisterResourceRequest { resource: resource.clone() }.into(),
         CommitRequest { transaction_id, branches, ..Default::default() }.into(),
         FinishRequest { resources: vec![FinishedBranches { resource, branches: ids }] }.into(),
+        PutRequest { key: name().into(), ..Default::default() }.into(),
+        TxnRequest { success, ..Default::default() }.into(),
+        RegisterRequest { service, address, ..Default::default() }.into(),
     ]
 }
 

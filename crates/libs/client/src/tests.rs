@@ -232,6 +232,20 @@ impl KvService for Node {
         Err(Status::unimplemented("not in these tests"))
     }
 
+    async fn set_write_limits(
+        &self,
+        _: Request<quorate_proto::kv::v1::SetWriteLimitsRequest>,
+    ) -> Result<Response<quorate_proto::kv::v1::SetWriteLimitsResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn get_write_limits(
+        &self,
+        _: Request<quorate_proto::kv::v1::GetWriteLimitsRequest>,
+    ) -> Result<Response<quorate_proto::kv::v1::GetWriteLimitsResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
     async fn skip_revisions(
         &self,
         _: Request<quorate_proto::kv::v1::SkipRevisionsRequest>,

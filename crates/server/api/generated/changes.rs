@@ -50,6 +50,7 @@ changes! {
     quorate_proto::kv::v1::TxnRequest => Txn,
     quorate_proto::kv::v1::CompactRequest => Compact,
     quorate_proto::kv::v1::SetRetentionRequest => SetRetention,
+    quorate_proto::kv::v1::SetWriteLimitsRequest => SetWriteLimits,
     quorate_proto::kv::v1::SkipRevisionsRequest => SkipRevisions,
     quorate_proto::lock::v1::AcquireRequest => Acquire,
     quorate_proto::lock::v1::ReleaseRequest => Release,

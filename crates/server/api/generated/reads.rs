@@ -24,6 +24,7 @@ reads! {
     quorate_proto::group::v1::ListParkedRequest,
     quorate_proto::kv::v1::RangeRequest,
     quorate_proto::kv::v1::GetRetentionRequest,
+    quorate_proto::kv::v1::GetWriteLimitsRequest,
     quorate_proto::lock::v1::DescribeRequest,
     quorate_proto::lock::v1::ListRequest,
     quorate_proto::session::v1::ListRequest,

@@ -14,8 +14,15 @@ use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op, outcome},
     refusal,
 };
-use quorate_state_machine::{Precheck, may_wait, only_reads, policy, validate};
+use quorate_state_machine::{
+    Limits, Precheck, Rights, Scans, View, may_wait, only_reads, policy, validate,
+};
 use quorate_types::{check_address, check_advertised};
+
+/// The work of a write is estimated on a thread for reads from this many keys on.
+const INLINE_WORK_MAX: u64 = 256;
+/// The estimate ends at this many keys.
+const PACED_WORK_MAX: u32 = 1 << 23;
 
 /// A public request that is executed by one command.
 pub trait Change: Unary {
@@ -96,6 +103,9 @@ impl Api {
             return Box::pin(self.read_txn(op, &call)).await;
         }
         let rights = self.authorize(&call, &op).await?;
+        if let Some(scans) = Scans::of(&op) {
+            Box::pin(self.pace_scans(scans, &rights, &call)).await?;
+        }
         match precheck {
             Precheck::Document => return Box::pin(self.propose_document(op, &rights, &call)).await,
             Precheck::Issuer => return Box::pin(self.propose_issuer(op, &rights, &call)).await,
@@ -119,5 +129,22 @@ impl Api {
             }
         }))
         .await
+    }
+
+    /// Delays a write that visits more keys than an ordinary entry. Damaged rows make no delay: the
+    /// applier waits for their repair.
+    async fn pace_scans(&self, scans: Scans, rights: &Rights, call: &Call) -> Result<(), Refusal> {
+        if !scans.work(&self.node.view(), INLINE_WORK_MAX).is_ok_and(|work| work == INLINE_WORK_MAX)
+        {
+            return Ok(());
+        }
+        let estimate = move |view: &View| Ok(scans.work(view, PACED_WORK_MAX.into()).unwrap_or(0));
+        let work = self.scan(call.tenant, call.deadline, estimate).await?;
+        if work <= Limits::default().keys {
+            return Ok(());
+        }
+        let namespace = rights.home().map_or("", |home| &home.name);
+        let work = u32::try_from(work).unwrap_or(PACED_WORK_MAX);
+        self.large_writes.wait(namespace, work, call.deadline).await
     }
 }

@@ -94,6 +94,8 @@ methods! {
     rows::change("/quorate.kv.v1.KvService/Compact", Class::Keys, OF_REQUEST),
     rows::change("/quorate.kv.v1.KvService/SetRetention", Class::Keys, OF_REQUEST),
     rows::read("/quorate.kv.v1.KvService/GetRetention", Class::Keys, OF_REQUEST),
+    rows::change("/quorate.kv.v1.KvService/SetWriteLimits", Class::Keys, OF_REQUEST),
+    rows::read("/quorate.kv.v1.KvService/GetWriteLimits", Class::Keys, OF_REQUEST),
     rows::change("/quorate.kv.v1.KvService/SkipRevisions", Class::Keys, OF_REQUEST),
     rows::exempt("/quorate.lab.v1.LabService/AddLinkFault", ADMINISTRATOR),
     rows::exempt("/quorate.lab.v1.LabService/ListLinkFaults", ADMINISTRATOR),

@@ -104,6 +104,8 @@ macro_rules! service {
             r#compact(quorate_proto::kv::v1::CompactRequest) => change,
             r#set_retention(quorate_proto::kv::v1::SetRetentionRequest) => change,
             r#get_retention(quorate_proto::kv::v1::GetRetentionRequest) => read,
+            r#set_write_limits(quorate_proto::kv::v1::SetWriteLimitsRequest) => change,
+            r#get_write_limits(quorate_proto::kv::v1::GetWriteLimitsRequest) => read,
             r#skip_revisions(quorate_proto::kv::v1::SkipRevisionsRequest) => change,
         $($own)* } $($rest)* }
     };

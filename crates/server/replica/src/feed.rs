@@ -17,7 +17,7 @@ pub use self::sleepers::Sleeper;
 pub(crate) use self::sleepers::Topic;
 use self::sleepers::{Counters, Sleepers};
 use quorate_proto::kv::v1::KeyValue;
-use quorate_state_machine::{Block, Change, ChangeFilter, Keyspace};
+use quorate_state_machine::{Block, Change, ChangeFilter, Keyspace, overlap};
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
 /// The most batches that the ring keeps.
@@ -44,6 +44,8 @@ pub struct Published {
     pub position: Position,
     /// The changes; those of one part of the keyspace are in revision order.
     pub changes: Vec<Change>,
+    /// The revisions and ranges of large deletions of keys, whose changes only the history will have.
+    pub deletions: Vec<(Revision, KeyRange)>,
     /// The events, in position order.
     pub events: Vec<Block>,
     /// The number of the last notice of a deletion after the batch.
@@ -82,6 +84,13 @@ impl Published {
         found.into_iter().map(|at| &self.changes[at]).chain(scanned)
     }
 
+    /// Whether the batch lacks selected changes after a revision.
+    pub(crate) fn omits(&self, filter: &ChangeFilter, after: Revision) -> bool {
+        let is_selected =
+            |(at, range): &(Revision, KeyRange)| *at > after && overlap(range, &filter.range);
+        filter.keyspace == Keyspace::User && self.deletions.iter().any(is_selected)
+    }
+
     /// The revision of a part of the keyspace after the batch.
     #[must_use]
     pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
@@ -96,7 +105,10 @@ impl Published {
         let row = |kv: &KeyValue| 128 + kv.key.len() + kv.value.len();
         let changes = self.changes.iter().map(|change| row(&change.kv));
         let events = self.events.iter().map(|block| 128 + block.stored_bytes());
-        changes.sum::<usize>() + events.sum::<usize>()
+        let ranges = self.deletions.iter().map(|(_, range)| {
+            128 + range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
+        });
+        ranges.sum::<usize>() + changes.sum::<usize>() + events.sum::<usize>()
     }
 }
 
@@ -256,7 +268,7 @@ impl Feed {
         let Published { revision, kv_revision, position, notices, .. } = batch;
         let noticed = core::mem::take(&mut batch.noticed);
         let batch = Arc::new(batch);
-        if !batch.changes.is_empty() || !batch.events.is_empty() {
+        if !batch.changes.is_empty() || !batch.events.is_empty() || !batch.deletions.is_empty() {
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
             ring.bytes += batch.bytes();
             ring.batches.push_back(Arc::clone(&batch));
@@ -273,6 +285,9 @@ impl Feed {
             *head = FeedHead { index, revision, kv_revision, position, notices, ..*head };
         });
         // Readers are woken after the head has moved, so that a woken reader finds the batch.
+        if !batch.deletions.is_empty() {
+            return self.sleepers.wake_all(self.head().counters());
+        }
         let changes = batch
             .changes
             .iter()

@@ -429,6 +429,7 @@ class Member(google.protobuf.message.Message):
     LEARNER_FIELD_NUMBER: builtins.int
     PRIORITY_FIELD_NUMBER: builtins.int
     REPLACES_FIELD_NUMBER: builtins.int
+    ETCD_URL_FIELD_NUMBER: builtins.int
     node_id: builtins.int
     """Its id."""
     state: global___MemberState.ValueType
@@ -445,6 +446,8 @@ class Member(google.protobuf.message.Message):
     """A healthy voter takes over from a leader with a lower priority. The default is 0."""
     replaces: builtins.int
     """The member whose vote it takes; 0 if none."""
+    etcd_url: builtins.str
+    """The URL at which it last served etcd's API; empty if it does not, or below feature level 2."""
     def __init__(
         self,
         *,
@@ -456,8 +459,9 @@ class Member(google.protobuf.message.Message):
         learner: builtins.bool = ...,
         priority: builtins.int = ...,
         replaces: builtins.int = ...,
+        etcd_url: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["client_address", b"client_address", "incarnation", b"incarnation", "learner", b"learner", "node_id", b"node_id", "peer_address", b"peer_address", "priority", b"priority", "replaces", b"replaces", "state", b"state"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["client_address", b"client_address", "etcd_url", b"etcd_url", "incarnation", b"incarnation", "learner", b"learner", "node_id", b"node_id", "peer_address", b"peer_address", "priority", b"priority", "replaces", b"replaces", "state", b"state"]) -> None: ...
 
 global___Member = Member
 

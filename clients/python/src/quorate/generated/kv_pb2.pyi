@@ -305,7 +305,7 @@ class PutRequest(google.protobuf.message.Message):
     """
     lease_id: builtins.int
     """Binds the key to this lease instead of a session. NOT_FOUND if it does not exist.
-    INVALID_ARGUMENT (TOO_LARGE) if it has 10,000 keys, or keys of 4 MiB in all.
+    INVALID_ARGUMENT (TOO_LARGE) if its keys would exceed the WriteLimits.
     """
     keep_value: builtins.bool
     """Keeps the key's value; `value` must be empty. NOT_FOUND (KEY_NOT_FOUND) without such a key."""
@@ -1061,6 +1061,118 @@ class GetRetentionResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["compact_revision", b"compact_revision", "retention", b"retention", "revision", b"revision"]) -> None: ...
 
 global___GetRetentionResponse = GetRetentionResponse
+
+@typing.final
+class WriteLimits(google.protobuf.message.Message):
+    """How much one deletion or transaction may count, compare, write or delete, and one lease may hold.
+    At feature level 1 that is 10,000 deleted or leased keys, 20,000 other keys, and 4 MiB.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    keys: builtins.int
+    """The number of keys, from 1,024 to 16,777,216. A new cluster has 1,048,576."""
+    bytes: builtins.int
+    """The bytes of these keys, and of the values that are read, from 4 MiB to 4 GiB. A new cluster has
+    256 MiB.
+    """
+    def __init__(
+        self,
+        *,
+        keys: builtins.int = ...,
+        bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys"]) -> None: ...
+
+global___WriteLimits = WriteLimits
+
+@typing.final
+class SetWriteLimitsRequest(google.protobuf.message.Message):
+    """Changes the limits of writes. Larger leases keep their keys."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    keys: builtins.int
+    """The new number of keys; 0 keeps it."""
+    bytes: builtins.int
+    """The new number of bytes; 0 keeps it."""
+    request_id: builtins.str
+    """Makes retries safe; as in PutRequest."""
+    def __init__(
+        self,
+        *,
+        keys: builtins.int = ...,
+        bytes: builtins.int = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "request_id", b"request_id"]) -> None: ...
+
+global___SetWriteLimitsRequest = SetWriteLimitsRequest
+
+@typing.final
+class SetWriteLimitsResponse(google.protobuf.message.Message):
+    """The response to a SetWriteLimitsRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMITS_FIELD_NUMBER: builtins.int
+    @property
+    def limits(self) -> global___WriteLimits:
+        """The limits afterwards."""
+
+    def __init__(
+        self,
+        *,
+        limits: global___WriteLimits | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["limits", b"limits"]) -> None: ...
+
+global___SetWriteLimitsResponse = SetWriteLimitsResponse
+
+@typing.final
+class GetWriteLimitsRequest(google.protobuf.message.Message):
+    """Requests the limits of writes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STALE_FIELD_NUMBER: builtins.int
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in RangeRequest."""
+    def __init__(
+        self,
+        *,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+
+global___GetWriteLimitsRequest = GetWriteLimitsRequest
+
+@typing.final
+class GetWriteLimitsResponse(google.protobuf.message.Message):
+    """The response to a GetWriteLimitsRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMITS_FIELD_NUMBER: builtins.int
+    @property
+    def limits(self) -> global___WriteLimits:
+        """The limits."""
+
+    def __init__(
+        self,
+        *,
+        limits: global___WriteLimits | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["limits", b"limits"]) -> None: ...
+
+global___GetWriteLimitsResponse = GetWriteLimitsResponse
 
 @typing.final
 class SkipRevisionsRequest(google.protobuf.message.Message):

@@ -82,6 +82,16 @@ class KvServiceStub(object):
                 request_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetRetentionRequest.SerializeToString,
                 response_deserializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetRetentionResponse.FromString,
                 _registered_method=True)
+        self.SetWriteLimits = channel.unary_unary(
+                '/quorate.kv.v1.KvService/SetWriteLimits',
+                request_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.SetWriteLimitsRequest.SerializeToString,
+                response_deserializer=quorate_dot_kv_dot_v1_dot_kv__pb2.SetWriteLimitsResponse.FromString,
+                _registered_method=True)
+        self.GetWriteLimits = channel.unary_unary(
+                '/quorate.kv.v1.KvService/GetWriteLimits',
+                request_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetWriteLimitsRequest.SerializeToString,
+                response_deserializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetWriteLimitsResponse.FromString,
+                _registered_method=True)
         self.SkipRevisions = channel.unary_unary(
                 '/quorate.kv.v1.KvService/SkipRevisions',
                 request_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.SkipRevisionsRequest.SerializeToString,
@@ -127,9 +137,9 @@ class KvServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRange(self, request, context):
-        """Deletes one key or a range of at most 10,000 keys. Deleting nothing succeeds and gets no
-        revision. INVALID_ARGUMENT (TOO_LARGE) if the range, its keys (4 MiB) or the response (2 MiB)
-        is too large; nothing is deleted then: delete the range in parts.
+        """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
+        INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
+        nothing is deleted then: delete the range in parts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -138,9 +148,8 @@ class KvServiceServicer(object):
     def Txn(self, request, context):
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
         revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        INVALID_ARGUMENT (TOO_LARGE) if it reads and changes more than 20,000 keys, reads more than
-        4 MiB of keys and values, or its response is larger than 2 MiB. Nothing is changed in these
-        cases.
+        INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
+        2 MiB. Nothing is changed in these cases.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -171,6 +180,20 @@ class KvServiceServicer(object):
 
     def GetRetention(self, request, context):
         """Returns that setting, and how much history there is.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetWriteLimits(self, request, context):
+        """Sets how much one deletion, transaction or lease may cover. It needs feature level 2.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetWriteLimits(self, request, context):
+        """Returns that setting.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -231,6 +254,16 @@ def add_KvServiceServicer_to_server(servicer, server):
                     servicer.GetRetention,
                     request_deserializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetRetentionRequest.FromString,
                     response_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetRetentionResponse.SerializeToString,
+            ),
+            'SetWriteLimits': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetWriteLimits,
+                    request_deserializer=quorate_dot_kv_dot_v1_dot_kv__pb2.SetWriteLimitsRequest.FromString,
+                    response_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.SetWriteLimitsResponse.SerializeToString,
+            ),
+            'GetWriteLimits': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetWriteLimits,
+                    request_deserializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetWriteLimitsRequest.FromString,
+                    response_serializer=quorate_dot_kv_dot_v1_dot_kv__pb2.GetWriteLimitsResponse.SerializeToString,
             ),
             'SkipRevisions': grpc.unary_unary_rpc_method_handler(
                     servicer.SkipRevisions,
@@ -484,6 +517,60 @@ class KvService(object):
             '/quorate.kv.v1.KvService/GetRetention',
             quorate_dot_kv_dot_v1_dot_kv__pb2.GetRetentionRequest.SerializeToString,
             quorate_dot_kv_dot_v1_dot_kv__pb2.GetRetentionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetWriteLimits(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.kv.v1.KvService/SetWriteLimits',
+            quorate_dot_kv_dot_v1_dot_kv__pb2.SetWriteLimitsRequest.SerializeToString,
+            quorate_dot_kv_dot_v1_dot_kv__pb2.SetWriteLimitsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetWriteLimits(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.kv.v1.KvService/GetWriteLimits',
+            quorate_dot_kv_dot_v1_dot_kv__pb2.GetWriteLimitsRequest.SerializeToString,
+            quorate_dot_kv_dot_v1_dot_kv__pb2.GetWriteLimitsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -58,9 +58,9 @@ class KvServiceStub:
         quorate.generated.kv_pb2.DeleteRangeRequest,
         quorate.generated.kv_pb2.DeleteRangeResponse,
     ]
-    """Deletes one key or a range of at most 10,000 keys. Deleting nothing succeeds and gets no
-    revision. INVALID_ARGUMENT (TOO_LARGE) if the range, its keys (4 MiB) or the response (2 MiB)
-    is too large; nothing is deleted then: delete the range in parts.
+    """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
+    INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
+    nothing is deleted then: delete the range in parts.
     """
 
     Txn: grpc.UnaryUnaryMultiCallable[
@@ -69,9 +69,8 @@ class KvServiceStub:
     ]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
     revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-    INVALID_ARGUMENT (TOO_LARGE) if it reads and changes more than 20,000 keys, reads more than
-    4 MiB of keys and values, or its response is larger than 2 MiB. Nothing is changed in these
-    cases.
+    INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
+    2 MiB. Nothing is changed in these cases.
     """
 
     Watch: grpc.UnaryStreamMultiCallable[
@@ -101,6 +100,18 @@ class KvServiceStub:
         quorate.generated.kv_pb2.GetRetentionResponse,
     ]
     """Returns that setting, and how much history there is."""
+
+    SetWriteLimits: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.kv_pb2.SetWriteLimitsRequest,
+        quorate.generated.kv_pb2.SetWriteLimitsResponse,
+    ]
+    """Sets how much one deletion, transaction or lease may cover. It needs feature level 2."""
+
+    GetWriteLimits: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.kv_pb2.GetWriteLimitsRequest,
+        quorate.generated.kv_pb2.GetWriteLimitsResponse,
+    ]
+    """Returns that setting."""
 
     SkipRevisions: grpc.UnaryUnaryMultiCallable[
         quorate.generated.kv_pb2.SkipRevisionsRequest,
@@ -150,9 +161,9 @@ class KvServiceAsyncStub:
         quorate.generated.kv_pb2.DeleteRangeRequest,
         quorate.generated.kv_pb2.DeleteRangeResponse,
     ]
-    """Deletes one key or a range of at most 10,000 keys. Deleting nothing succeeds and gets no
-    revision. INVALID_ARGUMENT (TOO_LARGE) if the range, its keys (4 MiB) or the response (2 MiB)
-    is too large; nothing is deleted then: delete the range in parts.
+    """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
+    INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
+    nothing is deleted then: delete the range in parts.
     """
 
     Txn: grpc.aio.UnaryUnaryMultiCallable[
@@ -161,9 +172,8 @@ class KvServiceAsyncStub:
     ]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
     revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-    INVALID_ARGUMENT (TOO_LARGE) if it reads and changes more than 20,000 keys, reads more than
-    4 MiB of keys and values, or its response is larger than 2 MiB. Nothing is changed in these
-    cases.
+    INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
+    2 MiB. Nothing is changed in these cases.
     """
 
     Watch: grpc.aio.UnaryStreamMultiCallable[
@@ -193,6 +203,18 @@ class KvServiceAsyncStub:
         quorate.generated.kv_pb2.GetRetentionResponse,
     ]
     """Returns that setting, and how much history there is."""
+
+    SetWriteLimits: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.kv_pb2.SetWriteLimitsRequest,
+        quorate.generated.kv_pb2.SetWriteLimitsResponse,
+    ]
+    """Sets how much one deletion, transaction or lease may cover. It needs feature level 2."""
+
+    GetWriteLimits: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.kv_pb2.GetWriteLimitsRequest,
+        quorate.generated.kv_pb2.GetWriteLimitsResponse,
+    ]
+    """Returns that setting."""
 
     SkipRevisions: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.kv_pb2.SkipRevisionsRequest,
@@ -250,9 +272,9 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.kv_pb2.DeleteRangeRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.kv_pb2.DeleteRangeResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.DeleteRangeResponse]]:
-        """Deletes one key or a range of at most 10,000 keys. Deleting nothing succeeds and gets no
-        revision. INVALID_ARGUMENT (TOO_LARGE) if the range, its keys (4 MiB) or the response (2 MiB)
-        is too large; nothing is deleted then: delete the range in parts.
+        """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
+        INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
+        nothing is deleted then: delete the range in parts.
         """
 
     @abc.abstractmethod
@@ -263,9 +285,8 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[quorate.generated.kv_pb2.TxnResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.TxnResponse]]:
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
         revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        INVALID_ARGUMENT (TOO_LARGE) if it reads and changes more than 20,000 keys, reads more than
-        4 MiB of keys and values, or its response is larger than 2 MiB. Nothing is changed in these
-        cases.
+        INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
+        2 MiB. Nothing is changed in these cases.
         """
 
     @abc.abstractmethod
@@ -303,6 +324,22 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.kv_pb2.GetRetentionResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.GetRetentionResponse]]:
         """Returns that setting, and how much history there is."""
+
+    @abc.abstractmethod
+    def SetWriteLimits(
+        self,
+        request: quorate.generated.kv_pb2.SetWriteLimitsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.kv_pb2.SetWriteLimitsResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.SetWriteLimitsResponse]]:
+        """Sets how much one deletion, transaction or lease may cover. It needs feature level 2."""
+
+    @abc.abstractmethod
+    def GetWriteLimits(
+        self,
+        request: quorate.generated.kv_pb2.GetWriteLimitsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.kv_pb2.GetWriteLimitsResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.GetWriteLimitsResponse]]:
+        """Returns that setting."""
 
     @abc.abstractmethod
     def SkipRevisions(

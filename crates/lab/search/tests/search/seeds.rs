@@ -11,7 +11,7 @@ use quorate_search::{
 use quorate_types::{Planted, Planting};
 
 /// Enough for each command to be accepted.
-const FIXED_SEEDS: u64 = 40;
+const FIXED_SEEDS: u64 = 52;
 
 /// Random commands of these kinds seldom free anything. `tests/cluster/permissions/rates.rs` has them.
 const RARELY_FREEING: [&str; 5] =

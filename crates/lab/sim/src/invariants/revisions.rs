@@ -3,7 +3,39 @@
 
 use crate::invariants::Broken;
 use quorate_proto::kv::v1::{KeyValue, RangeRequest};
-use quorate_state_machine::{Applied, Head, Keyspace, View, catch_refusal};
+use quorate_state_machine::{
+    Applied, ChangeFilter, ChangeList, ChangePosition, Head, Keyspace, View, catch_refusal,
+};
+use quorate_types::{KeyRange, Revision};
+
+/// Checks that readers see the keys of a large deletion go at once, and watchers all or none of them.
+fn check_deletion(view: &View, head: &Head, at: Revision, range: &KeyRange) -> Result<(), Broken> {
+    if at <= head.kv.compact_revision {
+        return Ok(());
+    }
+    let keys = |revision: Revision| {
+        let ((key, range_end), revision) = (range.clone().into_wire(), revision.value());
+        let request = RangeRequest { key, range_end, revision, ..Default::default() };
+        view.range(&request).expect("the revision is kept").kvs
+    };
+    let (mut others, left) = (keys(at.previous()), keys(at));
+    let (before, after) = (others.len() as u64, left.len() as u64);
+    // The range of an ended lease starts with one of its keys.
+    let lease = others.first().map_or(0, |first| first.lease_id);
+    others.retain(|kv| kv.lease_id != lease);
+    let is_gone = left.is_empty() || (lease != 0 && left == others);
+    let filter = ChangeFilter::new(Keyspace::User, range.clone());
+    let list = view.changes(&filter, ChangePosition::after(at.previous()), usize::MAX);
+    let ChangeList { changes, place, .. } = list.expect("the revision is kept");
+    let events =
+        changes.iter().filter(|change| change.kv.mod_revision == at.value()).count() as u64;
+    if is_gone && after < before && (place.revision < at || events == before - after) {
+        return Ok(());
+    }
+    let message =
+        format!("revision {at} leaves {after} of {before} keys; a watch gets {events} events");
+    Err(Broken::new("deletion-is-whole", message))
+}
 
 /// Checks a run of entries. Automatic compaction keeps `retained` revisions.
 pub(crate) fn check_revisions(
@@ -19,6 +51,10 @@ pub(crate) fn check_revisions(
             .iter()
             .filter(|change| (change.keyspace == Keyspace::User) == (part == Keyspace::User));
         let mut used: Vec<_> = own.map(|change| change.kv.mod_revision).collect();
+        if part == Keyspace::User && !applied.deletions.is_empty() {
+            used.extend(applied.deletions.iter().map(|(revision, _)| revision.value()));
+            used.sort_unstable();
+        }
         used.dedup();
         let (mut old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
         // A skip leaves a gap, and compacts up to its end.
@@ -33,6 +69,7 @@ pub(crate) fn check_revisions(
             return Err(Broken::new("revisions-dense", message));
         }
     }
+    applied.deletions.iter().try_for_each(|(at, range)| check_deletion(view, head, *at, range))?;
     // Simulated clients compact only keys.
     let kept = head.revision.value() - head.compact_revision.value();
     let is_compacted = head.compact_revision != before.compact_revision;

@@ -344,7 +344,7 @@ fn keeper(intents: &[Planned], settings: &Settings, rng: &mut Rng) -> Vec<Planne
 }
 
 /// In every third later plan, entries have small limits, and an additional client binds more keys
-/// to its sessions than an entry can release, and deletes more than a command can.
+/// to its sessions than an entry can release, and deletes more than an entry can.
 fn hoarder(intents: &[Planned], settings: &mut Settings, rng: &mut Rng) -> Vec<Planned> {
     if settings.seed < SMALL_LIMITS_FROM || rng.below(3) > 0 {
         return Vec::new();

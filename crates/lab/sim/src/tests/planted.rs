@@ -235,6 +235,12 @@ fn a_former_leader_that_proclaims() {
 }
 
 #[test]
+fn a_large_deletion_that_takes_effect_in_steps() {
+    finds(Planted::DeletedKeysStayVisible, SMALL_LIMITS_FROM, 30, &["deletion-is-whole"]);
+    finds(Planted::WatchPassesDeletion, SMALL_LIMITS_FROM, 30, &["deletion-is-whole"]);
+}
+
+#[test]
 fn a_command_whose_work_is_not_counted() {
     finds(Planted::BudgetNotCounted, SMALL_LIMITS_FROM, 30, &["entry-within-limits"]);
 }

@@ -13,9 +13,10 @@ use crate::{
 };
 use quorate_proto::kv::v1::{
     CompactRequest, CompactResponse, DeleteRangeRequest, DeleteRangeResponse, GetRetentionRequest,
-    GetRetentionResponse, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    Retention, SetRetentionRequest, SkipRevisionsRequest, TxnRequest, TxnResponse, WatchRequest,
-    WatchResponse, kv_service_client::KvServiceClient,
+    GetRetentionResponse, GetWriteLimitsRequest, KeyValue, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, Retention, SetRetentionRequest, SetWriteLimitsRequest, SkipRevisionsRequest,
+    TxnRequest, TxnResponse, WatchRequest, WatchResponse, WriteLimits,
+    kv_service_client::KvServiceClient,
 };
 use quorate_types::Revision;
 
@@ -206,6 +207,29 @@ impl Kv {
     pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
         let request = SetRetentionRequest { retention: Some(retention), ..Default::default() };
         self.client.call(request).await.map(drop)
+    }
+
+    /// How many keys and bytes one deletion, transaction or lease may cover.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could respond.
+    pub async fn write_limits(&self) -> Result<WriteLimits, Error> {
+        Ok(self.client.call(GetWriteLimitsRequest::default()).await?.limits.unwrap_or_default())
+    }
+
+    /// Changes those limits, and returns them. A field that is 0 keeps its value.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT outside of 1,024 to 2^24 keys, or 4 MiB to 4 GiB. It needs an administrator, and
+    /// feature level 2.
+    pub async fn set_write_limits(&self, limits: WriteLimits) -> Result<WriteLimits, Error> {
+        let WriteLimits { keys, bytes } = limits;
+        let request = SetWriteLimitsRequest { keys, bytes, ..Default::default() };
+        Ok(self.client.call(request).await?.limits.unwrap_or_default())
     }
 
     /// Raises the revision to this one and discards the history of all keys, unless the store has

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::{
     admission::Memory,
@@ -186,7 +186,9 @@ impl Api {
         let attempts = async {
             loop {
                 match self.node.run_intact(call.deadline, &attempt).await {
-                    Err(full) if full.reason() == Reason::Overloaded => sleep(MEMORY_PAUSE).await,
+                    Err(full) if full.reason() == Reason::Overloaded => {
+                        sleep_until(Instant::now() + MEMORY_PAUSE).await
+                    }
                     result => return result,
                 }
             }

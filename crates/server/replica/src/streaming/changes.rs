@@ -127,11 +127,14 @@ impl<N: Local> Source for Changes<N> {
     }
 
     fn live(&self, after: ChangePosition) -> Option<Piece<Self>> {
-        let batches = self.node.feed().after_revision(
-            self.filter.keyspace,
-            after.revision,
-            LIVE_BATCHES_MAX,
-        )?;
+        let batches =
+            self.node.feed().after_revision(self.filter.keyspace, after.revision, LIVE_BATCHES_MAX);
+        let omits = |batch: &Arc<Published>| batch.omits(&self.filter, after.revision);
+        let Some(batches) = batches.filter(|batches| !batches.iter().any(omits)) else {
+            // History will have the changes of a large deletion. Until then the reader stays before it.
+            let waits = self.node.view().awaits_deletion(&self.filter, after).ok()?;
+            return waits.then(|| Piece { items: Vec::new(), read_position: after, more: false });
+        };
         let view = self.filter.with_prev.then(|| self.node.view());
         // If the state cannot be read, the reader continues in history, which reports the error.
         let replaced = |change: &Change| match &view {

@@ -57,6 +57,7 @@ pub fn complete(
             position_before: before.position,
             position: head.position,
             changes: applied.changes,
+            deletions: applied.deletions,
             events: applied.events,
             notices: head.notices,
             noticed: applied.noticed,

@@ -117,6 +117,7 @@ requirements! {
     event::ListStreamsRequest => |_, _| {};
     group::ListRequest => |_, _| {};
     kv::GetRetentionRequest => |_, _| {};
+    kv::GetWriteLimitsRequest => |_, _| {};
     lock::ListRequest => |_, _| {};
     session::ListRequest => |_, _| {};
     shard::ListRequest => |_, _| {};

@@ -8,6 +8,7 @@
 use crate::core::{limits::RESULT_BYTES_MAX, settings::Limits};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
+    kv::v1::WriteLimits,
     refusal,
 };
 use quorate_types::plant;
@@ -15,17 +16,63 @@ use quorate_types::plant;
 /// The maximum number of bytes of keys and names that an entry releases.
 const RELEASED_BYTES_MAX: usize = 1 << 20;
 
+/// The most memory for the results of a write of keys, and for the values that it keeps, in bytes.
+const KEPT_BYTES_MAX: usize = 8 << 20;
+
 /// The remaining budget of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     limits: Limits,
     keys: u64,
     bytes: u64,
+    /// For a write of keys from level 2 on: how much more its own entry may delete.
+    direct: Option<Limits>,
+    /// The bytes of such a write's results.
+    kept: usize,
 }
 
 impl Budget {
     pub(crate) const fn new(limits: Limits) -> Self {
-        Self { limits, keys: 0, bytes: 0 }
+        Self { limits, keys: 0, bytes: 0, direct: None, kept: 0 }
+    }
+
+    /// The budget of a write of keys, whose deletions beyond `direct` are logical (decision 63).
+    pub(crate) const fn large(WriteLimits { keys, bytes }: WriteLimits, direct: Limits) -> Self {
+        Self { direct: Some(direct), ..Self::new(Limits { keys, bytes, ..direct }) }
+    }
+
+    pub(crate) const fn is_large(&self) -> bool {
+        self.direct.is_some()
+    }
+
+    /// The same budget after deleting so many keys in the entry itself; `None` if they are too many.
+    pub(crate) fn after_direct(mut self, keys: u64, bytes: u64) -> Option<Self> {
+        plant!(BudgetNotCounted => return Some(self));
+        if let Some(left) = &mut self.direct {
+            (left.keys, left.bytes) =
+                (left.keys.checked_sub(2 * keys)?, left.bytes.checked_sub(bytes)?);
+        }
+        Some(self)
+    }
+
+    /// Counts a part of the result. A large budget no longer bounds these, so it refuses early.
+    pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.kept += bytes;
+        self.check_kept(self.kept)
+    }
+
+    /// Refuses a large write that holds so many bytes for its result.
+    pub(crate) fn check_kept(&self, bytes: usize) -> Result<(), Refusal> {
+        if !self.is_large() || bytes <= KEPT_BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "the keys and values that the request returns or keeps need more than {KEPT_BYTES_MAX} \
+             bytes: ask for less in one request"
+        );
+        Err(refusal(Reason::TooLarge, message)
+            .with("exceeded", "result")
+            .with("limit", KEPT_BYTES_MAX))
     }
 
     /// Counts keys that are read or changed, and bytes that are read. Returns `false` once the
@@ -69,7 +116,9 @@ impl Budget {
             return None;
         }
         let Limits { keys, bytes, .. } = self.limits;
-        let (what, limit, message) = if self.keys > keys {
+        let (what, limit, message) = if self.keys > keys && self.is_large() {
+            ("keys", keys, format!("the request reads, writes or deletes more than {keys} keys"))
+        } else if self.keys > keys {
             // A deleted key counts as read and as changed.
             let what = format!("deletes more than {} keys, or reads and writes", keys / 2);
             ("keys", keys, format!("the request {what} more than {keys}"))
@@ -80,7 +129,8 @@ impl Budget {
                 format!("the request reads more than {bytes} bytes of keys and values"),
             )
         };
-        let message = format!("{message}: split it into requests over smaller ranges");
+        let raise = if self.is_large() { ", or raise `quorate kv limits`" } else { "" };
+        let message = format!("{message}: split it into requests over smaller ranges{raise}");
         Some(refusal(Reason::TooLarge, message).with("exceeded", what).with("limit", limit))
     }
 }

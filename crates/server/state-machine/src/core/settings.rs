@@ -2,6 +2,7 @@
 //! simulator change them: every real node uses the defaults, which belong to a feature level.
 
 use crate::core::level::FEATURE_LEVEL;
+use quorate_proto::kv::v1::WriteLimits;
 use quorate_types::{Duration, LogIndex};
 
 const RETAINED_REVISIONS: u64 = 100_000;
@@ -21,6 +22,8 @@ const NAMESPACE_USERS_MAX: usize = 10_000;
 const NAMESPACE_USERS_GUARANTEED: usize = 500;
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
+/// From level 2 on, until a command changes them.
+pub(crate) const WRITE_LIMITS: WriteLimits = WriteLimits { keys: 1 << 20, bytes: 256 << 20 };
 
 /// The settings of the state machine.
 #[derive(Clone, Debug)]
@@ -155,7 +158,7 @@ impl PlantedPanic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum number of keys that a command reads and changes; a key that is read and deleted
-    /// counts twice.
+    /// counts twice. From level 2 on, a write of keys may exceed it: later entries carry out its deletions.
     pub keys: u64,
     /// The maximum size of the keys and values that a command reads, in bytes.
     pub bytes: u64,

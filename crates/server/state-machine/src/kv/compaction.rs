@@ -122,6 +122,17 @@ pub(crate) fn has_unswept_changes(buffer: &WriteBuffer<'_>, keyspace: Keyspace) 
     swept(buffer, keyspace).revision < buffer.head.compact_revision_of(keyspace).value()
 }
 
+/// The last revision to sweep. The changes of a pending deletion are not all written yet.
+fn sweepable(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Revision {
+    let (compact, deleting) =
+        (buffer.head.compact_revision_of(keyspace), buffer.head.kv.deleting_from);
+    if keyspace != Keyspace::User || deleting.is_zero() {
+        compact
+    } else {
+        compact.min(deleting.previous())
+    }
+}
+
 fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
     if keyspace == Keyspace::User { buffer.counters.kv_swept } else { buffer.counters.swept }
 }
@@ -132,7 +143,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
     let min_steps = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
     let steps = min_steps + 2 * buffer.change_count();
     let of_keys = keyspace == Keyspace::User;
-    let mut through = buffer.head.compact_revision_of(keyspace);
+    let mut through = sweepable(buffer, keyspace);
     let Swept { revision, changes } = swept(buffer, keyspace);
     let mut left = buffer.counters.left_revision;
     if of_keys && left != 0 {

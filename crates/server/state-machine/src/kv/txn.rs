@@ -292,7 +292,7 @@ fn run(
             let response = kv::range::range(buffer, &buffer.head, request, &mut budget);
             buffer.budget = budget;
             let response = response?;
-            buffer.budget.keep(response.encoded_len())?;
+            buffer.budget.keep(size_of_val(&response.kvs[..]) + response.encoded_len())?;
             Response::Range(response)
         }
         Request::Put(request) => Response::Put(kv::put(buffer, request)?),

@@ -1,6 +1,7 @@
 //! The commands on keys: put and delete. Transactions contain the same operations (`txn.rs`).
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::{
     core::{
@@ -11,10 +12,14 @@ use crate::{
         error::session_not_found,
         invalid,
         limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
-        rows::keyspace::{self, Binding, current_range},
+        rows::{
+            keyspace::{self, Binding},
+            pending::Pending,
+            read,
+        },
         settings::PlantedPanic,
     },
-    kv::audit::range_deletion,
+    kv::{audit::range_deletion, large},
     lock,
     session::{self, lease},
 };
@@ -24,7 +29,6 @@ use quorate_proto::{
     kv::v1::{DeleteRangeRequest, DeleteRangeResponse, HeldLock, PutRequest, PutResponse},
     refusal,
 };
-use quorate_store::StoreError;
 use quorate_types::{KeyRange, SessionId, plant};
 
 impl Command for PutRequest {
@@ -103,8 +107,10 @@ pub(crate) fn put(
     } else if !binding.session.is_zero() && session::load_own(buffer, binding.session)?.is_none() {
         return Err(session_not_found(binding.session).into());
     }
+    let reads = request.prev_kv || *keep_value || *keep_session;
+    let current = if reads { read::existing(buffer, &buffer.head, key)? } else { None };
     if *keep_value || *keep_session {
-        let Some(current) = keyspace::current(buffer, Keyspace::User, key)? else {
+        let Some(current) = current else {
             let message = "the key does not exist, so it has no value or session to keep";
             return Err(refusal(Reason::KeyNotFound, message).into());
         };
@@ -112,8 +118,12 @@ pub(crate) fn put(
             binding = current.binding();
         }
     }
-    let prev = if request.prev_kv || *keep_value { buffer.row(Keyspace::User, key)? } else { None };
-    if !buffer.budget.spend(1, prev.as_ref().map_or(0, |prev| prev.value.len())) {
+    let prev = current.filter(|_| request.prev_kv || *keep_value);
+    let prev = prev.map(|current| keyspace::load(buffer, current.id)).transpose()?;
+    let bytes = prev.as_ref().map_or(0, |prev| prev.value.len());
+    // A value that is kept is written again, so it takes memory like one that is returned.
+    buffer.budget.keep(bytes)?;
+    if !buffer.budget.spend(1, bytes) {
         return Ok(PutResponse::default());
     }
     let kept = prev.as_ref().filter(|_| *keep_value);
@@ -164,6 +174,7 @@ impl Command for DeleteRangeRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        large::allow(buffer);
         done(delete_range(buffer, self)?)
     }
 }
@@ -174,8 +185,11 @@ pub(crate) fn delete_range(
     request: &DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Error> {
     check_lock(buffer, request.require_lock.as_ref())?;
-    let keys = deletable(buffer, &KeyRange::from_wire(&request.key, &request.range_end))?;
-    let mut response = DeleteRangeResponse { deleted: keys.len() as u64, ..Default::default() };
+    let range = KeyRange::from_wire(&request.key, &request.range_end);
+    let Deletable { keys, count, bytes } = deletable(buffer, &range, request.prev_kv)?;
+    let direct = buffer.budget.after_direct(count, bytes);
+    buffer.budget = direct.unwrap_or(buffer.budget);
+    let mut response = DeleteRangeResponse { deleted: count, ..Default::default() };
     for key in keys {
         if request.prev_kv
             && let Some(prev) = buffer.row(Keyspace::User, &key)?
@@ -183,30 +197,61 @@ pub(crate) fn delete_range(
             if !buffer.budget.spend(0, prev.value.len()) {
                 break;
             }
+            buffer.budget.keep(size_of_val(&prev) + prev.encoded_len())?;
             response.prev_kvs.push(prev);
         }
-        buffer.delete_row(Keyspace::User, &key)?;
+        if direct.is_some() {
+            buffer.delete_row(Keyspace::User, &key)?;
+        }
+    }
+    if direct.is_none() {
+        if Pending::load(buffer, &buffer.head)?.is_full() {
+            let message = "many large deletions are still being carried out: try again";
+            return Err(refusal(Reason::Overloaded, message).into());
+        }
+        buffer.counters.deletion_bytes += keyspace::deletions_bytes(count, bytes);
+        let count = u32::try_from(count).expect("the limits of writes are lower");
+        buffer.delete_logically(&range, SessionId::ZERO, count);
     }
     response.revision = buffer.head.kv_revision().value();
     Ok(response)
 }
 
-/// The keys in a range, counted as read and deleted; none if that exceeds the budget.
-fn deletable(buffer: &mut WriteBuffer<'_>, range: &KeyRange) -> Result<Vec<Bytes>, StoreError> {
-    let (mut keys, mut budget) = (Vec::new(), buffer.budget);
-    if !range.is_empty() {
-        let rows = current_range(Keyspace::User, range);
-        for row in buffer.scan(&rows.start, rows.end.as_deref()) {
-            let key = row?.0.slice(2..);
-            if !budget.spend(2, key.len()) {
-                keys.clear();
-                break;
-            }
-            keys.push(key);
+/// The keys in a range.
+#[derive(Default)]
+struct Deletable {
+    /// All of them if the entry deletes them itself, or returns them.
+    keys: Vec<Bytes>,
+    count: u64,
+    bytes: u64,
+}
+
+/// Counts the keys in a range against the budget; none if they exceed it.
+fn deletable(
+    buffer: &mut WriteBuffer<'_>,
+    range: &KeyRange,
+    is_returned: bool,
+) -> Result<Deletable, Error> {
+    let (mut found, mut budget) = (Deletable::default(), buffer.budget);
+    // At level 1 a key counts as read and as changed.
+    let weight = if budget.is_large() { 1 } else { 2 };
+    for row in read::existing_in(buffer, &buffer.head, range)? {
+        let key = row?.map(|(key, _)| key);
+        if !budget.spend(weight, key.as_ref().map_or(0, Bytes::len)) {
+            found = Deletable::default();
+            break;
+        }
+        let Some(key) = key else { continue };
+        (found.count, found.bytes) = (found.count + 1, found.bytes + key.len() as u64);
+        if is_returned {
+            budget.check_kept(found.bytes as usize + found.keys.len() * size_of::<Bytes>())?;
+        }
+        if is_returned || budget.after_direct(found.count, found.bytes).is_some() {
+            found.keys.push(key);
         }
     }
     buffer.budget = budget;
-    Ok(keys)
+    Ok(found)
 }
 
 /// Checks the name and token of a lock that a request requires.

@@ -295,6 +295,8 @@ fn apply_entry(
         buffer.begin();
         ending::step(buffer)?;
     }
+    Work::Step("deletions").begin();
+    kv::large::step(buffer)?;
     Work::Step("shard-members").begin();
     shard::follow_instances(buffer)?;
     Work::Step("compaction").begin();

@@ -83,6 +83,7 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 pub(super) fn schedule_pending_work(buffer: &mut WriteBuffer<'_>) {
     let left = buffer.counters.ended_sessions > 0
         || buffer.counters.counting_namespaces > 0
+        || !buffer.head.kv.deleting_from.is_zero()
         || compaction::is_behind(buffer)
         || group::is_behind(buffer);
     if left && buffer.counters.work_due_ms == 0 {

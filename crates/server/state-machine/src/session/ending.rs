@@ -20,7 +20,7 @@ use crate::{
         Command, Disk, End, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
         Record, Require, Requirement, Retry, Table, View, WriteBuffer,
         access::requirement::require_session,
-        budget::ReleaseBudget,
+        budget::{Budget, ReleaseBudget},
         done,
         error::session_not_found,
         invalid, miscounted,
@@ -29,8 +29,10 @@ use crate::{
             effect::SessionEffect,
             keyspace::{self, LeaseSize},
             page::page_start,
+            pending::Pending,
             write_buffer,
         },
+        settings::WRITE_LIMITS,
     },
     session::{self, lease, sequences},
 };
@@ -293,7 +295,7 @@ fn release_rows(
     if may_be_lease {
         let size = LeaseSize::of(buffer, session)?;
         if size.keys > 0 {
-            return release_lease(buffer, &range, size);
+            return release_lease(buffer, session, &range, size);
         }
     }
     let start = match &**after {
@@ -321,9 +323,14 @@ fn release_rows(
 /// release budget.
 fn release_lease(
     buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
     bound: &KeyRange,
     size: LeaseSize,
 ) -> Result<bool, StoreError> {
+    let direct = Budget::large(WRITE_LIMITS, buffer.config.limits);
+    if buffer.has_level(2) && direct.after_direct(size.keys, size.bytes).is_none() {
+        return release_large_lease(buffer, session, bound);
+    }
     if !buffer.release_budget.take_all(size.keys, size.bytes) {
         return Ok(false);
     }
@@ -335,6 +342,36 @@ fn release_lease(
         buffer.delete_row(Keyspace::User, &key)?;
     }
     buffer.end_revision(Keyspace::User);
+    Ok(true)
+}
+
+/// Deletes the keys of a lease logically, unless too many deletions are pending.
+fn release_large_lease(
+    buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
+    bound: &KeyRange,
+) -> Result<bool, StoreError> {
+    let pending = Pending::load(buffer, &buffer.head)?;
+    if pending.is_full() || !buffer.release_budget.take(0) {
+        return Ok(false);
+    }
+    // Earlier deletions may have left it no key, and it then takes no revision.
+    let (mut hidden, mut first) = (pending.through(buffer.head.kv_revision()), None);
+    for row in buffer.scan(&bound.start, bound.end.as_deref()) {
+        let key = row?.0.slice(bound.start.len()..);
+        let current = keyspace::current(buffer, Keyspace::User, &key)?;
+        if current.is_some_and(|current| !hidden.hides(&key, current.origin())) {
+            first = Some(key);
+            break;
+        }
+    }
+    let last = buffer.scan_back(&bound.start, bound.end.as_deref()).next().transpose()?;
+    if let Some((start, (last, _))) = first.zip(last) {
+        let end = KeyRange::single(&last[bound.start.len()..]).end;
+        buffer.end_revision(Keyspace::User);
+        buffer.delete_logically(&KeyRange { start, end }, session, 1);
+        buffer.end_revision(Keyspace::User);
+    }
     Ok(true)
 }
 

@@ -1,6 +1,6 @@
 //! Leases: sessions as etcd has them, with an id that the client chooses (decision 38).
 //!
-//! Only keys are bound to a lease, and so few that one entry deletes all of them (`ending.rs`). Each
+//! Only keys are bound to a lease, and one revision deletes all of them (`ending.rs`). Each
 //! user has ids of its own, so that a tenant can neither detect nor occupy those of another.
 
 use bytes::Bytes;
@@ -8,18 +8,20 @@ use bytes::Bytes;
 use crate::core::{
     Error, Fields, Key, Rights, Table, WriteBuffer,
     rows::keyspace::{Binding, LeaseSize},
+    settings::WRITE_LIMITS,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
+    kv::v1::WriteLimits,
     refusal,
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::SessionId;
 
-/// The maximum number of keys of a lease.
+/// The maximum number of keys of a lease at level 1.
 pub const KEYS_MAX: u64 = 10_000;
 
-/// The maximum total length of a lease's keys, in bytes: what one deletion may read.
+/// The maximum total length of a lease's keys at level 1, in bytes: what one deletion may read.
 pub const KEY_BYTES_MAX: u64 = 4 << 20;
 
 /// The prefix of the rows of all users for an id.
@@ -58,9 +60,13 @@ pub(crate) fn check_size(buffer: &WriteBuffer<'_>, binding: Binding) -> Result<(
     if lease_id == 0 {
         return Ok(());
     }
+    let WriteLimits { keys, bytes } = match buffer.has_level(2) {
+        true => buffer.counters.write_limits.unwrap_or(WRITE_LIMITS),
+        false => WriteLimits { keys: KEYS_MAX, bytes: KEY_BYTES_MAX },
+    };
     let (what, limit) = match LeaseSize::of(buffer, session)? {
-        size if size.keys > KEYS_MAX => ("keys", KEYS_MAX),
-        size if size.bytes > KEY_BYTES_MAX => ("bytes of keys", KEY_BYTES_MAX),
+        size if size.keys > keys => ("keys", keys),
+        size if size.bytes > bytes => ("bytes of keys", bytes),
         _ => return Ok(()),
     };
     let message =

@@ -489,7 +489,7 @@ impl View {
             session: Some(self.read_session(session, &row)?),
             locks: self.names_below(bound(session, Keyspace::Locks), lock)?,
             instances: self.names_below(bound(session, Keyspace::Instances), instance)?,
-            keys: self.names_below(bound(session, Keyspace::User), Ok)?,
+            keys: listed(self.keys_of(session)?, Ok)?,
             waits: self.names_below(waits(session), text)?,
             time_left: None,
             revision: self.head()?.kv_revision().value(),
@@ -515,7 +515,11 @@ impl View {
                 .map_or_else(|| row.subject.clone(), |user| user.name),
             lock_count: self.count_below(bound(session, Keyspace::Locks))?,
             instance_count: self.count_below(bound(session, Keyspace::Instances))?,
-            key_count: self.count_below(bound(session, Keyspace::User))?,
+            key_count: self
+                .keys_of(session)?
+                .take(COUNTED_MAX)
+                .map(|key| key.map(|_| 1))
+                .sum::<Result<_, _>>()?,
             wait_count: self.count_below(waits(session))?,
         })
     }
@@ -534,17 +538,36 @@ impl View {
         read: impl Fn(Bytes) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
         let (start, range) = (prefix.len(), prefix.prefix());
-        let (mut names, mut bytes) = (Vec::new(), 0);
-        for row in self.reader().scan(&range.start, range.end.as_deref()).take(LISTED_MAX) {
-            let name = row?.0.slice(start..);
-            bytes += name.len();
-            if bytes > LISTED_BYTES_MAX {
-                break;
-            }
-            names.push(read(name)?);
-        }
-        Ok(names)
+        let rows = self.reader().scan(&range.start, range.end.as_deref());
+        listed(rows.map(|row| Ok(row?.0.slice(start..))), read)
     }
+
+    fn keys_of(
+        &self,
+        session: SessionId,
+    ) -> Result<impl Iterator<Item = Result<Bytes, StoreError>>, StoreError> {
+        let table = bound(session, Keyspace::User);
+        self.existing_below(
+            &table,
+            self.reader().scan(&table, table.clone().prefix().end.as_deref()),
+        )
+    }
+}
+
+fn listed<T>(
+    all: impl Iterator<Item = Result<Bytes, StoreError>>,
+    read: impl Fn(Bytes) -> Result<T, StoreError>,
+) -> Result<Vec<T>, StoreError> {
+    let (mut names, mut bytes) = (Vec::new(), 0);
+    for name in all.take(LISTED_MAX) {
+        let name = name?;
+        bytes += name.len();
+        if bytes > LISTED_BYTES_MAX {
+            break;
+        }
+        names.push(read(name)?);
+    }
+    Ok(names)
 }
 
 /// The rows of one part of the keyspace that are bound to a session.

@@ -3,7 +3,11 @@
 use bytes::Bytes;
 
 use crate::{
-    core::{Error, Fields, Key, Keyspace, Table, View, limits::too_many, rows::view::SessionInfo},
+    core::{
+        Error, Fields, Key, Keyspace, Table, View,
+        limits::{too_large, too_many},
+        rows::view::SessionInfo,
+    },
     session::{lease, lifecycle::bound},
 };
 use quorate_proto::{auth::v1::Kind, session::v1::DescribeResponse};
@@ -12,6 +16,9 @@ use quorate_types::SessionId;
 
 /// The maximum number of ids in a list, which then takes less than 6 MiB in a response.
 const LISTED_MAX: usize = 400_000;
+
+/// The most memory for the list of a lease's keys, in bytes.
+const LISTED_BYTES_MAX: usize = 16 << 20;
 
 impl View {
     /// The session of the viewer's lease; `None` if it has no such lease.
@@ -58,10 +65,23 @@ impl View {
         Ok(ids.into_iter().map(|(_, id)| id).collect())
     }
 
-    /// The keys of a lease that the viewer may read, ascending: at most 10,000 and 4 MiB.
-    pub fn lease_keys(&self, session: SessionId) -> Result<Vec<Bytes>, StoreError> {
-        let table = bound(session, Keyspace::User);
+    /// The keys of a lease that the viewer may read, ascending.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal if the list would take more than 16 MiB.
+    pub fn lease_keys(&self, session: SessionId) -> Result<Vec<Bytes>, Error> {
+        let (table, mut keys, mut bytes) = (bound(session, Keyspace::User), Vec::new(), 0);
         let rows = self.scan_visible(Kind::Key, table.clone(), table.clone().prefix());
-        rows.map(|row| Ok(row?.0.slice(table.len()..))).collect()
+        for key in self.existing_below(&table, rows)? {
+            let key = key?;
+            bytes += size_of::<Bytes>() + key.len();
+            if bytes > LISTED_BYTES_MAX {
+                return Err(
+                    too_large("the list of the lease's keys", bytes, LISTED_BYTES_MAX).into()
+                );
+            }
+            keys.push(key);
+        }
+        Ok(keys)
     }
 }

@@ -12,6 +12,7 @@ use crate::{
             block::{Block, block_key},
             effect::ChangeKind,
             keyspace::{self, ChangeId, ChangeRow, Current},
+            pending::Pending,
             tables::last_number,
         },
         text,
@@ -24,7 +25,7 @@ use crate::{
 };
 use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue};
 use quorate_store::{Damage, Found, Reader, StoreError, scan_readable};
-use quorate_types::KeyRange;
+use quorate_types::{KeyRange, Revision, SessionId};
 
 /// What [`View::salvage`] finds.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,8 +57,14 @@ impl View {
         &self,
         take: &mut dyn FnMut(Salvaged) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut salvage = Salvage { reader: self.reader().as_ref(), take };
-        salvage.keys()?;
+        let reader = self.reader().as_ref();
+        let mut salvage = Salvage { reader, take, pending: Pending::default() };
+        let pending = self.head().and_then(|head| Pending::load(reader, &head));
+        let what = || "all keys, because a large deletion may have deleted any".to_owned();
+        if let Some(pending) = salvage.or_skip(pending, what)? {
+            salvage.pending = pending;
+            salvage.keys()?;
+        }
         salvage.events()
     }
 }
@@ -65,6 +72,7 @@ impl View {
 struct Salvage<'a, E> {
     reader: &'a dyn Reader,
     take: &'a mut dyn FnMut(Salvaged) -> Result<(), E>,
+    pending: Pending,
 }
 
 impl<E: From<StoreError>> Salvage<'_, E> {
@@ -90,7 +98,11 @@ impl<E: From<StoreError>> Salvage<'_, E> {
         let written = id.as_ref().map(|id| format!(", written at revision {}", id.revision));
         let what = || format!("the key {}{}", quoted(key), written.unwrap_or_default());
         let read = id.clone().and_then(|id| keyspace::load(self.reader, id));
-        self.or_skip(read, what)?.map_or(Ok(()), |kv| (self.take)(Salvaged::Key(kv)))
+        let origin =
+            |kv: &KeyValue| (Revision::new(kv.mod_revision), SessionId::new(kv.session_id));
+        let kv =
+            self.or_skip(read, what)?.filter(|kv| self.pending.hiding(key, origin(kv)).is_none());
+        kv.map_or(Ok(()), |kv| (self.take)(Salvaged::Key(kv)))
     }
 
     fn keys(&mut self) -> Result<(), E> {

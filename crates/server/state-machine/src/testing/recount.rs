@@ -84,6 +84,7 @@ impl Recount<'_> {
             auth_id: _,
             request_tick: _,
             last_expired_window: _,
+            write_limits: _,
         } = *counters;
         let current = |keyspace: Keyspace| Key::of(Table::Current).u8(keyspace.byte());
         self.equal_rows("keys", keys, current(Keyspace::User))?;

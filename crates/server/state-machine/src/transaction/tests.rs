@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Limits, MachineConfig, limit_deletion, restore,
+    MachineConfig, limit_deletion, restore,
     testing::{Decided as _, Harness, range},
 };
 use quorate_proto::{
@@ -272,8 +272,9 @@ fn a_commit_that_fails_leaves_only_its_abort() {
 
 #[test]
 fn the_limits_of_deletions_refuse_a_commit_without_a_decision() {
-    let limits = Limits { keys: 3, ..Limits::default() };
-    let mut w = World::new(MachineConfig { limits, ..MachineConfig::default() });
+    let mut w = World::new(MachineConfig::default());
+    let limits = quorate_proto::kv::v1::SetWriteLimitsRequest { keys: 1_024, ..Default::default() };
+    w.h.apply(Op::SetWriteLimits(limits));
     let commit =
         Op::CommitTransaction(CommitRequest { keys: delete_all(), ..w.request(1, &["a"]) });
     let write = Op::Write(WriteRequest { keys: delete_all(), ..Default::default() });
@@ -281,7 +282,7 @@ fn the_limits_of_deletions_refuse_a_commit_without_a_decision() {
     for op in [&commit, &write] {
         assert_eq!(w.h.refused(limit_deletion(op.clone(), 1).unwrap()).reason(), Reason::TooLarge);
     }
-    w.h.put("l", "");
+    (0..1_024).for_each(|key| _ = w.h.put(&format!("l{key}"), ""));
     assert_eq!(w.h.refused(commit).reason(), Reason::TooLarge);
     assert_eq!((w.verdict("a", (1, 0)), w.written()), (Verdict::Wait, (1, 0)));
 }

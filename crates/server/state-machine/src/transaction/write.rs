@@ -3,7 +3,7 @@
 use crate::{
     core::{
         Command, Disk, Error, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
-        Require, Requires, Retry, WriteBuffer, done, invalid,
+        Require, Requires, Retry, WriteBuffer, budget::Budget, done, invalid,
     },
     event::{self, append::append_names},
     kv::{
@@ -97,6 +97,9 @@ pub(super) fn write(
     if let Some(keys) = keys {
         let done = txn(buffer, keys)?;
         buffer.budget.check(0)?;
+        if buffer.budget.is_large() {
+            buffer.budget = Budget::new(buffer.config.limits);
+        }
         (response.succeeded, response.keys) = (done.succeeded, Some(done));
     }
     if let Some(events) = events.filter(|_| response.succeeded) {

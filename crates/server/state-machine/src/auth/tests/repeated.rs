@@ -81,6 +81,7 @@ impl Walk {
         }
         let retention = kv::Retention { limit: Some(kv::retention::Limit::Revisions(50)) };
         self.twice(op!(kv::SetRetentionRequest { retention: retention }));
+        self.twice(op!(kv::SetWriteLimitsRequest { keys: 5_000_u64 }));
         self.twice(op!(kv::CompactRequest { revision: 2_u64 }));
         self.twice(op!(kv::SkipRevisionsRequest { revision: 1_000_u64 }));
     }

@@ -6,7 +6,7 @@ use crate::core::rows::{
     head::Head,
 };
 use quorate_proto::command::v1::{Origin, Outcome};
-use quorate_types::{LogTime, SessionId};
+use quorate_types::{KeyRange, LogTime, Revision, SessionId};
 
 /// The result of applying a run of entries.
 #[derive(Debug, Default)]
@@ -23,6 +23,9 @@ pub struct Applied {
     pub parked: Vec<(Origin, SessionId)>,
     /// The changes; those of one part of the keyspace are in revision order.
     pub changes: Vec<Change>,
+    /// The revisions and ranges of large deletions of keys. Their changes are not in `changes`: later
+    /// entries add them to the history.
+    pub deletions: Vec<(Revision, KeyRange)>,
     /// The blocks of appended events, in position order.
     pub events: Vec<Block>,
     /// The streams that were deleted or had an event redacted. The list only wakes readers, and may

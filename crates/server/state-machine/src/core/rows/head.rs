@@ -15,7 +15,7 @@ use crate::core::{
         tables::{Key, Table},
     },
 };
-use quorate_proto::auth::v1::Mode;
+use quorate_proto::{auth::v1::Mode, kv::v1::WriteLimits};
 use quorate_raft::Membership;
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Term};
@@ -58,6 +58,8 @@ pub struct KvHead {
     pub revision: Revision,
     /// Replaced versions at or below this revision are discarded.
     pub compact_revision: Revision,
+    /// The revision of the oldest deletion that is not carried out yet; zero if there is none.
+    pub deleting_from: Revision,
 }
 
 impl Head {
@@ -185,6 +187,8 @@ pub(crate) struct Counters {
     pub(crate) left_changes: u32,
     /// The retention of keys; `None` until a command sets it.
     pub(crate) retained: Option<Retained>,
+    /// The limits of writes of keys; `None` until a command sets them.
+    pub(crate) write_limits: Option<WriteLimits>,
     /// The number of the oldest request that may be remembered.
     pub(crate) request_first: u64,
     /// The number for the next remembered request.
@@ -315,6 +319,10 @@ struct HeadRow {
     left_changes: u32,
     #[prost(message, optional, tag = "32")]
     retained: Option<Retained>,
+    #[prost(uint64, tag = "33")]
+    deleting_from: u64,
+    #[prost(message, optional, tag = "34")]
+    write_limits: Option<WriteLimits>,
     #[prost(uint64, tag = "50")]
     auth_version: u64,
     #[prost(enumeration = "Mode", tag = "51")]
@@ -404,6 +412,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         kv: KvHead {
             revision: Revision::new(row.kv_revision),
             compact_revision: Revision::new(row.kv_compact_revision),
+            deleting_from: Revision::new(row.deleting_from),
         },
         position: Position::new(row.position),
         notices: row.notices,
@@ -421,6 +430,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         left_revision: row.left_revision,
         left_changes: row.left_changes,
         retained: row.retained,
+        write_limits: row.write_limits,
         request_first: row.request_first,
         request_next: row.request_next,
         request_count: row.request_count,
@@ -477,6 +487,8 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         left_revision: counters.left_revision,
         left_changes: counters.left_changes,
         retained: counters.retained,
+        deleting_from: head.kv.deleting_from.value(),
+        write_limits: counters.write_limits,
         request_first: counters.request_first,
         request_next: counters.request_next,
         request_count: counters.request_count,
@@ -522,7 +534,11 @@ mod tests {
             time: LogTime::from_millis(77),
             revision: Revision::new(5),
             compact_revision: Revision::new(3),
-            kv: KvHead { revision: Revision::new(14), compact_revision: Revision::new(13) },
+            kv: KvHead {
+                revision: Revision::new(14),
+                compact_revision: Revision::new(13),
+                deleting_from: Revision::new(12),
+            },
             position: Position::new(4),
             notices: 36,
             membership: Membership {
@@ -540,6 +556,7 @@ mod tests {
             left_revision: 11,
             left_changes: 4,
             retained: Some(Retained { age_ms: 9, ..Retained::default() }),
+            write_limits: Some(WriteLimits { keys: 37, bytes: 38 }),
             request_first: 7,
             request_next: 9,
             request_count: 2,

@@ -13,6 +13,7 @@ use crate::core::{
         effect::{Change, ChangeKind, Keyspace},
         head::Head,
         keyspace::{self, ChangeRow, Current},
+        pending::Pending,
         read::compacted,
     },
 };
@@ -180,6 +181,20 @@ impl ChangeCollector {
     }
 }
 
+/// The first revision after a position that may still lack selected changes. Readers wait before it.
+pub(crate) fn incomplete(
+    reader: &dyn Reader,
+    head: &Head,
+    filter: &ChangeFilter,
+    after: ChangePosition,
+) -> Result<Option<Revision>, StoreError> {
+    plant!(WatchPassesDeletion => return Ok(None));
+    if filter.keyspace != Keyspace::User {
+        return Ok(None);
+    }
+    Ok(Pending::load(reader, head)?.incomplete(&filter.range, after.revision))
+}
+
 /// The changes after a position, for `View::changes`.
 pub(crate) fn changes(
     reader: &dyn Reader,
@@ -195,7 +210,8 @@ pub(crate) fn changes(
     if from < oldest {
         return Err(compacted(head, filter.keyspace, from).into());
     }
-    let newest = head.revision_of(filter.keyspace);
+    let incomplete = incomplete(reader, head, filter, after)?;
+    let newest = incomplete.map_or(head.revision_of(filter.keyspace), Revision::previous);
     let mut gatherer = ChangeCollector::new(bytes_max);
     for row in keyspace::changes(reader, filter.keyspace, (from, after.changes), newest) {
         let row = row?;

@@ -12,6 +12,7 @@ use prost::Message as _;
 use crate::core::access::names::namespace_of;
 use crate::core::rows::{
     effect::{Change, ChangeKind, Keyspace},
+    pending::Pending,
     sizes::{Overhead, Size},
     tables::{Declaration, Fields, Key, Owner, Quota, Table, miscounted},
     write_buffer::{WriteBuffer, decode},
@@ -39,7 +40,12 @@ const DELETION_ROWS_BYTES: u64 = 160;
 
 /// The approximate disk space that the deletion of a key takes until it is swept, in bytes.
 pub(crate) const fn deletion_bytes(key: &[u8]) -> u64 {
-    DELETION_KEY_COPIES * key.len() as u64 + DELETION_ROWS_BYTES
+    deletions_bytes(1, key.len() as u64)
+}
+
+/// The same for so many keys with this total length.
+pub(crate) const fn deletions_bytes(keys: u64, bytes: u64) -> u64 {
+    DELETION_KEY_COPIES * bytes + DELETION_ROWS_BYTES * keys
 }
 
 /// The key that points to a row's newest version.
@@ -158,6 +164,11 @@ impl Current {
         (row, if self.lease_id == 0 { 40 } else { 48 })
     }
 
+    /// What a [`Pending`] deletion needs to know of the version.
+    pub(crate) const fn origin(&self) -> (Revision, SessionId) {
+        (self.id.revision, self.session)
+    }
+
     pub(crate) const fn binding(&self) -> Binding {
         Binding { session: self.session, lease_id: self.lease_id }
     }
@@ -263,7 +274,8 @@ pub(crate) fn changes<'a>(
     rows.into_iter().flatten().map(|row| ChangeRow::decode(row?))
 }
 
-/// What is known of a row's newest version; `None` if the row does not exist.
+/// What is known of a row's newest version; `None` if the row does not exist. Like the functions
+/// below it ignores [`Pending`] deletions, so users' keys are read through `read.rs`.
 pub(crate) fn current(
     reader: &dyn Reader,
     keyspace: Keyspace,
@@ -357,7 +369,7 @@ impl WriteBuffer<'_> {
         binding: Binding,
     ) -> Result<Revision, StoreError> {
         let row_key = current_key(keyspace, key);
-        let before = self.get(&row_key)?.map(|row| Current::decode(&row)).transpose()?;
+        let before = self.replaceable(&row_key)?;
         let key = Bytes::copy_from_slice(key);
         let id = self.take_change_id(keyspace, &key);
         let current = Current {
@@ -373,7 +385,9 @@ impl WriteBuffer<'_> {
         let (row, length) = current.encode();
         self.put_copy(row_key, &row[..length]);
         let kv = KeyValue { value, ..current.describe(&key) };
-        self.record(keyspace, ChangeKind::Put, kv, id, before)?;
+        let replaced = before.map_or_else(ChangeId::default, |row| row.id);
+        let change = self.record(keyspace, ChangeKind::Put, kv, id, replaced)?;
+        self.applied.changes.push(change);
         Ok(id.revision)
     }
 
@@ -383,19 +397,60 @@ impl WriteBuffer<'_> {
         keyspace: Keyspace,
         key: &[u8],
     ) -> Result<Option<Current>, StoreError> {
-        let Some(before) = current(self, keyspace, key)? else { return Ok(None) };
+        let row_key = current_key(keyspace, key);
+        let Some(before) = self.replaceable(&row_key)? else { return Ok(None) };
         let key = Bytes::copy_from_slice(key);
         let id = self.take_change_id(keyspace, &key);
-        self.rebind(keyspace, &key, before.binding(), Binding::default())?;
-        let row_key = current_key(keyspace, &key);
-        self.resize(keyspace, &row_key, Some(before), None)?;
-        self.delete(row_key);
+        self.remove_current(&row_key, before)?;
         if keyspace == Keyspace::User {
             self.counters.deletion_bytes += deletion_bytes(&key);
         }
-        let kv = KeyValue { key, mod_revision: id.revision.value(), ..KeyValue::default() };
-        self.record(keyspace, ChangeKind::Delete, kv, id, Some(before))?;
+        let change = self.record_deletion(keyspace, key, id, before.id)?;
+        self.applied.changes.push(change);
         Ok(Some(before))
+    }
+
+    /// The version that a change of this row replaces. One that a pending deletion hides is set aside
+    /// for that deletion.
+    fn replaceable(&mut self, row_key: &[u8]) -> Result<Option<Current>, StoreError> {
+        let Some(row) = self.get(row_key)? else { return Ok(None) };
+        let (current, key) = (Current::decode(&row)?, &row_key[2..]);
+        if row_key[1] != Keyspace::User.byte() {
+            return Ok(Some(current));
+        }
+        let pending = Pending::load(self, &self.head)?;
+        let Some(deletion) = pending.hiding(key, current.origin()) else {
+            return Ok(Some(current));
+        };
+        self.remove_current(row_key, current)?;
+        self.put_copy(waypoints(key).u64(deletion.revision), &current.id.encode());
+        self.put_copy(deletion.key(Table::DeletedKey).raw(key), &current.id.encode());
+        Ok(None)
+    }
+
+    /// Removes the pointer to a row's newest version.
+    pub(crate) fn remove_current(
+        &mut self,
+        row_key: &[u8],
+        row: Current,
+    ) -> Result<(), StoreError> {
+        let keyspace = Keyspace::from_byte(row_key[1])?;
+        self.rebind(keyspace, &row_key[2..], row.binding(), Binding::default())?;
+        self.resize(keyspace, row_key, Some(row), None)?;
+        self.delete(row_key);
+        Ok(())
+    }
+
+    /// Adds the deletion of a version to the history.
+    pub(crate) fn record_deletion(
+        &mut self,
+        keyspace: Keyspace,
+        key: Bytes,
+        id: ChangeId,
+        replaced: ChangeId,
+    ) -> Result<Change, StoreError> {
+        let kv = KeyValue { key, mod_revision: id.revision.value(), ..KeyValue::default() };
+        self.record(keyspace, ChangeKind::Delete, kv, id, replaced)
     }
 
     /// Counts a row, and reports its size to the quotas. Documents report each of their versions
@@ -478,9 +533,8 @@ impl WriteBuffer<'_> {
         kind: ChangeKind,
         kv: KeyValue,
         id: ChangeId,
-        before: Option<Current>,
-    ) -> Result<(), StoreError> {
-        let replaced = before.map_or_else(ChangeId::default, |row| row.id);
+        replaced: ChangeId,
+    ) -> Result<Change, StoreError> {
         if replaced.revision >= id.revision {
             let what = format!("revision {} replaces revision {}", id.revision, replaced.revision);
             return Err(StoreError::Corrupt(what));
@@ -500,10 +554,7 @@ impl WriteBuffer<'_> {
         kv.encode(&mut row).expect("a vector takes everything");
         assert_eq!(row.len(), bytes, "the header of a change has a fixed size");
         self.put(id.key(), row);
-        let change =
-            Change { keyspace, kind, kv, sub: id.sub, replaced: replaced.revision, prev: None };
-        self.applied.changes.push(change);
-        Ok(())
+        Ok(Change { keyspace, kind, kv, sub: id.sub, replaced: replaced.revision, prev: None })
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod head;
 pub(crate) mod history;
 pub(crate) mod keyspace;
 pub(crate) mod page;
+pub(crate) mod pending;
 pub(crate) mod read;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) mod recount;

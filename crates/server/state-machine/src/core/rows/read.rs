@@ -13,6 +13,7 @@ use crate::core::{
         effect::Keyspace,
         head::Head,
         keyspace::{self, ChangeId, ChangeRow, Current},
+        pending::Pending,
         tables::{Fields, Key, Table},
     },
 };
@@ -82,6 +83,33 @@ pub(crate) fn compacted(head: &Head, keyspace: Keyspace, revision: Revision) -> 
     refusal(Reason::Compacted, message).with("compact_revision", compact)
 }
 
+/// The newest version of a user's key; `None` if it does not exist.
+pub(crate) fn existing(
+    reader: &dyn Reader,
+    head: &Head,
+    key: &[u8],
+) -> Result<Option<Current>, StoreError> {
+    let Some(current) = keyspace::current(reader, Keyspace::User, key)? else { return Ok(None) };
+    let pending = Pending::load(reader, head)?;
+    let is_deleted = pending.hiding(key, current.origin()).is_some();
+    plant!(DeletedKeysStayVisible => let is_deleted = false);
+    Ok((!is_deleted).then_some(current))
+}
+
+/// The users' keys of a range, ascending. `None` is the row of a deleted key, which is work too.
+pub(crate) fn existing_in<'a>(
+    reader: &'a dyn Reader,
+    head: &Head,
+    range: &KeyRange,
+) -> Result<impl Iterator<Item = Result<Option<(Bytes, Current)>, StoreError>> + use<'a>, StoreError>
+{
+    let mut hidden = Pending::load(reader, head)?.through(head.kv_revision());
+    let rows = (!range.is_empty()).then(|| keyspace::currents(reader, Keyspace::User, range));
+    Ok(rows.into_iter().flatten().map(move |row| {
+        Ok(Some(row?).filter(|(key, current)| !hidden.hides(key, current.origin())))
+    }))
+}
+
 /// One page of a range. Reads at most one key after the page. If the budget is exceeded, the
 /// response is incomplete and the caller rejects the request.
 pub(crate) fn page(
@@ -123,18 +151,23 @@ pub(crate) fn scan(
     let range = KeyRange::from_wire(&request.key, &request.range_end);
     if range.is_empty() {
     } else if request.range_end.is_empty() && at == newest {
-        if let Some(current) = keyspace::current(reader, Keyspace::User, &request.key)? {
+        if let Some(current) = existing(reader, head, &request.key)? {
             let _ = page.add(reader, FoundKey::Newest(request.key.clone(), current))?;
         }
     } else if at == newest {
-        for row in keyspace::currents(reader, Keyspace::User, &range) {
-            let (key, current) = row?;
-            if page.add(reader, FoundKey::Newest(key, current))?.is_break() {
+        for row in existing_in(reader, head, &range)? {
+            let continues = match row? {
+                Some((key, current)) => {
+                    page.add(reader, FoundKey::Newest(key, current))?.is_continue()
+                }
+                None => page.budget().spend(1, 0),
+            };
+            if !continues {
                 break;
             }
         }
     } else {
-        add_keys_at(reader, &range, at, page)?;
+        add_keys_at(reader, head, &range, at, page)?;
     }
     Ok(())
 }
@@ -144,10 +177,12 @@ pub(crate) fn scan(
 /// A key that existed then either exists now or has the waypoint of its deletion.
 fn add_keys_at(
     reader: &dyn Reader,
+    head: &Head,
     range: &KeyRange,
     at: Revision,
     page: &mut impl Collector,
 ) -> Result<(), StoreError> {
+    let mut hidden = Pending::load(reader, head)?.through(at);
     let end = range.end.as_ref().map(|end| keyspace::waypoints(end).bytes());
     let end = end.or_else(|| Key::of(Table::Waypoint).prefix().end);
     let first_marked = |from: Key| {
@@ -166,6 +201,7 @@ fn add_keys_at(
         let current = existing.take_if(|(of, _)| *of == key).map(|(_, current)| current);
         let is_marked = marked.as_ref() == Some(&key);
         let found = match current {
+            Some(current) if hidden.hides(&key, current.origin()) => None,
             Some(current) if current.id.revision <= at => {
                 Some(FoundKey::Newest(key.clone(), current))
             }

@@ -187,6 +187,10 @@ declare! {
     KvChange = 0x14: Change, History, Free, Released, [];
     /// `name(key), revision` of a few of those changes -> the version that the change replaced.
     Waypoint = 0x15: Escaped(Key), With(Table::KvChange), Free, Released, [];
+    /// `revision, number of its first change` -> a deletion that is not carried out yet (`pending.rs`).
+    Deletion = 0x16: Internal, Exempt, Free, Released, [];
+    /// The same and a `key` that was written again before the deletion reached it -> the deleted version.
+    DeletedKey = 0x17: Internal, With(Table::KvChange), Free, Released, [];
     /// Sessions (`session/`).
     Session = 0x20: Session, Sessions, Free, Changed, [];
     /// Other rows of sessions (`session/`).

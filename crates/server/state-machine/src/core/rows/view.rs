@@ -22,6 +22,7 @@ use crate::core::{
         head::{self, Head},
         history::{self, ChangeFilter, ChangeList, ChangePosition, RowList},
         keyspace::{self, Current},
+        pending::Pending,
         read,
         tables::{Key, Table},
     },
@@ -152,6 +153,24 @@ impl View {
         rows.map(|row| row.and_then(|(key, row)| Ok((key.slice(2..), Current::decode(&row)?))))
     }
 
+    /// The users' keys that follow `table` in these ascending rows, without the deleted ones.
+    pub(crate) fn existing_below<'a>(
+        &'a self,
+        table: &Key,
+        rows: Rows<'a>,
+    ) -> Result<impl Iterator<Item = Result<Bytes, StoreError>> + use<'a>, StoreError> {
+        let (reader, head, start) = (self.reader.as_ref(), self.head()?, table.len());
+        let mut hidden = Pending::load(reader, &head)?.through(head.kv_revision());
+        let is_deleting = !head.kv.deleting_from.is_zero();
+        let existing = move |row: Result<(Bytes, Bytes), StoreError>| {
+            let key = row?.0.slice(start..);
+            let current = is_deleting.then(|| keyspace::current(reader, Keyspace::User, &key));
+            let current = current.transpose()?.flatten();
+            Ok(current.is_none_or(|row| !hidden.hides(&key, row.origin())).then_some(key))
+        };
+        Ok(rows.map(existing).filter_map(Result::transpose))
+    }
+
     /// The underlying rows.
     #[must_use]
     pub fn reader(&self) -> &Arc<dyn Reader> {
@@ -171,7 +190,8 @@ impl View {
     /// The changes after a position that `filter` selects, in order, up to about `bytes_max`; a
     /// single change may be larger. A revision is split only if it does not fit by itself. Skipped
     /// history counts too, so the list may be empty although there is more. Rejected as compacted
-    /// if the changes after `after` are not kept.
+    /// if the changes after `after` are not kept. The list ends before a large deletion in the range
+    /// that is not carried out yet.
     pub fn changes(
         &self,
         filter: &ChangeFilter,
@@ -181,8 +201,19 @@ impl View {
         history::changes(self.reader.as_ref(), &self.head()?, filter, after, bytes_max)
     }
 
+    /// Whether the next revision after a position has such a deletion, so that a reader must wait.
+    pub fn awaits_deletion(
+        &self,
+        filter: &ChangeFilter,
+        after: ChangePosition,
+    ) -> Result<bool, StoreError> {
+        let incomplete = history::incomplete(self.reader.as_ref(), &self.head()?, filter, after)?;
+        Ok(incomplete == Some(after.revision.next()))
+    }
+
     /// The rows that `filter` selects from the key `from` on, in order, up to about `bytes_max`; a
-    /// single row may be larger. Rows written after `since` are omitted.
+    /// single row may be larger. Rows written after `since` are omitted. Users' keys are included
+    /// until their deletion is carried out.
     pub fn rows(
         &self,
         filter: &ChangeFilter,
@@ -205,11 +236,18 @@ impl View {
     ///
     /// # Errors
     /// If the store cannot be read, or the refusal of a revision that was compacted
-    /// or is not applied yet.
+    /// or is not applied yet. That includes a large deletion until it is carried out.
     pub fn state_hash(&self, revision: Revision) -> Result<StateHashResponse, Error> {
         let head = self.head()?;
         let compact = head.kv.compact_revision;
-        let revision = if revision.is_zero() { head.kv_revision() } else { revision };
+        let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
+        let after = ChangePosition::after(compact);
+        let incomplete = history::incomplete(self.reader.as_ref(), &head, &all, after)?;
+        let complete = incomplete.map_or(head.kv_revision(), Revision::previous);
+        let revision = if revision.is_zero() { complete } else { revision };
+        if revision > complete {
+            return Err(read::future(revision, complete).into());
+        }
         read::check_revision(&head, Keyspace::User, revision)?;
         Ok(StateHashResponse {
             node_id: 0,

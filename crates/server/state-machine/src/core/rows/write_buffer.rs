@@ -129,7 +129,7 @@ struct Unit {
     notices: u64,
     time_offset: quorate_types::Duration,
     counters: Counters,
-    effects: [usize; 5],
+    effects: [usize; 6],
     /// The rows that changed in the newest revision of each counter; none before the first change.
     touched: [Touched; 2],
 }
@@ -232,12 +232,13 @@ impl<'a> WriteBuffer<'a> {
         self.growth.clear();
         (self.head.position, self.head.notices) = (self.unit.position, self.unit.notices);
         self.counters = self.unit.counters;
-        let [outcomes, parked, changes, events, sessions] = self.unit.effects;
+        let [outcomes, parked, changes, events, sessions, deletions] = self.unit.effects;
         self.applied.outcomes.truncate(outcomes);
         self.applied.parked.truncate(parked);
         self.applied.changes.truncate(changes);
         self.applied.events.truncate(events);
         self.applied.sessions.truncate(sessions);
+        self.applied.deletions.truncate(deletions);
         self.unit.touched = Default::default();
         self.timers_from = self.unit.timers_from;
         self.requests.oldest.clear();
@@ -289,7 +290,7 @@ impl<'a> WriteBuffer<'a> {
         }
     }
 
-    fn effects(&self) -> [usize; 5] {
+    fn effects(&self) -> [usize; 6] {
         let applied = &self.applied;
         [
             applied.outcomes.len(),
@@ -297,6 +298,7 @@ impl<'a> WriteBuffer<'a> {
             applied.changes.len(),
             applied.events.len(),
             applied.sessions.len(),
+            applied.deletions.len(),
         ]
     }
 
@@ -434,6 +436,17 @@ impl WriteBuffer<'_> {
         let sub = touched.count();
         touched.insert(keyspace, key);
         (revision, sub)
+    }
+
+    /// Takes the revision for so many changes of users' keys, which are written later. Returns it
+    /// with the number of the first one.
+    pub(crate) fn reserve_changes(&mut self, count: u32) -> (Revision, u32) {
+        let revision = self.next_revision(Keyspace::User);
+        self.head.set_revision(Keyspace::User, revision);
+        let touched = &mut self.unit.touched[Self::counter(Keyspace::User)];
+        let first = touched.count();
+        touched.reserve(count);
+        (revision, first)
     }
 
     /// Makes the unit's next change in a part take a new revision.

@@ -12,19 +12,25 @@ pub(super) struct Touched {
     first: Option<Keyspace>,
     first_key: Vec<u8>,
     more: BTreeSet<(Keyspace, Bytes)>,
+    /// The number of changes whose rows are not listed.
+    reserved: u32,
 }
 
 impl Touched {
     pub(super) const fn is_empty(&self) -> bool {
-        self.first.is_none()
+        self.first.is_none() && self.reserved == 0
+    }
+
+    pub(super) const fn reserve(&mut self, count: u32) {
+        self.reserved += count;
     }
 
     pub(super) fn count(&self) -> u32 {
-        u32::from(self.first.is_some()) + self.more.len() as u32
+        u32::from(self.first.is_some()) + self.more.len() as u32 + self.reserved
     }
 
     pub(super) fn clear(&mut self) {
-        self.first = None;
+        (self.first, self.reserved) = (None, 0);
         self.first_key.clear();
         if !self.more.is_empty() {
             self.more.clear();

@@ -1,0 +1,88 @@
+//! Paces the writes that visit many keys, so that they take only a part of the appliers' time.
+//!
+//! Every member visits these keys in one entry, and other writes wait meanwhile. So a node lets such
+//! writes pass one at a time, each after a pause for the work of the one before. Namespaces take turns.
+//! The admission of calls bounds how many wait.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, Weak},
+};
+
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_types::{Duration, lock};
+
+/// The pause for each visited key: several times as long as the visit.
+const PAUSE_PER_KEY: Duration = Duration::from_micros(1);
+
+/// The turns of a node.
+#[derive(Debug, Default)]
+pub(crate) struct LargeWrites {
+    /// Only one write of each namespace waits for `next`.
+    namespaces: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// When the next write may pass.
+    next: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl LargeWrites {
+    /// Waits until a write that visits so many keys may be proposed. Fails at the deadline.
+    pub(crate) async fn wait(
+        &self,
+        namespace: &str,
+        keys: u32,
+        deadline: Option<Instant>,
+    ) -> Result<(), Refusal> {
+        let queue = self.queue_of(namespace);
+        let turn = async {
+            let _first = queue.lock().await;
+            let mut next = self.next.lock().await;
+            sleep_until(next.unwrap_or_else(Instant::now)).await;
+            *next = Some(Instant::now() + PAUSE_PER_KEY * keys);
+        };
+        let Some(deadline) = deadline else {
+            turn.await;
+            return Ok(());
+        };
+        // The rest of the time is for the write itself.
+        let latest = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
+        timeout_at(latest, turn).await.map_err(|_| {
+            let message = "other writes over many keys are waiting on this node: try again";
+            refusal(Reason::Overloaded, message)
+        })
+    }
+
+    fn queue_of(&self, namespace: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut namespaces = lock(&self.namespaces);
+        namespaces.retain(|_, queue| queue.strong_count() > 0);
+        let queue = namespaces.get(namespace).and_then(Weak::upgrade).unwrap_or_default();
+        namespaces.insert(namespace.to_owned(), Arc::downgrade(&queue));
+        queue
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_namespace_with_many_large_writes_delays_that_of_another_by_one_turn() {
+        let (writes, start) = (Arc::new(LargeWrites::default()), Instant::now());
+        for _ in 0..20 {
+            let writes = Arc::clone(&writes);
+            tokio::spawn(async move { writes.wait("busy", 1_000_000, None).await });
+        }
+        tokio::task::yield_now().await;
+        let within = |seconds| Some(Instant::now() + Duration::from_secs(seconds));
+        writes.wait("other", 1, within(7)).await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 2);
+        assert_eq!(
+            writes.wait("busy", 1, within(7)).await.unwrap_err().reason(),
+            Reason::Overloaded
+        );
+    }
+}

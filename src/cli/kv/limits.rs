@@ -1,0 +1,36 @@
+//! `quorate kv limits`: how much one deletion, transaction or lease may cover. The server validates them.
+
+use clap::Args;
+
+use crate::cli::{Error, context::Context, output::Table};
+use quorate_proto::kv::v1::WriteLimits;
+use quorate_types::parse_bytes;
+
+/// Flags of `kv limits`.
+#[derive(Debug, Args)]
+pub struct LimitsArgs {
+    /// Allow this many keys; a new cluster allows 1048576
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    keys: Option<u64>,
+    /// Allow this size of keys and of values that are read; a new cluster allows 256MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    bytes: Option<u64>,
+}
+
+/// The request would take 0 for no change.
+fn parse_size(text: &str) -> Result<u64, String> {
+    Some(parse_bytes(text)?).filter(|bytes| *bytes > 0).ok_or_else(|| "it is 0".to_owned())
+}
+
+pub(super) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
+    let kv = context.client.kv();
+    let limits = match (args.keys.unwrap_or(0), args.bytes.unwrap_or(0)) {
+        (0, 0) => kv.write_limits().await?,
+        (keys, bytes) => kv.set_write_limits(WriteLimits { keys, bytes }).await?,
+    };
+    context.show.answer(&limits, |limits| {
+        let mut table = Table::new(&["KEYS", "BYTES"]);
+        table.row([limits.keys.into(), limits.bytes.into()]);
+        table.into()
+    })
+}
