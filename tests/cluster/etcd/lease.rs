@@ -4,9 +4,8 @@ use futures_util::{TryStreamExt as _, stream};
 use quorate_etcd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseTimeToLiveRequest, PutRequest, TxnRequest, WatchCreateRequest,
 };
-use tonic::Code;
 
-use super::client::{Etcd, assert_error, kv_of, next, prefix, put, put_op, watch};
+use super::client::{Etcd, kv_of, next, prefix, put, put_op, watch};
 use crate::eventually;
 
 pub(super) async fn a_follower_knows_the_time_to_live(follower: &Etcd, leader: &Etcd) {
