@@ -82,20 +82,30 @@ func (p *Plane) start(t *testing.T, program string, flags ...string) *rig.Proces
 
 // StartAPIServer starts an API server on the etcd URLs in store, and waits until it serves.
 func (p *Plane) StartAPIServer(t *testing.T, store []string, flags ...string) *rig.Process {
+	server := p.LaunchAPIServer(t, store, flags...)
+	p.AwaitAPIServer(t, server)
+	return server
+}
+
+// LaunchAPIServer starts an API server, and does not wait.
+func (p *Plane) LaunchAPIServer(t *testing.T, store []string, flags ...string) *rig.Process {
 	host, port, err := net.SplitHostPort(p.Address)
 	require.NoError(t, err)
-	server := p.start(t, "kube-apiserver", append(flags, "--etcd-servers="+strings.Join(store, ","),
+	return p.start(t, "kube-apiserver", append(flags, "--etcd-servers="+strings.Join(store, ","),
 		"--bind-address="+host, "--secure-port="+port, "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
 		"--cert-dir=certs", "--service-cluster-ip-range=10.96.0.0/24", "--token-auth-file=tokens.csv", "--authorization-mode=RBAC",
 		"--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",
 		"--service-account-issuer=https://kubernetes.default.svc")...)
+}
+
+// AwaitAPIServer waits until an API server serves.
+func (p *Plane) AwaitAPIServer(t *testing.T, server *rig.Process) {
 	for _, path := range []string{"/readyz", "/api/v1/namespaces/default"} {
 		rig.Await(t, "kube-apiserver serves "+path, func() error {
 			require.True(t, server.Running(), "kube-apiserver has ended")
 			return p.Call("GET", path, "", nil)
 		})
 	}
-	return server
 }
 
 // StartControllers starts a controller manager, which ends if it cannot renew its leadership.

@@ -127,3 +127,20 @@ func Usage(t *testing.T, pids ...int) (processor time.Duration, megabytes float6
 	}
 	return processor, megabytes
 }
+
+// TakePeaks returns the most resident memory of each process since the last call, in MiB.
+func TakePeaks(t *testing.T, pids ...int) (peaks []int) {
+	t.Helper()
+	for _, pid := range pids {
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		require.NoError(t, err)
+		_, rest, _ := strings.Cut(string(status), "VmHWM:")
+		var kibibytes int
+		_, err = fmt.Sscan(rest, &kibibytes)
+		require.NoError(t, err)
+		peaks = append(peaks, kibibytes>>10)
+		// This resets the peak; see proc(5).
+		require.NoError(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0))
+	}
+	return peaks
+}
