@@ -11,6 +11,7 @@ mod etcd;
 mod fields;
 mod gateway;
 mod jwt;
+mod large;
 mod leaks;
 mod marker;
 mod rates;
