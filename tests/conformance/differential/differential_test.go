@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"quorate/conformance/cluster"
 	"quorate/conformance/rig"
 )
 
@@ -38,20 +39,34 @@ type pair struct {
 	*tally
 	t             *testing.T
 	etcd, quorate server
+	cluster       *cluster.Cluster
 	json          bool
 	// watches has a function for each open watch that ends and compares it.
 	watches []func()
 }
 
+func newTally() *tally {
+	return &tally{map[string]int{}, map[string]int{}, map[string]int{}, map[string]string{}}
+}
+
+func newPair(t *testing.T, results *tally) *pair {
+	etcd, _ := rig.Etcd(t, 1)
+	c := rig.Quorate(t, 1)
+	return &pair{tally: results, t: t, etcd: connect(t, etcd[0]), quorate: connect(t, c.Endpoints()[0]), cluster: c}
+}
+
+func TestQuorateAnswersLargeRequestsAsEtcdDoes(t *testing.T) {
+	for scale := 1; scale <= min(rig.Setting(t, "DIFFERENTIAL_SCALE", 100), 100); scale *= 10 {
+		t.Run(fmt.Sprint(scale, "x"), func(t *testing.T) { newPair(t, newTally()).compareLarge(scale) })
+	}
+}
+
 func TestQuorateAnswersAsEtcdDoes(t *testing.T) {
 	seed := uint64(rig.Setting(t, "DIFFERENTIAL_SEED", 1))
-	results := &tally{map[string]int{}, map[string]int{}, map[string]int{}, map[string]string{}}
+	results := newTally()
 	defer results.report(t)
 	onPair := func(name string, run func(*pair)) {
-		if !t.Run(name, func(t *testing.T) {
-			etcd, _ := rig.Etcd(t, 1)
-			run(&pair{tally: results, t: t, etcd: connect(t, etcd[0]), quorate: connect(t, rig.Quorate(t, 1).Endpoints()[0])})
-		}) {
+		if !t.Run(name, func(t *testing.T) { run(newPair(t, results)) }) {
 			t.FailNow()
 		}
 	}

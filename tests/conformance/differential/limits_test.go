@@ -1,6 +1,6 @@
 package differential
 
-// Requests that the random ones do not reach: large ones, and those after which the two stores differ.
+// Requests that the random ones do not reach: those at limits, and those after which the two stores differ.
 
 import (
 	"bytes"
@@ -46,10 +46,10 @@ func (p *pair) compareLimits() {
 	p.compare(call{timeToLive, &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true}})
 
 	p.exceed(writeLimit, codes.ResourceExhausted, call{put, &pb.PutRequest{Key: a, Value: repeated(3 << 20)}})
-	p.exceed(nestingLimit, codes.OK, call{txn, nested(17)})
-	twice := slices.Repeat([]*pb.RequestOp{getOp(&pb.RangeRequest{Key: a})}, 2)
-	p.exceed(txnLimit, codes.OK, call{txn, &pb.TxnRequest{Success: twice, Failure: []*pb.RequestOp{putOp(&pb.PutRequest{Key: a})}}})
-	p.exceed(keyLimit, codes.OK, call{put, &pb.PutRequest{Key: repeated(8193)}})
+	// Together they visit more keys than a write may by default.
+	each := slices.Repeat([]*pb.Compare{{Key: all, RangeEnd: all, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{}}}, 128)
+	p.exceed(txnLimit, codes.OK, call{txn, &pb.TxnRequest{Compare: each, Failure: []*pb.RequestOp{putOp(&pb.PutRequest{Key: a})}}})
+	p.compare(call{txn, nested(129)})
 	p.compare(call{put, &pb.PutRequest{Key: []byte("c"), Lease: 1}})
 	p.compare(call{deleteRange, &pb.DeleteRangeRequest{Key: all, RangeEnd: all}})
 }
@@ -57,11 +57,7 @@ func (p *pair) compareLimits() {
 // exceed sends a request that Quorate must refuse, and that etcd answers with this code.
 func (p *pair) exceed(limit string, code codes.Code, c call) {
 	etcd, quorate := p.etcd.overGRPC(c), p.quorate.overGRPC(c)
-	text := "etcdserver: request is too large"
-	if limit == nestingLimit {
-		text = "etcdserver: too many operations in txn request"
-	}
-	if etcd.code == code && quorate.code == codes.InvalidArgument && quorate.text == text {
+	if etcd.code == code && quorate.code == codes.InvalidArgument && quorate.text == "etcdserver: request is too large" {
 		p.tolerated[limit]++
 	} else {
 		p.mismatch("limit "+limit, c, etcd, quorate)

@@ -25,14 +25,12 @@ type rule struct {
 }
 
 const (
-	keyLimit     = "Key"
-	writeLimit   = "Write"
-	txnLimit     = "Transaction"
-	nestingLimit = "Nested transactions"
+	writeLimit = "Write"
+	txnLimit   = "Transaction"
 )
 
 var rules = []rule{
-	{name: keyLimit}, {name: writeLimit}, {name: txnLimit}, {name: nestingLimit},
+	{name: writeLimit}, {name: txnLimit},
 	{name: "Range with `keys_only`", erases: eachRange(func(request *pb.RangeRequest, response *pb.RangeResponse) {
 		if request.KeysOnly && request.SortTarget != pb.RangeRequest_VALUE {
 			for _, kv := range response.Kvs {
