@@ -115,6 +115,9 @@ fn compare(fresh: &Path, committed: &Path, renew: bool) -> Result<(), Box<dyn Er
     Ok(())
 }
 
+/// Lets a message nest deeper than prost allows.
+const DEEP: &str = r#"#[prost(prost_path = "crate::deep")]"#;
+
 /// Writes the messages and stubs of each package, and the descriptors.
 fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(folder)?;
@@ -126,11 +129,25 @@ fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn
         config.boxed(format!(".quorate.transaction.v1.{message}.keys"));
         config.boxed(format!(".quorate.transaction.v1.{message}.events"));
     }
+    for package in ["quorate.kv.v1", "etcdserverpb"] {
+        for message in ["TxnRequest", "TxnResponse"] {
+            config.message_attribute(format!(".{package}.{message}"), DEEP);
+        }
+    }
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
         .codec_path("crate::Codec")
         .out_dir(folder)
         .compile_fds_with_config(descriptors, config)?;
+    // prost writes the attribute before the derive that introduces it, which the compiler refuses.
+    let derive = "#[derive(Clone, PartialEq, ::prost::Message)]";
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let (wrong, right) = (format!("{DEEP}\n{derive}"), format!("{derive}\n{DEEP}"));
+            fs::write(&path, fs::read_to_string(&path)?.replace(&wrong, &right))?;
+        }
+    }
     Ok(())
 }

@@ -82,7 +82,7 @@ async fn all_is_copied_and_old_watchers_start_again(source: &Cluster, target: &C
     let (old, new) = (revision(source).await, revision(target).await);
     let expected = json!({
         "keys": 308, "leases": 4, "skippedKeys": 0, "endedLeaseIds": [], "etcdChanged": false,
-        "etcdRevision": old, "revision": new,
+        "etcdRevision": old, "revision": new, "wouldBeRefused": [],
     });
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).expect("JSON"), expected);
     assert!(contents(target, "").await == contents(source, "").await);

@@ -41,6 +41,13 @@ pub enum AuthCommand {
         #[arg(value_parser = one_of(&MODES, Mode::word))]
         mode: Mode,
     },
+    /// Set whether a client certificate's common name identifies the user of that name, as in etcd
+    #[command(after_help = "Example:\n  quorate auth common-names on")]
+    CommonNames {
+        /// With `on`, the CA of client certificates can name any user, also an administrator
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Show the mode, and the user of your credential
     #[command(
         visible_alias = "whoami",
@@ -95,6 +102,12 @@ impl AuthCommand {
                     format!("the mode is {}; it was {}", mode.word(), answer.previous().word())
                         .into()
                 })?;
+            }
+            Self::CommonNames { state } => {
+                let (context, common_names) = (context()?, Some(state == "on"));
+                let request = SetModeRequest { common_names, ..Default::default() };
+                let answer = context.client.auth().set_mode(request).await?;
+                context.show.answer(&answer, |_| format!("common names are {state}").into())?;
             }
             Self::Status { stale } => {
                 let context = context()?;
@@ -154,6 +167,7 @@ fn status(answer: &StatusResponse) -> Shown {
         ("roles", joined(&user.roles)),
         ("namespace", answer.namespace.clone()),
     ];
+    facts.extend(answer.common_names.then(|| ("common names", "on".to_owned())));
     if let Some(jwt) = &answer.subject {
         facts.extend([
             ("issuer", jwt.issuer.clone()),

@@ -9,9 +9,12 @@ use crate::cli::{
     context::Context,
     output::{Shown, Table, fields, optional, time},
 };
-use quorate_proto::auth::v1::{
-    CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, UpdateUserRequest,
-    User,
+use quorate_proto::{
+    COMMON_NAME_PREFIX,
+    auth::v1::{
+        CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse,
+        UpdateUserRequest, User,
+    },
 };
 
 /// `quorate user`.
@@ -47,6 +50,12 @@ pub enum UserCommand {
         /// Remove this DNS name; repeatable
         #[arg(long, value_name = "NAME", value_parser = parse_dns)]
         remove_dns: Vec<String>,
+        /// Remove this common name; repeatable
+        #[arg(long, value_name = "NAME", value_parser = parse_common_name)]
+        remove_common_name: Vec<String>,
+        /// Remove its password for etcd's API, which ends its logins
+        #[arg(long)]
+        remove_password: bool,
     },
     /// Delete a user with its tokens
     #[command(after_help = "Example:\n  quorate user delete shop/web")]
@@ -77,6 +86,14 @@ pub struct Added {
     /// Accept client certificates with this DNS name; repeatable
     #[arg(long, value_name = "NAME", value_parser = parse_dns)]
     dns: Vec<String>,
+    /// Accept client certificates with this common name; repeatable
+    #[arg(long, value_name = "NAME", value_parser = parse_common_name)]
+    common_name: Vec<String>,
+}
+
+fn parse_common_name(text: &str) -> Result<String, &'static str> {
+    let name = text.strip_prefix(COMMON_NAME_PREFIX).unwrap_or(text);
+    (!name.is_empty()).then(|| format!("{COMMON_NAME_PREFIX}{name}")).ok_or("it is empty")
 }
 
 fn parse_uri(text: &str) -> Result<String, &'static str> {
@@ -93,18 +110,28 @@ impl UserCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         let (auth, show) = (context.client.auth(), context.show);
         match self {
-            Self::Create { name, added: Added { role: roles, uri, dns } } => {
-                let (done, identities) = (format!("created user {name}"), [uri, dns].concat());
+            Self::Create { name, added: Added { role: roles, uri, dns, common_name } } => {
+                let done = format!("created user {name}");
+                let identities = [uri, dns, common_name].concat();
                 let request = CreateUserRequest { name, roles, identities, ..Default::default() };
                 show.answer(&auth.create_user(request).await?, |_| done.into())
             }
-            Self::Update { name, added, remove_role, remove_uri, remove_dns } => {
+            Self::Update {
+                name,
+                added,
+                remove_role,
+                remove_uri,
+                remove_dns,
+                remove_common_name,
+                remove_password,
+            } => {
                 let request = UpdateUserRequest {
                     name: name.clone(),
                     add_roles: added.role,
                     remove_roles: remove_role,
-                    add_identities: [added.uri, added.dns].concat(),
-                    remove_identities: [remove_uri, remove_dns].concat(),
+                    add_identities: [added.uri, added.dns, added.common_name].concat(),
+                    remove_identities: [remove_uri, remove_dns, remove_common_name].concat(),
+                    remove_password,
                     request_id: String::new(),
                 };
                 let answer =
@@ -144,6 +171,7 @@ fn table(users: &[User]) -> Shown {
         .column("ROLES", |user| joined(&user.roles))
         .column("TOKENS", |user| user.tokens.len())
         .column("CERTIFICATES", |user| joined(&user.identities))
+        .column("PASSWORD", |user| if user.has_password { "yes" } else { "no" })
         .into()
 }
 
@@ -151,6 +179,7 @@ fn description(user: &User) -> Shown {
     let mut facts = vec![("user", user.name.clone())];
     facts.extend(user.roles.iter().map(|role| ("role", role.clone())));
     facts.extend(user.identities.iter().map(|identity| ("certificate", identity.clone())));
+    facts.extend(user.has_password.then(|| ("password", "yes".to_owned())));
     for token in &user.tokens {
         let until = time(token.expire_time.as_ref());
         facts.push(("token", format!("{}, until {until}", token.token_id)));

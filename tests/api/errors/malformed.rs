@@ -42,7 +42,7 @@ async fn of_keys() {
     let (_cluster, mut node) = any_node().await;
     let before = node.footprint().await;
     malformed("an empty key", node.kv.put(put("", "1")).await);
-    malformed("a long key", node.kv.put(put(&"k".repeat(8_193), "1")).await);
+    malformed("a long key", node.kv.put(put(&"k".repeat((2 << 20) + 1), "1")).await);
     malformed("an empty range", node.kv.range(RangeRequest::default()).await);
     malformed("an empty delete", node.kv.delete_range(DeleteRangeRequest::default()).await);
     malformed("an empty watch", first(node.kv.watch(WatchRequest::default()).await).await);

@@ -67,6 +67,15 @@ async fn certificates_tokens_and_a_recovered_token_identify_users_on_one_port() 
     bare.fails(&["kv", "get", "shop/a"], 80).await;
     let common_name = bare.clone().showing(&authority.sign("web"));
     common_name.fails(&["kv", "get", "shop/a"], 80).await;
+    let as_admin = async |words: &[&str]| {
+        bare.ok(&[&["--token-file", &first_file], words].concat()).await;
+    };
+    as_admin(&["auth", "common-names", "on"]).await;
+    common_name.ok(&["kv", "get", "shop/a"]).await;
+    as_admin(&["auth", "common-names", "off"]).await;
+    common_name.fails(&["kv", "get", "shop/a"], 80).await;
+    as_admin(&["user", "update", "web", "--common-name", "web"]).await;
+    common_name.ok(&["kv", "get", "shop/a"]).await;
 
     let recovered = bare.cli.run(&["auth", "recover", "--data-dir", &data]).await;
     assert_eq!(recovered.code, 0, "{recovered:?}");

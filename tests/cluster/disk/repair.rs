@@ -254,6 +254,9 @@ async fn a_member_is_replaced_while_all_are_damaged() {
 #[tokio::test]
 async fn a_row_that_is_damaged_on_all_members_is_named_and_never_invented() {
     let (mut cluster, _) = prepare().await;
+    // A replay would compute the row again while the log reaches back to it.
+    fill_log(&cluster, 8).await;
+    same_state(&cluster).await;
     for id in MEMBERS {
         // The store would correct a single bit.
         make_unreadable(&cluster, id, &mark("new", 4));

@@ -102,10 +102,14 @@ impl Etcd {
     }
 
     pub(super) async fn watches(&self) -> Watches {
+        self.try_watches().await.expect("it opens")
+    }
+
+    pub(super) async fn try_watches(&self) -> Result<Watches, Status> {
         let (requests, queue) = unbounded_channel();
         let mut client = WatchClient::new(self.service()).max_decoding_message_size(usize::MAX);
         let opened = client.watch(UnboundedReceiverStream::new(queue)).await;
-        Watches { requests: Some(requests), responses: opened.expect("it opens").into_inner() }
+        Ok(Watches { requests: Some(requests), responses: opened?.into_inner() })
     }
 }
 

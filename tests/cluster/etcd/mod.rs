@@ -2,12 +2,14 @@
 //!
 //! The cases are functions that share the cluster of one test. Each has keys of its own.
 
+mod accounts;
 mod auth;
 mod client;
 mod failures;
 mod gateway;
 mod kv;
 mod lease;
+mod limits;
 mod lock;
 mod operations;
 mod ranges;

@@ -1,8 +1,9 @@
-//! Cases of ranges and read-only transactions that are sent in parts.
+//! Cases of ranges, transactions and deletions that are sent in parts.
 
 use futures_util::future::join_all;
 use quorate_etcd_proto::etcdserverpb::{
-    Compare, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
     compare::{CompareResult, CompareTarget, TargetUnion},
     range_request::{SortOrder, SortTarget},
     request_op::Request,
@@ -62,5 +63,37 @@ pub(super) async fn reads_above_the_memory_quota_are_answered_together(etcd: &Et
         other => panic!("{other:?} is no range"),
     });
     assert!(Vec::from_iter(read) == all.kvs[..3]);
-    etcd.delete(prefix("large/")).await;
+
+    // A read sees the writes before it, and a compaction right after the write takes nothing from it.
+    let op = |request| RequestOp { request: Some(request) };
+    let RangeRequest { key: start, range_end, .. } = prefix("large/");
+    let deletion = DeleteRangeRequest { key: start, range_end, prev_kv: true };
+    let success = vec![
+        op(Request::RequestPut(PutRequest { prev_kv: true, ..put(&names[0], "new") })),
+        op(Request::RequestDeleteRange(DeleteRangeRequest {
+            key: names[KEYS - 2].clone().into(),
+            ..deletion.clone()
+        })),
+        op(Request::RequestRange(prefix("large/"))),
+    ];
+    let done = etcd.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await;
+    let done = done.expect("it is answered").into_inner().responses;
+    let done = Vec::from_iter(done.into_iter().flat_map(|op| op.response));
+    let [
+        Response::ResponsePut(replaced),
+        Response::ResponseDeleteRange(deleted),
+        Response::ResponseRange(left),
+    ] = &done[..]
+    else {
+        panic!("the responses are of other kinds")
+    };
+    assert!(
+        replaced.prev_kv.as_ref() == all.kvs.first() && deleted.prev_kvs == all.kvs[KEYS - 2..]
+    );
+    assert!(left.kvs[0].value == "new" && left.kvs[1..] == all.kvs[1..KEYS - 2]);
+
+    let next = CompactionRequest { revision: revision(left.header) + 1, physical: false };
+    let compact = async { while etcd.kv().compact(next).await.is_err() {} };
+    let delete = async { etcd.kv().delete_range(deletion).await.expect("it is answered") };
+    assert!(tokio::join!(delete, compact).0.into_inner().prev_kvs == left.kvs);
 }

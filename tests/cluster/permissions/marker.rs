@@ -53,6 +53,8 @@ const ETCD_READS: [(&str, &str); 5] = [
     ("etcd/Observe", "name:'vault/queue'"),
 ];
 
+const SETTINGS: &str = "dns_listen = '127.0.0.1:0'\netcd_password_iterations = 1000";
+
 /// A line of `requests.txt`.
 struct Line {
     number: u128,
@@ -232,7 +234,7 @@ async fn plant(vault: &Caller, script: &[Line]) -> Pass {
 
 #[tokio::test]
 async fn no_attack_on_any_field_reads_or_changes_what_another_tenant_has() {
-    let builder = Cluster::builder(1).etcd().settings("dns_listen = '127.0.0.1:0'");
+    let builder = Cluster::builder(1).etcd().settings(SETTINGS);
     let mut tenants = Tenants::start(builder).await;
     for caller in [&mut tenants.admin, &mut tenants.shop, &mut tenants.vault] {
         caller.connect_etcd(tenants.cluster.etcd_address(1));

@@ -3,6 +3,7 @@
 //! The test `generated` of `quorate-proto` checks and renews this code too.
 
 pub use quorate_proto::Codec;
+use quorate_proto::deep;
 
 macro_rules! package {
     ($package:ident) => {
@@ -13,6 +14,7 @@ macro_rules! package {
     };
 }
 
+package!(authpb);
 package!(etcdserverpb);
 package!(mvccpb);
 package!(v3electionpb);

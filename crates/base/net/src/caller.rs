@@ -112,6 +112,8 @@ struct Shared {
     has_tls: bool,
     from: Option<IpAddr>,
     identities: OnceLock<Arc<[String]>>,
+    /// The hash of the last login token that it has sent, and until when it may send that again.
+    login: Mutex<Option<([u8; 32], u64)>>,
     usage: [Usage; RESOURCES],
     /// A [`Class`] or [`AUTHENTICATED`]. It only grows.
     class: AtomicU8,
@@ -179,11 +181,29 @@ impl Caller {
         !self.0.is_exposed
     }
 
-    /// The names of the verified client certificate: its URIs, then its DNS names in lower case, but
-    /// never its common name. `None` without a certificate.
+    /// The names of the verified client certificate: its URIs, then its DNS names in lower case, then
+    /// its common name after `CN=`. `None` without a certificate.
     #[must_use]
     pub fn identities(&self) -> Option<&Arc<[String]>> {
         self.0.identities.get()
+    }
+
+    /// Whether the connection may use the login token with this hash now: before its expiry, or within
+    /// `idle_ms` of its last use on this connection. The times are in milliseconds.
+    #[must_use]
+    pub fn uses_login(
+        &self,
+        (hash, expires_ms): ([u8; 32], u64),
+        now_ms: u64,
+        idle_ms: u64,
+    ) -> bool {
+        let mut last = lock(&self.0.login);
+        let is_in_use = last.is_some_and(|(known, until_ms)| known == hash && now_ms < until_ms);
+        let is_valid = is_in_use || now_ms < expires_ms;
+        if is_valid {
+            *last = Some((hash, now_ms.saturating_add(idle_ms)));
+        }
+        is_valid
     }
 
     /// Records that the connection has shown a valid credential. It leaves the budget of

@@ -256,7 +256,7 @@ impl Diagnosis {
 }
 
 /// What is wrong with a certificate of an unacceptable kind, and the remedy.
-fn flaw(error: &CertificateError) -> Option<(&'static str, &'static str)> {
+pub(crate) fn flaw(error: &CertificateError) -> Option<(&'static str, &'static str)> {
     const PURPOSE: (&str, &str) = (
         "its extended key usage lacks clientAuth; anyExtendedKeyUsage does not count",
         "issue it, and each intermediate certificate, with extendedKeyUsage=clientAuth",

@@ -32,7 +32,7 @@ mod x509;
 
 pub use accept::{Connection, Incoming, ListenOptions, Pool, incoming};
 pub use caller::{Caller, Resource};
-pub use client_config::{ClientPem, client_config, read_client_files};
+pub use client_config::{ClientPem, client_config, foreign_client_config, read_client_files};
 pub use denials::{Denial, DenialKind, DenialLog};
 pub use dial::{Dial, Dialled};
 pub use error::Error;
@@ -46,5 +46,5 @@ pub use probing::{ProbeTrust, probe_config};
 pub use quota::{Full, Permit, Quota, Share};
 pub use shares::{Shares, Tenant};
 pub use tls::Tls;
-pub use token::{Token, token_sha256};
+pub use token::{Token, password, token_sha256};
 pub use validity::{is_valid_for, set_time_of_day};

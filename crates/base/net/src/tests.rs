@@ -99,6 +99,16 @@ async fn dial(tls: Arc<Tls>, host: &str, address: SocketAddr) -> Result<(), Faul
     }
 }
 
+#[test]
+fn a_client_of_another_server_learns_why_a_node_would_refuse_its_certificate() {
+    let place = Place::new();
+    let (ca, ca_key, good) = (place.path("ca.pem"), place.path("ca-key"), place.peer(&["good"]));
+    fs::write(&ca_key, place.ca.key().serialize_pem()).expect("written");
+    let flaw = |cert, key| crate::foreign_client_config(&ca, Some((cert, key))).expect("usable").1;
+    assert_eq!(flaw(&good.cert, &good.key), None);
+    assert!(flaw(&ca, &ca_key).expect("it is a CA's").contains("CA:FALSE"));
+}
+
 #[tokio::test]
 async fn a_peer_must_be_who_was_dialled_by_address_or_by_name() {
     let place = Place::new();

@@ -3,6 +3,8 @@
 //! Of the first, the cluster stores only a hash and a SCRAM verifier. It cannot be guessed, so the
 //! hash need not be slow. No `Debug` output and no error contains a token.
 
+pub mod password;
+
 use std::{fmt, fs::File, io::Read as _, path::Path, str::FromStr, sync::Arc};
 
 use ring::{

@@ -15,8 +15,10 @@ use x509_parser::{
     },
     parse_x509_certificate,
     public_key::PublicKey,
-    x509::SubjectPublicKeyInfo,
+    x509::{SubjectPublicKeyInfo, X509Name},
 };
+
+use quorate_proto::COMMON_NAME_PREFIX;
 
 /// The most names of a client certificate that are looked up, and the longest one in bytes.
 pub(crate) const IDENTITIES_MAX: usize = 32;
@@ -32,7 +34,7 @@ pub(crate) struct Fields {
     pub(crate) not_after: OffsetDateTime,
     /// The DNS names and IP addresses among the subject alternative names.
     pub(crate) names: Vec<String>,
-    /// The subject alternative names that can identify a user.
+    /// The subject alternative names that can identify a user, and then the common name.
     pub(crate) identities: Vec<String>,
     pub(crate) is_ca: bool,
     /// Whether the key usage, if there is one, permits signatures.
@@ -74,6 +76,7 @@ impl Fields {
                 _ => {}
             }
         }
+        fields.identities.extend(common_name(certificate.subject()));
         Ok(fields)
     }
 
@@ -98,10 +101,20 @@ fn is_unsupported(key: &SubjectPublicKeyInfo<'_>) -> bool {
     }
 }
 
-/// The URIs, then the DNS names. Only URIs have a colon, so a DNS name cannot pose as one.
+/// The common name as an identity. A subject with several has none, because programs choose differently.
+fn common_name(subject: &X509Name<'_>) -> Option<String> {
+    let [name] = Vec::from_iter(subject.iter_common_name())[..] else { return None };
+    let identity = format!("{COMMON_NAME_PREFIX}{}", name.as_str().ok()?);
+    (identity.len() <= IDENTITY_BYTES_MAX).then_some(identity)
+}
+
+/// The URIs, then the DNS names. Only URIs have a colon, so a DNS name cannot pose as one. Neither can
+/// pose as a common name.
 fn identities(names: &[GeneralName<'_>]) -> Vec<String> {
     let uris = names.iter().filter_map(|name| match *name {
-        GeneralName::URI(uri) if uri.contains(':') => Some(uri.to_owned()),
+        GeneralName::URI(uri) if uri.contains(':') && !uri.starts_with(COMMON_NAME_PREFIX) => {
+            Some(uri.to_owned())
+        }
         _ => None,
     });
     let hosts = names.iter().filter_map(|name| match *name {

@@ -1,6 +1,7 @@
 // @generated from proto/ by: UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated
 outcomes! {
     crate::command::v1::Refusal => Refusal,
+    crate::command::v1::Outline => Outline,
     crate::kv::v1::PutResponse => Put,
     crate::kv::v1::DeleteRangeResponse => DeleteRange,
     crate::kv::v1::TxnResponse => Txn,
@@ -161,6 +162,7 @@ ops! {
     SetBinding(crate::auth::v1::SetBindingRequest) request_id,
     DeleteBinding(crate::auth::v1::DeleteBindingRequest) request_id,
     ReportIssuerKeys(crate::command::v1::ReportIssuerKeys),
+    ChangeAccount(crate::command::v1::ChangeAccount) request_id,
     RecoverAdmin(crate::command::v1::RecoverAdmin),
     RecordCall(crate::command::v1::RecordCall),
     Write(crate::transaction::v1::WriteRequest) request_id,
@@ -273,6 +275,7 @@ macro_rules! match_op {
             $crate::command::v1::command::Op::SetBinding($command) => $body,
             $crate::command::v1::command::Op::DeleteBinding($command) => $body,
             $crate::command::v1::command::Op::ReportIssuerKeys($command) => $body,
+            $crate::command::v1::command::Op::ChangeAccount($command) => $body,
             $crate::command::v1::command::Op::RecoverAdmin($command) => $body,
             $crate::command::v1::command::Op::RecordCall($command) => $body,
             $crate::command::v1::command::Op::Write($command) => $body,

@@ -55,12 +55,15 @@ pub struct User {
     #[prost(string, repeated, tag = "2")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The names in client certificates that identify it, at most 8: URIs such as
-    /// `spiffe://example.org/billing`, and DNS names in lower case.
+    /// `spiffe://example.org/billing`, DNS names in lower case, and common names as `CN=billing`.
     #[prost(string, repeated, tag = "3")]
     pub identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Its tokens, at most 32.
     #[prost(message, repeated, tag = "4")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
+    /// Whether it has a password, which works only in etcd's API.
+    #[prost(bool, tag = "5")]
+    pub has_password: bool,
 }
 impl ::prost::Name for User {
     const NAME: &'static str = "User";
@@ -271,12 +274,16 @@ impl ::prost::Name for InitResponse {
 /// The request of SetMode.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetModeRequest {
-    /// The new mode. Required.
+    /// The new mode. Required, unless `common_names` is set.
     #[prost(enumeration = "Mode", tag = "1")]
     pub mode: i32,
     /// Makes a retry safe.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
+    /// Sets whether a client certificate without a bound name identifies the user that is named like its
+    /// common name.
+    #[prost(bool, optional, tag = "3")]
+    pub common_names: ::core::option::Option<bool>,
 }
 impl ::prost::Name for SetModeRequest {
     const NAME: &'static str = "SetModeRequest";
@@ -341,6 +348,10 @@ pub struct StatusResponse {
     /// bound user, or else `ISSUER:SUBJECT`.
     #[prost(message, optional, tag = "5")]
     pub subject: ::core::option::Option<Subject>,
+    /// Whether the common names of client certificates identify users without being bound. False without a
+    /// valid credential.
+    #[prost(bool, tag = "6")]
+    pub common_names: bool,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -462,6 +473,9 @@ pub struct UpdateUserRequest {
     /// Makes a retry safe.
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
+    /// Removes its password, if it has one. Its logins end.
+    #[prost(bool, tag = "7")]
+    pub remove_password: bool,
 }
 impl ::prost::Name for UpdateUserRequest {
     const NAME: &'static str = "UpdateUserRequest";

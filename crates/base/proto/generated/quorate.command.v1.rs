@@ -22,7 +22,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
+        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -265,6 +265,9 @@ pub mod command {
         /// Stores the result of fetching an issuer's keys.
         #[prost(message, tag = "108")]
         ReportIssuerKeys(super::ReportIssuerKeys),
+        /// Changes a user, a role or the mode through etcd's API.
+        #[prost(message, tag = "109")]
+        ChangeAccount(super::ChangeAccount),
         /// Gives the user `admin` a new token, from a file on a node's disk.
         #[prost(message, tag = "110")]
         RecoverAdmin(super::RecoverAdmin),
@@ -483,6 +486,84 @@ impl ::prost::Name for ReportIssuerKeys {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.ReportIssuerKeys".into()
+    }
+}
+/// A change of permissions through etcd's API (decision 64). It needs what its native form needs, but
+/// nothing while the cluster has no administrator. The request ids of the native forms are ignored.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAccount {
+    /// The new password of the user that is created or changed.
+    #[prost(message, optional, tag = "8")]
+    pub password: ::core::option::Option<PasswordHash>,
+    /// Makes a retry safe.
+    #[prost(string, tag = "9")]
+    pub request_id: ::prost::alloc::string::String,
+    /// The native form.
+    #[prost(oneof = "change_account::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub change: ::core::option::Option<change_account::Change>,
+}
+/// Nested message and enum types in `ChangeAccount`.
+pub mod change_account {
+    /// The native form.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        /// Creates a user, without identities.
+        #[prost(message, tag = "1")]
+        CreateUser(super::super::super::auth::v1::CreateUserRequest),
+        /// Changes a user, but not its identities.
+        #[prost(message, tag = "2")]
+        UpdateUser(super::super::super::auth::v1::UpdateUserRequest),
+        /// Deletes a user.
+        #[prost(message, tag = "3")]
+        DeleteUser(super::super::super::auth::v1::DeleteUserRequest),
+        /// Creates a role without grants. The role `admin` may exist already.
+        #[prost(message, tag = "4")]
+        CreateRole(super::super::super::auth::v1::CreateRoleRequest),
+        /// Changes grants on keys. Fails for a missing grant only if nothing else is added or removed.
+        #[prost(message, tag = "5")]
+        UpdateRole(super::super::super::auth::v1::UpdateRoleRequest),
+        /// Deletes a role. For an administrator, it first takes the role from its users.
+        #[prost(message, tag = "6")]
+        DeleteRole(super::super::super::auth::v1::DeleteRoleRequest),
+        /// Sets the mode. The first `enforce` makes the user `root` the first administrator.
+        #[prost(message, tag = "7")]
+        SetMode(super::super::super::auth::v1::SetModeRequest),
+    }
+}
+impl ::prost::Name for ChangeAccount {
+    const NAME: &'static str = "ChangeAccount";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ChangeAccount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ChangeAccount".into()
+    }
+}
+/// What the cluster stores of a password. It contains nothing with which one could log in.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PasswordHash {
+    /// Random bytes, at most 64.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub salt: ::prost::bytes::Bytes,
+    /// The iterations of PBKDF2-HMAC-SHA-512.
+    #[prost(uint32, tag = "2")]
+    pub iterations: u32,
+    /// The SHA-256 hash of the derived key: 32 bytes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sha256: ::prost::bytes::Bytes,
+    /// Signs the tokens of its logins: random bytes, at most 64.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub signing_key: ::prost::bytes::Bytes,
+}
+impl ::prost::Name for PasswordHash {
+    const NAME: &'static str = "PasswordHash";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.PasswordHash".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.PasswordHash".into()
     }
 }
 /// Creates the user `admin` if it is missing, and gives it the role `admin` and a token for one day.
@@ -1314,13 +1395,47 @@ impl ::prost::Name for Delivery {
         "/quorate.command.v1.Delivery".into()
     }
 }
+/// The response to a write of keys without the keys that it returns, which are too large for an outcome.
+/// The node that has received the request reads them from the history (decision 63).
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Outline {
+    /// The revision of keys before the write.
+    #[prost(uint64, tag = "1")]
+    pub revision_before: u64,
+    /// The response.
+    #[prost(oneof = "outline::Response", tags = "2, 3")]
+    pub response: ::core::option::Option<outline::Response>,
+}
+/// Nested message and enum types in `Outline`.
+pub mod outline {
+    /// The response.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Response {
+        /// To a deletion.
+        #[prost(message, tag = "2")]
+        DeleteRange(super::super::super::kv::v1::DeleteRangeResponse),
+        /// To a transaction.
+        #[prost(message, tag = "3")]
+        Txn(super::super::super::kv::v1::TxnResponse),
+    }
+}
+impl ::prost::Name for Outline {
+    const NAME: &'static str = "Outline";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.Outline".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.Outline".into()
+    }
+}
 /// The outcome of a command.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
+        tags = "1, 2, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1332,6 +1447,9 @@ pub mod outcome {
         /// The command was refused and changed nothing.
         #[prost(message, tag = "1")]
         Refusal(super::Refusal),
+        /// Of a deletion or transaction with a large result.
+        #[prost(message, tag = "2")]
+        Outline(super::Outline),
         /// Of a put.
         #[prost(message, tag = "10")]
         Put(super::super::super::kv::v1::PutResponse),

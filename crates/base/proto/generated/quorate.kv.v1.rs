@@ -2,7 +2,8 @@
 /// A version of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyValue {
-    /// The key; 1 to 8,192 bytes.
+    /// The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB. At feature
+    /// level 1, a key has at most 8 KiB.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
     /// The value; at most 1.5 MiB.
@@ -86,7 +87,7 @@ pub struct RangeRequest {
     #[prost(bool, tag = "7")]
     pub count_only: bool,
     /// Reads the whole range at once, to count, filter or sort it. Only `limit` then ends the
-    /// response. INVALID_ARGUMENT (TOO_LARGE) if that needs more than 20,000 keys or 4 MiB.
+    /// response, which may have up to 4 GiB and must be read within the node's --view-timeout.
     #[prost(message, optional, tag = "8")]
     pub whole: ::core::option::Option<WholeRange>,
 }
@@ -220,7 +221,7 @@ impl ::prost::Name for RangeResponse {
 /// Writes one key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutRequest {
-    /// The key; 1 to 8,192 bytes.
+    /// The key; as in KeyValue.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
     /// The value; at most 1.5 MiB.
@@ -296,7 +297,7 @@ impl ::prost::Name for PutResponse {
 /// A put in a put stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamedPut {
-    /// The key; 1 to 8,192 bytes.
+    /// The key; as in KeyValue.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
     /// The value; at most 1.5 MiB.
@@ -558,8 +559,9 @@ pub mod request_op {
         #[prost(message, tag = "3")]
         DeleteRange(super::DeleteRangeRequest),
         /// Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
-        /// are shorter than 128 by the longest list of each transaction around it. At most 16 levels,
-        /// with 1,024 comparisons and operations in all.
+        /// are shorter than 128 by the longest list of each transaction around it. All levels together
+        /// have about 250,000 comparisons and operations by default (--buffer-memory). At feature level 1,
+        /// a transaction that writes has at most 16 levels and 1,024 of them.
         #[prost(message, tag = "4")]
         Txn(super::TxnRequest),
     }
@@ -612,6 +614,7 @@ impl ::prost::Name for ResponseOp {
 }
 /// A transaction: comparisons, then one of two lists of operations.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(prost_path = "crate::deep")]
 pub struct TxnRequest {
     /// All must match for `success` to run; an empty list matches.
     #[prost(message, repeated, tag = "1")]
@@ -638,6 +641,7 @@ impl ::prost::Name for TxnRequest {
 }
 /// The response to a TxnRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(prost_path = "crate::deep")]
 pub struct TxnResponse {
     /// Whether all comparisons matched.
     #[prost(bool, tag = "1")]
@@ -1246,8 +1250,8 @@ pub mod kv_service_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
-        /// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
-        /// nothing is deleted then: delete the range in parts.
+        /// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
+        /// The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
         pub async fn delete_range(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRangeRequest>,
@@ -1274,8 +1278,8 @@ pub mod kv_service_client {
         }
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
         /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        /// INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
-        /// 2 MiB. Nothing is changed in these cases.
+        /// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
+        /// these cases. The response has the limits of that to a deletion.
         pub async fn txn(
             &mut self,
             request: impl tonic::IntoRequest<super::TxnRequest>,
@@ -1522,8 +1526,8 @@ pub mod kv_service_server {
             request: tonic::Request<tonic::Streaming<super::PutStreamRequest>>,
         ) -> std::result::Result<tonic::Response<Self::PutStreamStream>, tonic::Status>;
         /// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
-        /// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
-        /// nothing is deleted then: delete the range in parts.
+        /// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
+        /// The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
         async fn delete_range(
             &self,
             request: tonic::Request<super::DeleteRangeRequest>,
@@ -1533,8 +1537,8 @@ pub mod kv_service_server {
         >;
         /// Evaluates comparisons and executes one of two lists of operations, atomically and in one
         /// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        /// INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
-        /// 2 MiB. Nothing is changed in these cases.
+        /// INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
+        /// these cases. The response has the limits of that to a deletion.
         async fn txn(
             &self,
             request: tonic::Request<super::TxnRequest>,

@@ -1574,6 +1574,12 @@ pub struct ServeReadRequest {
     /// Otherwise what the sender has verified of the client's JWT: an encoded `command.v1.JwtIdentity`.
     #[prost(bytes = "bytes", tag = "7")]
     pub jwt: ::prost::bytes::Bytes,
+    /// Otherwise the user whose login the sender has verified.
+    #[prost(uint64, tag = "8")]
+    pub user_id: u64,
+    /// The id of that login's password.
+    #[prost(uint64, tag = "9")]
+    pub password_id: u64,
 }
 impl ::prost::Name for ServeReadRequest {
     const NAME: &'static str = "ServeReadRequest";

@@ -4,6 +4,8 @@
 mod codec;
 #[cfg(test)]
 mod compatibility_tests;
+#[doc(hidden)]
+pub mod deep;
 mod grant;
 #[cfg(test)]
 mod levels_tests;
@@ -51,6 +53,9 @@ pub fn election_lock(election: &str) -> String {
 
 /// What precedes a shard set's name in the names of its locks.
 pub const SHARD_PREFIX: &str = "shard/";
+
+/// What precedes the common name of a client certificate in the identities of a user.
+pub const COMMON_NAME_PREFIX: &str = "CN=";
 
 /// The name of the lock that a shard's owner holds.
 #[must_use]

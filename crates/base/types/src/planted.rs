@@ -323,6 +323,8 @@ pub enum Planted {
     LeaseIdSurvives,
     /// A nested transaction compares after the writes before it.
     NestedCompareSeesWrites,
+    /// A read of a large result does not see the earlier writes of its transaction.
+    OutlineMissesWrites,
     /// A put that keeps the value writes an empty one.
     KeptValueLost,
     /// A whole range applies its limit before it sorts.

@@ -97,8 +97,8 @@ impl Range {
         self
     }
 
-    /// Counts, filters and sorts the whole range before the limit applies. The range may have
-    /// 20,000 keys and 4 MiB.
+    /// Counts, filters and sorts the whole range before the limit applies. The response is not
+    /// divided into pages.
     pub const fn whole(mut self, selection: WholeRange) -> Self {
         self.0.whole = Some(selection);
         self
@@ -128,7 +128,7 @@ impl Watch {
 pub struct Put(PutRequest);
 
 impl Put {
-    /// Writes this value; at most 1.5 MiB. The key has 1 to 8,192 bytes.
+    /// Writes this value; at most 1.5 MiB. A key above 8 KiB leaves less for it.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
     }

@@ -6,6 +6,7 @@
 //! catching up, so that a new token or grant works at once on every node.
 
 mod connections;
+mod passwords;
 
 use std::{
     net::IpAddr,

@@ -76,6 +76,8 @@ pub struct Call {
     pub(crate) tenant: Tenant,
     /// For a watch, the guard that ends it when its caller loses permission.
     pub(crate) guard: Option<Arc<CallGuard>>,
+    /// For a write that may return many keys, the state from which they are read.
+    pub(crate) outline_view: Option<Arc<std::sync::Mutex<Option<quorate_state_machine::View>>>>,
     /// For a login, the name that the client has sent.
     pub(crate) login: Option<Arc<str>>,
 }

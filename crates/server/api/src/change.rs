@@ -15,7 +15,8 @@ use quorate_proto::{
     refusal,
 };
 use quorate_state_machine::{
-    Limits, Precheck, Rights, Scans, View, may_wait, only_reads, policy, validate,
+    Limits, Precheck, Rights, Scans, View, check_first_level, may_wait, only_reads, policy,
+    validate,
 };
 use quorate_types::{check_address, check_advertised};
 
@@ -52,9 +53,18 @@ include!("../generated/changes.rs");
 
 /// The response to a request whose command has returned this result.
 pub(crate) fn response_to<C: Change>(result: outcome::Result) -> Result<C::Response, Refusal> {
+    if matches!(result, outcome::Result::Outline(_)) {
+        return Err(result_lost(&refusal(Reason::TooLarge, "it is too large for this call")));
+    }
     C::response(result).ok_or_else(|| {
         refusal(Reason::Internal, "the state machine returned a result of another kind")
     })
+}
+
+/// The refusal for a write that has taken effect, but whose keys cannot be returned.
+pub(crate) fn result_lost(cause: &Refusal) -> Refusal {
+    let message = format!("the request was carried out, but its result is lost: {}", cause.message);
+    refusal(Reason::ResultNotKept, message)
 }
 
 /// Refuses addresses that can never work. [`validate`] cannot: it also decides how old entries apply.
@@ -102,6 +112,7 @@ impl Api {
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
             return Box::pin(self.read_txn(op, &call)).await;
         }
+        self.check_level(&op)?;
         let rights = self.authorize(&call, &op).await?;
         if let Some(scans) = Scans::of(&op) {
             Box::pin(self.pace_scans(scans, &rights, &call)).await?;
@@ -129,6 +140,17 @@ impl Api {
             }
         }))
         .await
+    }
+
+    /// Refuses a command that needs the limits of level 2, which a member of release 0.1 may not decode.
+    fn check_level(&self, op: &Op) -> Result<(), Refusal> {
+        match check_first_level(op) {
+            Err(mut refusal) if self.node.status().feature_level == 1 => {
+                refusal.message += ", until the cluster has feature level 2";
+                Err(refusal)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Delays a write that visits more keys than an ordinary entry. Damaged rows make no delay: the

@@ -46,6 +46,7 @@ pub use areas::{
 };
 pub use auth::{
     jwt::refresh::KeySource,
+    passwords::PasswordOptions,
     principal::{Bearer, Principal, Verified},
 };
 pub use call::{AdmittedCall, Call};
@@ -62,7 +63,7 @@ pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
 pub use read::{
     Read,
-    large::{Part, Ranges, RangesResponse},
+    large::{Part, Parts, Ranges, RangesResponse},
 };
 pub use retry::RETRY_TIMEOUT;
 pub use watch::Watch;

@@ -13,6 +13,7 @@ use crate::{
     admission::{Admission, Drain},
     auth::{
         authorizer::Authorizer,
+        passwords::{PasswordOptions, Passwords},
         rates::{RateLimited, Rates},
     },
     blocking_reads::Reads,
@@ -73,6 +74,8 @@ pub struct ApiOptions {
     pub activity: Arc<Activity>,
     /// Whether all calls are refused until the cluster has users.
     pub requires_auth: bool,
+    /// The settings of passwords.
+    pub passwords: PasswordOptions,
 }
 
 /// The request layer of a node. All its front ends share one.
@@ -84,6 +87,7 @@ pub struct Api {
     pub(crate) node: Handle,
     admission: Admission,
     pub(crate) auth: Arc<Authorizer>,
+    pub(crate) passwords: Arc<Passwords>,
     pub(crate) rates: Rates,
     pub(crate) large_writes: LargeWrites,
     pub(crate) tenants: Tenants,
@@ -106,11 +110,21 @@ impl Api {
     /// The request layer over a replica.
     #[must_use]
     pub fn new(node: Handle, options: ApiOptions) -> Arc<Self> {
-        let ApiOptions { limits, drain, peers, peer_reads, probes, pool, activity, requires_auth } =
-            options;
+        let ApiOptions {
+            limits,
+            drain,
+            peers,
+            peer_reads,
+            probes,
+            pool,
+            activity,
+            requires_auth,
+            passwords,
+        } = options;
         Arc::new(Self {
             admission: Admission::new(&limits, drain, node.outages(), node.metrics()),
             auth: Arc::new(Authorizer::new(node.clone())),
+            passwords: Passwords::new(passwords),
             rates: Rates::default(),
             large_writes: LargeWrites::default(),
             tenants: Tenants::new(node.clone()),
@@ -205,7 +219,9 @@ impl Api {
         let caller = Some((&**rights, call.address()));
         let outcome = match recalled {
             Some(outcome) => Ok(outcome),
-            None => self.node.propose_as(caller, op, call.deadline).await,
+            None => {
+                self.node.propose_as(caller, op, call.deadline, call.outline_view.as_deref()).await
+            }
         };
         match outcome.map_err(|refusal| self.refused(refusal))?.result {
             Some(outcome::Result::Refusal(refusal)) => Err(denied(refusal)),

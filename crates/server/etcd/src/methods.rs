@@ -5,7 +5,7 @@
 
 use quorate_api::{
     Class, Kind, Operation,
-    Permission::{self, Credential, OfRequest, Public},
+    Permission::{self, Administrator, Credential, OfRequest, Public},
     cluster_names,
 };
 use quorate_listener::rows::{
@@ -20,7 +20,23 @@ const LEADERSHIP: Permission = Permission::Cluster(Access::Write, cluster_names:
 #[rustfmt::skip]
 pub(crate) static METHODS: &[Operation] = &[
     read("/etcdserverpb.Auth/AuthStatus", Class::Locks, Public),
-    read("/etcdserverpb.Auth/Authenticate", Class::Locks, Public),
+    // Clients log in before they renew leases, and the time of a hash says nothing about load.
+    read("/etcdserverpb.Auth/Authenticate", Class::Sessions, Public),
+    change("/etcdserverpb.Auth/AuthEnable", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/AuthDisable", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/UserAdd", Class::Keys, OfRequest),
+    read("/etcdserverpb.Auth/UserGet", Class::Keys, OfRequest),
+    read("/etcdserverpb.Auth/UserList", Class::Lists, OfRequest),
+    change("/etcdserverpb.Auth/UserDelete", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/UserChangePassword", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/UserGrantRole", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/UserRevokeRole", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/RoleAdd", Class::Keys, OfRequest),
+    read("/etcdserverpb.Auth/RoleGet", Class::Keys, OfRequest),
+    read("/etcdserverpb.Auth/RoleList", Class::Lists, OfRequest),
+    change("/etcdserverpb.Auth/RoleDelete", Class::Keys, OfRequest),
+    change("/etcdserverpb.Auth/RoleGrantPermission", Class::Locks, OfRequest),
+    change("/etcdserverpb.Auth/RoleRevokePermission", Class::Locks, OfRequest),
     read("/etcdserverpb.Cluster/MemberList", Class::Locks, OfRequest),
     read("/etcdserverpb.KV/Range", Class::Keys, OfRequest),
     finite_stream("/etcdserverpb.KV/RangeStream", Class::Keys, OfRequest),
@@ -35,7 +51,7 @@ pub(crate) static METHODS: &[Operation] = &[
     read("/etcdserverpb.Lease/LeaseLeases", Class::Lists, OfRequest),
     read("/etcdserverpb.Maintenance/Alarm", Class::Locks, Credential),
     read("/etcdserverpb.Maintenance/Status", Class::Locks, Credential),
-    read("/etcdserverpb.Maintenance/Defragment", Class::Keys, Credential),
+    read("/etcdserverpb.Maintenance/Defragment", Class::Keys, Administrator),
     read("/etcdserverpb.Maintenance/Hash", Class::Lists, STATUS),
     read("/etcdserverpb.Maintenance/HashKV", Class::Lists, STATUS),
     finite_stream("/etcdserverpb.Maintenance/Snapshot", Class::Lists, OfRequest),

@@ -26,6 +26,7 @@ pub(crate) static ETCD: Protocol = Protocol {
     operations: METHODS,
     protos: &PROTOS,
     credential,
+    has_passwords: true,
     status: status::status,
     unknown: |path| status::unsupported(path).unwrap_or_else(|| Status::unimplemented("")),
 };

@@ -7,10 +7,8 @@
 use tonic::{Code, Status, metadata::AsciiMetadataValue};
 
 use quorate_api::Refusal;
+use quorate_listener::{LIMIT_KEY, MESSAGE_KEY, OPERATIONS_LIMIT, limit_name};
 use quorate_proto::{command::v1::Reason, status::code};
-
-/// The trailer with our own message about an error.
-const MESSAGE_KEY: &str = "quorate-message";
 
 /// The most characters of such a message; it is sent in a header.
 const MESSAGE_CHARS_MAX: usize = 1024;
@@ -33,6 +31,7 @@ known! {
     DUPLICATE_KEY InvalidArgument "duplicate key given in txn request",
     EMPTY_KEY InvalidArgument "key is not provided",
     FUTURE_REVISION OutOfRange "mvcc: required revision is a future revision",
+    INVALID_MANAGEMENT InvalidArgument "invalid auth management",
     INVALID_SORT InvalidArgument "invalid sort option",
     INVALID_TOKEN Unauthenticated "invalid auth token",
     KEY_NOT_FOUND InvalidArgument "key not found",
@@ -44,12 +43,22 @@ known! {
     NO_SPACE ResourceExhausted "mvcc: database space exceeded",
     NO_USER InvalidArgument "user name is empty",
     PERMISSION_DENIED PermissionDenied "permission denied",
+    PERMISSION_NOT_GIVEN InvalidArgument "permission not given",
+    PERMISSION_NOT_GRANTED FailedPrecondition "permission is not granted to the role",
+    ROLE_EMPTY InvalidArgument "role name is empty",
+    ROLE_EXISTS FailedPrecondition "role name already exists",
+    ROLE_NOT_FOUND FailedPrecondition "role name not found",
+    ROLE_NOT_GRANTED FailedPrecondition "role is not granted to the user",
+    ROOT_NOT_FOUND FailedPrecondition "root user does not exist",
+    ROOT_WITHOUT_ROLE FailedPrecondition "root user does not have root role",
     TIMEOUT Unavailable "request timed out",
     TOO_LARGE InvalidArgument "request is too large",
     TOO_MANY_OPERATIONS InvalidArgument "too many operations in txn request",
     TOO_MANY_REQUESTS ResourceExhausted "too many requests",
     TRANSFER_TIMEOUT Unknown "request timed out, leader transfer took too long",
     TTL_TOO_LARGE OutOfRange "too large lease TTL",
+    USER_EXISTS FailedPrecondition "user name already exists",
+    USER_NOT_FOUND FailedPrecondition "user name not found",
     VALUE_PROVIDED InvalidArgument "value is provided",
 }
 
@@ -65,18 +74,36 @@ impl EtcdError {
 
     /// The error with our own message in its trailer.
     pub(crate) fn with_message(self, message: &str) -> Status {
-        let printable = |letter| if matches!(letter, ' '..='~') { letter } else { '?' };
-        let message: String = message.chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
-        let value = AsciiMetadataValue::try_from(message.trim()).expect("it is printable ASCII");
-        let mut status = Status::from(self);
-        status.metadata_mut().insert(MESSAGE_KEY, value);
-        status
+        with_trailer(self.into(), MESSAGE_KEY, message)
     }
 }
 
+fn with_trailer(mut status: Status, key: &'static str, text: &str) -> Status {
+    let printable = |letter| if matches!(letter, ' '..='~') { letter } else { '?' };
+    let text: String = text.chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
+    let value = AsciiMetadataValue::try_from(text.trim()).expect("it is printable ASCII");
+    status.metadata_mut().insert(key, value);
+    status
+}
+
 impl From<EtcdError> for Status {
-    fn from(EtcdError(code, text): EtcdError) -> Self {
-        Self::new(code, text)
+    /// Each error for a size names a limit, so that the listener logs it.
+    fn from(error: EtcdError) -> Self {
+        let status = Self::new(error.0, error.1);
+        match error {
+            TOO_LARGE => with_trailer(status, LIMIT_KEY, "request"),
+            TOO_MANY_OPERATIONS => with_trailer(status, LIMIT_KEY, OPERATIONS_LIMIT),
+            _ => status,
+        }
+    }
+}
+
+/// The error with the message of a refusal, and the name of its limit.
+fn for_refusal(error: EtcdError, refusal: &Refusal) -> Status {
+    let status = error.with_message(&refusal.message);
+    match limit_name(refusal) {
+        Some(name) => with_trailer(status, LIMIT_KEY, name),
+        None => status,
     }
 }
 
@@ -106,6 +133,15 @@ pub(crate) fn status(refusal: Refusal) -> Status {
         Reason::Unauthenticated => INVALID_TOKEN,
         Reason::PermissionDenied => PERMISSION_DENIED,
         Reason::AuthNotInitialized => AUTH_NOT_ENABLED,
+        Reason::AuthObjectExists if fact("user").is_some() => USER_EXISTS,
+        Reason::AuthObjectExists if fact("role").is_some() => ROLE_EXISTS,
+        Reason::AuthObjectNotFound if fact("user").is_some() => USER_NOT_FOUND,
+        Reason::AuthObjectNotFound if fact("role").is_some() => ROLE_NOT_FOUND,
+        Reason::AuthObjectNotFound if fact("rule") == Some("no_grant") => PERMISSION_NOT_GRANTED,
+        Reason::AuthObjectNotFound if fact("rule") == Some("no_membership") => ROLE_NOT_GRANTED,
+        Reason::AuthObjectNotFound if fact("rule") == Some("no_root") => ROOT_NOT_FOUND,
+        Reason::AuthObjectNotFound if fact("rule") == Some("no_root_role") => ROOT_WITHOUT_ROLE,
+        Reason::LastAdministrator => INVALID_MANAGEMENT,
         Reason::NotAVoter => BAD_TRANSFEREE,
         Reason::TransferAborted => TRANSFER_TIMEOUT,
         Reason::FeatureLevelTooLow => NOT_CAPABLE,
@@ -121,14 +157,14 @@ pub(crate) fn status(refusal: Refusal) -> Status {
             return Status::new(code(reason), message);
         }
     };
-    known.with_message(&refusal.message)
+    for_refusal(known, &refusal)
 }
 
 /// Converts the refusal of a request that was converted. If it is invalid and breaks no rule of etcd,
 /// it exceeds a limit of ours, such as that of keys.
 pub(crate) fn refused(refusal: Refusal) -> Status {
     if refusal.reason() == Reason::InvalidArgument && !refusal.metadata.contains_key("rule") {
-        return TOO_LARGE.with_message(&refusal.message);
+        return for_refusal(TOO_LARGE, &refusal);
     }
     status(refusal)
 }
@@ -143,11 +179,6 @@ pub(crate) fn unsupported(path: &str) -> Option<Status> {
     }
     let method = path.strip_prefix("/etcdserverpb.")?;
     let advice = match method.split_once('/')? {
-        ("Auth", "AuthEnable") => "run `quorate auth init`, then `quorate auth mode enforce`",
-        ("Auth", "AuthDisable") => "run `quorate auth mode off`",
-        ("Auth", "UserChangePassword") => "passwords are tokens, so run `quorate token create`",
-        ("Auth", name) if name.starts_with("User") => "manage users with `quorate user`",
-        ("Auth", name) if name.starts_with("Role") => "manage roles with `quorate role`",
         ("Cluster", "MemberAdd") => "run `quorate cluster add`",
         ("Cluster", "MemberRemove") => "run `quorate cluster remove`",
         ("Cluster", "MemberPromote") => "run `quorate cluster promote`",
@@ -194,9 +225,9 @@ mod tests {
 
     #[test]
     fn a_refused_call_names_the_command_to_use() {
-        let refused = unsupported("/etcdserverpb.Auth/RoleGrantPermission").unwrap();
+        let refused = unsupported("/etcdserverpb.Cluster/MemberAdd").unwrap();
         assert_eq!(refused.code(), Code::Unimplemented);
-        assert!(refused.message().contains("`quorate role`"));
+        assert!(refused.message().contains("`quorate cluster add`"));
         assert!(unsupported("/etcdserverpb.Auth/Authenticate").is_none());
     }
 }

@@ -38,6 +38,7 @@ static FLAGD: Protocol = Protocol {
     operations: METHODS,
     protos: &PROTOS,
     credential: |headers| headers.get(AUTHORIZATION),
+    has_passwords: false,
     status: from_refusal,
     unknown: |_| {
         Status::unimplemented("this port has only flagd.sync.v1; use the in-process resolver")

@@ -97,10 +97,7 @@ macro_rules! service {
     };
     (KvService unary { $($own:tt)* } $($rest:tt)*) => {
         $crate::services::translate::implement! { KvService unary {
-            r#range(quorate_proto::kv::v1::RangeRequest) => read,
             r#put(quorate_proto::kv::v1::PutRequest) => change,
-            r#delete_range(quorate_proto::kv::v1::DeleteRangeRequest) => change,
-            r#txn(quorate_proto::kv::v1::TxnRequest) => change,
             r#compact(quorate_proto::kv::v1::CompactRequest) => change,
             r#set_retention(quorate_proto::kv::v1::SetRetentionRequest) => change,
             r#get_retention(quorate_proto::kv::v1::GetRetentionRequest) => read,

@@ -40,6 +40,7 @@ static NATIVE: Protocol = Protocol {
     protos: &NATIVE_PROTOS,
     // The crate h2 never indexes `authorization`, so a JWT there is compressed again for each call.
     credential: |headers| headers.get(AUTHORIZATION).or_else(|| headers.get("token")),
+    has_passwords: false,
     status: from_refusal,
     unknown: |path| match path.starts_with("/etcdserverpb.") {
         true => Status::unimplemented(

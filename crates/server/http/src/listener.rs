@@ -36,6 +36,7 @@ static HTTP: Protocol = Protocol {
     operations: OPERATIONS,
     protos: &PROTOS,
     credential: |headers| headers.get(header::AUTHORIZATION),
+    has_passwords: false,
     status: from_refusal,
     unknown: |_| Status::unimplemented(""),
 };

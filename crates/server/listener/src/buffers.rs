@@ -168,9 +168,10 @@ impl Incoming {
         let finished = self.scanner.read(&data, bytes_max)?;
         let incomplete = self.scanner.incomplete(bytes_max).ok_or_else(|| too_large(bytes_max))?;
         let bytes = finished.max(incomplete);
-        if bytes > Memory::UNCOUNTED_MAX {
-            let mut held = lock(&self.held.0);
-            self.memory.hold_request(&mut held, bytes)?;
+        match self.scanner.element_bytes() {
+            0 if bytes <= Memory::UNCOUNTED_MAX => {}
+            0 => self.memory.hold_request(&mut lock(&self.held.0), bytes)?,
+            elements => self.memory.hold_decoded(&mut lock(&self.held.0), bytes + elements)?,
         }
         if incomplete == 0 && self.partial.is_empty() {
             return Ok(Some(data).filter(|data| !data.is_empty()));

@@ -7,9 +7,11 @@
 
 mod accept;
 mod buffers;
+mod exceeded;
 mod http2;
 mod leader;
 mod listener;
+mod pieces;
 mod protocol;
 mod request_body;
 mod requests;
@@ -24,13 +26,15 @@ mod tests;
 
 pub use accept::{Gate, Listener, ListenerOptions};
 pub use buffers::counted;
+pub use exceeded::{LIMIT_KEY, MESSAGE_KEY, OPERATIONS_LIMIT, limit_name};
 pub use leader::LeaderHint;
+pub use pieces::{Encoding, Pieces, Sizes};
 pub use protocol::{Protocol, broken, too_large};
 pub use requests::{
     Reporters, Requests,
     plain::{Serve, http_code},
 };
-pub use responses::{Responses, StreamPart, in_parts, streamed, streamed_parts};
+pub use responses::{Responses, StreamPart, streamed, streamed_parts};
 pub use router::{Handler, ResponseFuture, Services, parts};
 pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
 pub use spans::Spans;

@@ -22,6 +22,8 @@ pub struct Protocol {
     pub protos: &'static Protos,
     /// Finds the credential in the headers of a call.
     pub credential: fn(&HeaderMap) -> Option<&HeaderValue>,
+    /// Whether that may be the token of a login with a password.
+    pub has_passwords: bool,
     /// Translates a refusal.
     pub status: fn(Refusal) -> Status,
     /// The response to a call whose path has no row.

@@ -21,6 +21,7 @@ use tonic::{Code, Status, body::Body};
 
 use crate::{
     buffers::{Buffers, Outgoing, RequestMemory},
+    exceeded::ExceededLog,
     leader::LeaderHint,
     protocol::Protocol,
     responses,
@@ -63,6 +64,7 @@ pub struct Requests {
 pub struct Reporters {
     metrics: Metrics,
     slow: SlowLog,
+    exceeded: ExceededLog,
     spans: Spans,
     activity: Arc<Activity>,
 }
@@ -73,7 +75,13 @@ impl Reporters {
     #[must_use]
     pub fn new(api: &Api, slow_request: Duration, spans: Spans) -> Arc<Self> {
         let (metrics, activity) = (api.metrics().clone(), Arc::clone(api.activity()));
-        Arc::new(Self { metrics, slow: SlowLog::new(slow_request), spans, activity })
+        Arc::new(Self {
+            metrics,
+            slow: SlowLog::new(slow_request),
+            exceeded: ExceededLog::default(),
+            spans,
+            activity,
+        })
     }
 
     /// Changes the duration from which requests are logged.
@@ -135,8 +143,7 @@ impl Requests {
             return Box::pin(ready(Ok((protocol.unknown)(request.uri().path()).into_http())));
         };
         let operation = measured.method;
-        let authorization = (protocol.credential)(request.headers());
-        let principal = Principal::of(authorization.map(HeaderValue::as_bytes), &connection);
+        let principal = self.principal(request.headers(), &connection);
         if let Some(api) = &self.api {
             // So the first calls of a user count as a user's, and a token counts on a public call.
             api.recognize(&principal, &connection);
@@ -201,6 +208,13 @@ impl Requests {
                 Body::new(DrainingBody { protocol, body, end, is_finished: false, open, _held })
             }))
         })
+    }
+
+    fn principal(&self, headers: &HeaderMap, connection: &Caller) -> Principal {
+        let credential = (self.protocol.credential)(headers).map(HeaderValue::as_bytes);
+        let api = self.api.as_ref().filter(|_| self.protocol.has_passwords);
+        let login = api.and_then(|api| api.login_principal(credential?, connection));
+        login.unwrap_or_else(|| Principal::of(credential, connection))
     }
 
     /// The row of the RPC with this path.
@@ -321,6 +335,10 @@ impl OpenRequest {
     fn record_status(&mut self, headers: &HeaderMap) {
         if let Some(value) = headers.get(GRPC_STATUS) {
             self.code = Code::from_bytes(value.as_bytes());
+            if self.code != Code::Ok {
+                let method = self.measured.method.name;
+                self.reporters.exceeded.log_if_exceeded(method, self.code, headers);
+            }
         }
     }
 }

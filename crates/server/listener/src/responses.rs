@@ -62,7 +62,7 @@ pub(crate) struct InParts;
 
 /// The response of a unary service that encodes its message itself, with the prefix, while it is
 /// sent. An error ends the call, also within the message.
-pub fn in_parts<R: Default>(
+pub(crate) fn in_parts<R: Default>(
     parts: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 ) -> Response<R> {
     let body = Body::new(Parts(Some(Box::pin(parts))));

@@ -22,7 +22,7 @@ mod schema;
 #[cfg(test)]
 mod tests;
 
-use schema::{Content, Field, Schema, Shape};
+use schema::{Content, ELEMENTS_MAX, Field, Schema, Shape};
 pub use schema::{NATIVE_PROTOS, Protos};
 
 /// The prefix of a gRPC message: a compression flag and the length.
@@ -31,9 +31,12 @@ pub const PREFIX_BYTES: usize = 5;
 /// A message up to this size is not scanned: it cannot have many elements.
 const UNSCANNED_BYTES_MAX: usize = 4 << 10;
 
-/// The most messages that enclose a field. prost decodes 100, and that bounds every recursion over a
-/// request, also its drop.
-const DEPTH_MAX: usize = 96;
+/// The most messages that enclose a field; each of the 129 levels of a transaction has two. That bounds
+/// every recursion over a request, also its drop.
+const DEPTH_MAX: usize = 260;
+
+/// The memory of a decoded comparison or operation, in bytes.
+const ELEMENT_BYTES: usize = 256;
 
 /// The ends of the paths of the RPCs whose requests are recursive. Two bytes make a level, so even a
 /// small one is scanned.
@@ -56,11 +59,18 @@ pub(crate) struct Scanner {
     read: usize,
     /// Set while a message is scanned.
     walk: Option<Box<MessageWalk>>,
+    /// The most comparisons and operations that a message has had.
+    nested_elements: usize,
 }
 
 impl Scanner {
     pub(crate) const fn new(protos: &'static Protos, uri: Uri) -> Self {
-        Self { protos, uri, prefix: [0; PREFIX_BYTES], read: 0, walk: None }
+        Self { protos, uri, prefix: [0; PREFIX_BYTES], read: 0, walk: None, nested_elements: 0 }
+    }
+
+    /// The memory that the elements of a wide transaction will take, in bytes; 0 for other requests.
+    pub(crate) const fn element_bytes(&self) -> usize {
+        if self.nested_elements > ELEMENTS_MAX { self.nested_elements * ELEMENT_BYTES } else { 0 }
     }
 
     /// How many bytes of the incomplete message were read. `None` if it announces more than `bytes_max`.
@@ -102,6 +112,7 @@ impl Scanner {
             let (content, rest) = data.split_at(data.len().min(size - self.read));
             if let Some(walk) = &mut self.walk {
                 walk.read(content)?;
+                self.nested_elements = self.nested_elements.max(walk.nested_elements);
             }
             self.read += content.len();
             data = rest;
@@ -157,8 +168,11 @@ impl HttpBody for Scanned {
 #[derive(Debug)]
 struct MessageWalk {
     schema: &'static Schema,
-    /// The open messages from the outermost, and the offsets of their ends.
-    open: Vec<(&'static Shape, usize)>,
+    /// The open messages from the outermost, the offsets of their ends, and the lengths of the lists of
+    /// a transaction.
+    open: Vec<(&'static Shape, usize, [usize; 3])>,
+    /// The sum of those lengths in all transactions.
+    nested_elements: usize,
     offset: usize,
     next: Expected,
     /// The incomplete varint, and its number of bytes.
@@ -181,8 +195,17 @@ enum Expected {
 
 impl MessageWalk {
     fn new(schema: &'static Schema, path: &str, length: usize) -> Self {
-        let (open, elements) = (vec![(schema.request_of(path), length)], Vec::new());
-        Self { schema, open, offset: 0, next: Expected::Key, varint: (0, 0), fields: 0, elements }
+        let (open, elements) = (vec![(schema.request_of(path), length, [0; 3])], Vec::new());
+        Self {
+            schema,
+            open,
+            nested_elements: 0,
+            offset: 0,
+            next: Expected::Key,
+            varint: (0, 0),
+            fields: 0,
+            elements,
+        }
     }
 
     fn read(&mut self, mut data: &[u8]) -> Result<(), Refusal> {
@@ -200,9 +223,9 @@ impl MessageWalk {
                 continue;
             }
             if matches!((self.next, self.varint), (Expected::Key, (_, 0))) {
-                while self.open.pop_if(|(_, end)| *end == self.offset).is_some() {}
+                while self.open.pop_if(|(_, end, _)| *end == self.offset).is_some() {}
             }
-            let &(shape, end) = self.open.last().ok_or_else(malformed)?;
+            let &(shape, end, _) = self.open.last().ok_or_else(malformed)?;
             let (value, bytes) = self.varint;
             if self.offset == end || bytes == 10 {
                 return Err(malformed());
@@ -268,7 +291,7 @@ impl MessageWalk {
                 return Err(too_large(message, DEPTH_MAX));
             }
             Content::Message(index) => {
-                self.open.push((&self.schema.shapes[index], until));
+                self.open.push((&self.schema.shapes[index], until, [0; 3]));
                 Expected::Key
             }
             Content::Text if until - self.offset > TEXT_BYTES_MAX => {
@@ -291,13 +314,20 @@ impl MessageWalk {
 
     fn count(&mut self, field: &'static Field, elements: usize) -> Result<(), Refusal> {
         let Some(max) = field.elements_max else { return Ok(()) };
-        let known = self.elements.iter().position(|(known, _)| std::ptr::eq(*known, field));
-        let index = known.unwrap_or_else(|| {
-            self.elements.push((field, 0));
-            self.elements.len() - 1
-        });
-        self.elements[index].1 += elements;
-        if self.elements[index].1 <= max {
+        let count = if let Some((list, (.., lengths))) = field.nested_list.zip(self.open.last_mut())
+        {
+            self.nested_elements += elements;
+            &mut lengths[list]
+        } else {
+            let known = self.elements.iter().position(|(known, _)| std::ptr::eq(*known, field));
+            let index = known.unwrap_or_else(|| {
+                self.elements.push((field, 0));
+                self.elements.len() - 1
+            });
+            &mut self.elements[index].1
+        };
+        *count += elements;
+        if *count <= max {
             return Ok(());
         }
         let message = format!(

@@ -34,6 +34,7 @@ pub(crate) static PROTOCOL: Protocol = Protocol {
     ],
     protos: &NATIVE_PROTOS,
     credential: |_| None,
+    has_passwords: false,
     status: from_refusal,
     unknown: |_| Status::unimplemented(""),
 };

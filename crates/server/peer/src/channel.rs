@@ -24,8 +24,8 @@ use quorate_runtime::tcp;
 use quorate_types::Duration;
 
 /// The maximum size of a received message in bytes. Appends, snapshot chunks and forwarded batches
-/// are well below it.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// are well below it. A page of a repair may have the longest key four times, with its zeroes escaped.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;

@@ -199,6 +199,9 @@ impl PeerReads for Reads {
             Principal::Subject(jwt) => {
                 request.jwt = prost::Message::encode_to_vec(jwt.identity()).into()
             }
+            Principal::Password { user_id, password_id } => {
+                (request.user_id, request.password_id) = (user_id, password_id);
+            }
             Principal::Certificate(names) => request.identities = names.to_vec(),
             _ => {}
         }

@@ -31,6 +31,9 @@ pub(crate) async fn answer(
             let identity = prost::Message::decode(request.jwt).map_err(malformed)?;
             Principal::Subject(Verified::new(identity))
         }
+        Err(_) if request.password_id != 0 => {
+            Principal::Password { user_id: request.user_id, password_id: request.password_id }
+        }
         Err(_) if request.identities.is_empty() => Principal::Anonymous,
         Err(_) => Principal::Certificate(request.identities.into()),
     };
@@ -42,7 +45,7 @@ pub(crate) async fn answer(
     });
     let read = AbortOnDropHandle::new(read).await;
     Ok(match read.map_err(|_| Status::unavailable("the read was aborted"))? {
-        Ok(message) if message.len() > MESSAGE_BYTES_MAX / 2 => {
+        Ok(message) if message.len() > MESSAGE_BYTES_MAX / 4 => {
             let bytes = message.len();
             let message = format!("a response of {bytes} bytes is too large to forward");
             return Err(Status::resource_exhausted(message));

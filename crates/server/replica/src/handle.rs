@@ -57,13 +57,14 @@ impl Handle {
         op: command::Op,
         deadline: Option<Deadline>,
     ) -> impl Future<Output = Result<Outcome, Refusal>> {
-        self.propose_as(None, op, deadline)
+        self.propose_as(None, op, deadline, None)
     }
 
     /// Proposes a caller's command, here or at the leader, and waits until this node has applied it,
     /// and for the later command that completes it if its caller has to wait. The outcome may contain a
     /// refusal by the state machine. Dropping the future ends such a wait, and revokes what was granted
-    /// but not received. A grant that has ended is never returned (`grant.rs`).
+    /// but not received. A grant that has ended is never returned (`grant.rs`). If the outcome is an outline,
+    /// `outline_view` gets a state whose history has its keys.
     ///
     /// # Errors
     /// A refusal by the node. Its reason shows whether the command was not proposed or its outcome
@@ -73,6 +74,7 @@ impl Handle {
         caller: Option<(&Rights, Option<IpAddr>)>,
         op: command::Op,
         deadline: Option<Deadline>,
+        outline_view: Option<&std::sync::Mutex<Option<View>>>,
     ) -> Result<Outcome, Refusal> {
         let (shared, tuning) = (&self.shared, &self.shared.tuning);
         shared.space.admit(&op)?;
@@ -93,7 +95,12 @@ impl Handle {
         let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
         let began = Deadline::now();
         let outcome = match open.call(kind, deadline).await? {
-            CallResult::Outcome(outcome) => outcome,
+            CallResult::Outcome(outcome, view) => {
+                if let Some((view, slot)) = view.zip(outline_view) {
+                    *quorate_types::lock(slot) = Some(view);
+                }
+                outcome
+            }
             CallResult::Reply(reply) => return Err(refused(reply)),
         };
         if let Some(grant) = Grant::to_confirm(&outcome, &service, began.elapsed()) {
@@ -116,7 +123,7 @@ impl Handle {
         let kind = CallKind::Propose { command: command.clone(), cancellation: None };
         Ok((command, async move {
             match open.call(kind, Some(Deadline::now() + timeout)).await? {
-                CallResult::Outcome(_) => Ok(()),
+                CallResult::Outcome(..) => Ok(()),
                 CallResult::Reply(reply) => Err(refused(reply)),
             }
         }))
@@ -141,7 +148,7 @@ impl Handle {
         match open.call(CallKind::Read, deadline).await? {
             CallResult::Reply(Reply::ReadIndex(index)) => Ok(index),
             CallResult::Reply(reply) => Err(refused(reply)),
-            CallResult::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a read")),
+            CallResult::Outcome(..) => Err(refusal(Reason::NoQuorum, "not an answer to a read")),
         }
     }
 
@@ -236,7 +243,7 @@ impl Handle {
         match open.call(kind, deadline).await? {
             CallResult::Reply(Reply::Renewed(ttl)) => Ok(ttl),
             CallResult::Reply(reply) => Err(refused(reply)),
-            CallResult::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a renewal")),
+            CallResult::Outcome(..) => Err(refusal(Reason::NoQuorum, "not an answer to a renewal")),
         }
     }
 
@@ -254,7 +261,7 @@ impl Handle {
         let leader = match open.call(CallKind::Transfer { target }, deadline).await? {
             CallResult::Reply(Reply::Transferred(leader)) => leader,
             CallResult::Reply(reply) => return Err(refused(reply)),
-            CallResult::Outcome(_) => {
+            CallResult::Outcome(..) => {
                 return Err(refusal(Reason::TransferAborted, "not an answer to a transfer"));
             }
         };

@@ -98,6 +98,7 @@ struct Limits {
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
     pool: Pool,
+    passwords: quorate_api::PasswordOptions,
     etcd_watches: quorate_etcd::WatchOptions,
 }
 
@@ -187,6 +188,10 @@ impl Server {
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
             pool,
+            passwords: quorate_api::PasswordOptions {
+                iterations: config.given.etcd_password_iterations,
+                token_ttl: config.given.etcd_token_ttl,
+            },
             etcd_watches: quorate_etcd::WatchOptions {
                 progress_interval: config.given.etcd_progress_interval,
                 leaderless_timeout: config.given.etcd_leaderless_timeout,
@@ -241,6 +246,7 @@ impl Server {
                 pool: limits.pool.clone(),
                 activity: transport.activity(),
                 requires_auth: first_secret.is_some(),
+                passwords: limits.passwords,
             },
         );
         transport.serve_reads(&api);

@@ -40,7 +40,7 @@ pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
     FEATURE_LEVEL, FIRST_LEVEL, LEVEL_DRAFT, RequiredLevel, TEST_LEVEL, draft_of, required_level,
 };
-pub use crate::core::limits::COMMAND_BYTES_MAX;
+pub use crate::core::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX as SHORT_KEY_BYTES_MAX};
 pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
 pub use crate::core::request_id::RequestId;
 pub use crate::core::rows::applied::Applied;
@@ -72,14 +72,15 @@ pub use event::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, S
 pub use group::{Availability, SearchCursor};
 pub use kafka::{GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, TopicInfo};
 pub use kv::deletions::limit_deletion;
+pub use kv::first_level::check_first_level;
 pub use kv::large::Scans;
-pub use kv::listing::{EncodedSize, Listing, ListingCost};
+pub use kv::listing::{EarlierWrites, EncodedSize, Listing, ListingCost, RangeReader};
+pub use kv::outline::{Outlined, is_outline};
 pub use kv::put_stream::validate_streamed_put;
 pub use kv::range::Reserve;
 pub use kv::txn::only_reads;
 pub use lock::{lock_event, lock_rows, revocation};
 pub use machine::authorize::Authorization;
-pub use machine::read_txn::RangeReader;
 pub use machine::restore::restore;
 pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};

@@ -186,7 +186,7 @@ pub trait Store: Reader + fmt::Debug + 'static {
     }
 
     /// The memory that the index of keys takes when all of it is loaded, in bytes, as of the last
-    /// persist. The call is cheap.
+    /// persist. It includes the long keys that stay in memory of other tables. The call is cheap.
     fn index_bytes(&self) -> u64 {
         0
     }

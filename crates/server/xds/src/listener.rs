@@ -54,6 +54,7 @@ static XDS: Protocol = Protocol {
     operations: METHODS,
     protos: &PROTOS,
     credential: |headers| headers.get(AUTHORIZATION),
+    has_passwords: false,
     status: from_refusal,
     unknown: |_| Status::unimplemented("this port serves only StreamAggregatedResources of xDS v3"),
 };

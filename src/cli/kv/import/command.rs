@@ -13,6 +13,7 @@ use crate::cli::{
         import::{
             copy,
             leases::Leases,
+            limits::Limits,
             plan::{Plan, key_name},
             source::{Source, SourceArgs},
         },
@@ -82,7 +83,10 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
         let hint = "--replace first deletes all its keys, or those with --prefix";
         return Err(Error::with_hint(what, hint).with_status(Code::FailedPrecondition));
     }
-    let plan = Plan::read(&source, head).await?;
+    let mut plan = Plan::read(&source, head, Limits::of(&kv, &own).await?).await?;
+    let refused = |flaw| format!("a node would refuse a client with --etcd-cert: {flaw}");
+    plan.warnings.extend(source.certificate_flaw.as_ref().map(refused));
+    plan.warnings.iter().for_each(|warning| say(&format!("warning: {warning}")));
     let leases = Leases::find(&context.client, &plan).await?;
 
     let auth = context.client.auth().status(auth::StatusRequest::default()).await?;
@@ -170,6 +174,7 @@ fn report(context: &Context, plan: &Plan, outcome: &Outcome) -> Result<(), Error
         "etcdRevision": plan.revision,
         "etcdChanged": *etcd_revision > plan.revision,
         "revision": revision.value(),
+        "wouldBeRefused": plan.warnings,
     });
     if context.show.is_json() {
         return context.show.json(&json);

@@ -6,6 +6,7 @@
 mod command;
 mod copy;
 mod leases;
+mod limits;
 mod plan;
 mod source;
 

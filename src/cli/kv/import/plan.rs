@@ -8,15 +8,15 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
-    kv::import::source::{Head, Source},
-    output::{Progress, lease_id, text},
+    kv::import::{
+        limits::{Folders, Limits, Size, shown},
+        source::{Head, Source},
+    },
+    output::{Progress, lease_id},
 };
 use quorate_etcd_proto::mvccpb::KeyValue;
-use quorate_proto::kv::v1::StreamedPut;
-use quorate_state_machine::{LEASE_KEY_BYTES_MAX, LEASE_KEYS_MAX, validate_streamed_put};
-
-/// How much of a key a message shows, in bytes.
-const SHOWN_KEY_BYTES: usize = 100;
+use quorate_proto::{command::v1::command::Op, kv::v1::PutRequest};
+use quorate_state_machine::{check_first_level, validate};
 
 /// What an import copies.
 #[derive(Debug, Default)]
@@ -31,6 +31,10 @@ pub(super) struct Plan {
     pub(super) ended: BTreeSet<i64>,
     /// The number of those keys.
     pub(super) skipped_keys: u64,
+    /// What works on etcd, and would be refused here.
+    pub(super) warnings: Vec<String>,
+    limits: Limits,
+    folders: Folders,
     first_problem: Option<String>,
     problems: u64,
 }
@@ -39,13 +43,12 @@ pub(super) struct Plan {
 pub(super) struct Lease {
     /// The granted TTL, in seconds.
     pub(super) ttl: i64,
-    keys: u64,
-    key_bytes: u64,
+    size: Size,
 }
 
 impl Plan {
-    pub(super) async fn read(source: &Source, head: Head) -> Result<Self, Error> {
-        let mut plan = Self { revision: head.revision, ..Self::default() };
+    pub(super) async fn read(source: &Source, head: Head, limits: Limits) -> Result<Self, Error> {
+        let mut plan = Self { revision: head.revision, limits, ..Self::default() };
         // A client may hold a lease that has no key yet. Such a lease belongs to no prefix.
         if source.range.start.is_empty() {
             plan.add_leases(source.ttls(source.lease_ids().await?).await?);
@@ -88,13 +91,19 @@ impl Plan {
             return;
         }
         self.keys += 1;
-        let put = StreamedPut { key: kv.key.clone(), value: kv.value.clone(), session_id: 0 };
-        if let Err(refusal) = validate_streamed_put(&put) {
+        self.folders.add(&kv.key, self.limits);
+        let (key, value) = (kv.key.clone(), kv.value.clone());
+        let put = Op::Put(PutRequest { key, value, ..PutRequest::default() });
+        if let Err(refusal) = validate(&put) {
             self.add_problem(format!("{}: {}", key_name(&kv.key), refusal.message));
+        } else if let Some(refusal) =
+            check_first_level(&put).err().filter(|_| self.limits.is_first_level)
+        {
+            let name = key_name(&kv.key);
+            self.add_problem(format!("{name}: {}, and feature level 2 raises it", refusal.message));
         }
         if let Some(lease) = self.leases.get_mut(&kv.lease) {
-            lease.keys += 1;
-            lease.key_bytes += kv.key.len() as u64;
+            lease.size.add(&kv.key);
             // A slice of the page would keep all of it in memory.
             self.leased.push((kv.create_revision, Bytes::copy_from_slice(&kv.key)));
         }
@@ -106,7 +115,9 @@ impl Plan {
     }
 
     fn finish(mut self) -> Result<Self, Error> {
-        let excesses = self.leases.iter().filter_map(|(id, lease)| lease.excess(*id));
+        let excesses = self.leases.iter().filter_map(|(id, lease)| {
+            Some(format!("lease {}: {}", lease_id(*id), self.limits.excess(lease.size)?))
+        });
         for excess in Vec::from_iter(excesses) {
             self.add_problem(excess);
         }
@@ -119,27 +130,14 @@ impl Plan {
             return Err(Error::with_hint(what, hint).with_status(Code::InvalidArgument));
         }
         self.leased.sort_unstable();
+        self.warnings = std::mem::take(&mut self.folders).finish(self.limits, self.leases.len());
         Ok(self)
-    }
-}
-
-impl Lease {
-    fn excess(&self, id: i64) -> Option<String> {
-        let Self { keys, key_bytes, .. } = *self;
-        (keys > LEASE_KEYS_MAX || key_bytes > LEASE_KEY_BYTES_MAX).then(|| {
-            format!(
-                "lease {}: it has {keys} keys of {key_bytes} bytes; the limits are \
-                 {LEASE_KEYS_MAX} keys and {LEASE_KEY_BYTES_MAX} bytes",
-                lease_id(id)
-            )
-        })
     }
 }
 
 /// A key in a message.
 pub(super) fn key_name(key: &[u8]) -> String {
-    let rest = if key.len() > SHOWN_KEY_BYTES { "..." } else { "" };
-    format!("key \"{}{rest}\"", text(&key[..key.len().min(SHOWN_KEY_BYTES)]))
+    format!("key {}", shown(key))
 }
 
 #[cfg(test)]
@@ -147,8 +145,13 @@ mod tests {
     use super::*;
 
     /// The error for so many keys with such sizes and the lease 255.
-    fn refusal(keys: usize, key_bytes: usize, value_bytes: usize) -> Option<String> {
-        let mut plan = Plan::default();
+    fn refusal(
+        limits: Limits,
+        keys: usize,
+        key_bytes: usize,
+        value_bytes: usize,
+    ) -> Option<String> {
+        let mut plan = Plan { limits, ..Plan::default() };
         plan.add_leases(vec![(255, Some(60))]);
         let (key, value) = (vec![b'k'; key_bytes].into(), vec![0; value_bytes].into());
         let kv = KeyValue { key, value, lease: 255, ..Default::default() };
@@ -161,15 +164,19 @@ mod tests {
     #[test]
     fn a_key_value_or_lease_above_a_limit_is_named_before_anything_is_written() {
         for (keys, key_bytes, value_bytes) in [(10_000, 1, 0), (512, 8_192, 0), (1, 1, 3 << 19)] {
-            assert_eq!(refusal(keys, key_bytes, value_bytes), None);
+            assert_eq!(refusal(Limits::FIRST_LEVEL, keys, key_bytes, value_bytes), None);
         }
+        let writes = quorate_proto::kv::v1::WriteLimits { keys: 10_001, bytes: 4 << 20 };
+        let lifted = Limits { writes, is_first_level: false };
+        assert_eq!([refusal(lifted, 10_001, 1, 0), refusal(lifted, 1, 3 << 19, 0)], [None, None]);
+        assert!(refusal(lifted, 10_002, 1, 0).expect("it is too large").contains("kv limits"));
         for (keys, key_bytes, value_bytes, expected) in [
             (10_001, 1, 0, "import lease 00000000000000ff: it has 10001 keys"),
             (513, 8_192, 0, "513 keys of 4202496 bytes"),
             (2, 8_193, 0, "2 keys or leases; the first is key \"kkk"),
             (1, 1, (3 << 19) + 1, "import key \"k\": the value has 1572865 bytes"),
         ] {
-            let error = refusal(keys, key_bytes, value_bytes).expect(expected);
+            let error = refusal(Limits::FIRST_LEVEL, keys, key_bytes, value_bytes).expect(expected);
             assert!(error.contains(expected) && error.len() < 300, "{error}");
         }
     }

@@ -91,15 +91,15 @@ impl SourceArgs {
         }
     }
 
-    fn tls(&self) -> Result<Http2Connector, Error> {
+    /// Also returns why a node would refuse the client certificate, if it would.
+    fn tls(&self) -> Result<(Http2Connector, Option<String>), Error> {
         let Some(ca) = &self.etcd_cacert else {
             return Err(usage("TLS to etcd needs --etcd-cacert; the system's CAs are not used"));
         };
         let failed = |error: net::Error| Error::failed(error.to_string());
         let own = self.etcd_cert.as_deref().zip(self.etcd_key.as_deref());
-        let (ca, own) = net::read_client_files(ca, own).map_err(failed)?;
-        let own = own.as_ref().map(|(cert, key)| (cert.as_slice(), key.as_slice()));
-        Ok(Http2Connector::new().tls(net::client_config(&ca, own).map_err(failed)?))
+        let (config, flaw) = net::foreign_client_config(ca, own).map_err(failed)?;
+        Ok((Http2Connector::new().tls(config), flaw))
     }
 
     /// Other users of the machine see the command line, so the password is never taken from it.
@@ -141,6 +141,8 @@ fn usage(what: &str) -> Error {
 /// A range of keys in an etcd cluster.
 pub(super) struct Source {
     pub(super) range: KeyRange,
+    /// Why a node would refuse the client certificate, and the remedy.
+    pub(super) certificate_flaw: Option<String>,
     balancer: Balancer,
     addresses: Vec<Arc<str>>,
     /// The position of the address that gets the calls until one fails.
@@ -170,9 +172,11 @@ impl Source {
         let (addresses, has_tls) = args.addresses()?;
         let endpoints = Static::parse(&addresses);
         let endpoints = endpoints.map_err(|error| Error::Usage(format!("--from-etcd: {error}")))?;
-        let connector = if has_tls { args.tls()? } else { Http2Connector::new() };
+        let (connector, certificate_flaw) =
+            if has_tls { args.tls()? } else { (Http2Connector::new(), None) };
         Ok(Self {
             range,
+            certificate_flaw,
             login: args.login()?,
             balancer: Balancer::builder().connect(connector).resolve(endpoints),
             addresses,

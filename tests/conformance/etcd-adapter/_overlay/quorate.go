@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,12 +44,17 @@ func NewCluster(t testutil.TB, wanted *ClusterConfig) *Cluster {
 	if progress == 0 {
 		progress = v3rpc.GetProgressReportInterval() // Some tests set it there.
 	}
+	// etcd's tests use the lowest cost of bcrypt too.
+	flags := []string{"--lab", "--etcd-password-iterations", "1000", "--etcd-progress-interval", fmt.Sprintf("%dms", progress.Milliseconds())}
+	if _, ttl, found := strings.Cut(cfg.AuthToken, ",ttl="); found {
+		flags = append(flags, "--etcd-token-ttl", ttl)
+	}
 	nodes := quorate.ForTest(t, quorate.Options{
 		Nodes:              cfg.Size,
 		TLS:                cfg.ClientTLS != nil,
 		ClientCertificates: cfg.ClientTLS != nil && cfg.ClientTLS.ClientCertAuth,
 		PeerTLS:            cfg.PeerTLS != nil,
-		Flags:              []string{"--lab", "--etcd-progress-interval", fmt.Sprintf("%dms", progress.Milliseconds())},
+		Flags:              flags,
 	})
 	if cfg.ClientTLS != nil {
 		files := &transport.TLSInfo{TrustedCAFile: nodes.CAFile()}

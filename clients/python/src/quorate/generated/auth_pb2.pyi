@@ -229,8 +229,11 @@ class User(google.protobuf.message.Message):
     ROLES_FIELD_NUMBER: builtins.int
     IDENTITIES_FIELD_NUMBER: builtins.int
     TOKENS_FIELD_NUMBER: builtins.int
+    HAS_PASSWORD_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name, with the rules for roles. `anonymous` and `node` are reserved."""
+    has_password: builtins.bool
+    """Whether it has a password, which works only in etcd's API."""
     @property
     def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Its roles, at most 32."""
@@ -238,7 +241,7 @@ class User(google.protobuf.message.Message):
     @property
     def identities(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The names in client certificates that identify it, at most 8: URIs such as
-        `spiffe://example.org/billing`, and DNS names in lower case.
+        `spiffe://example.org/billing`, DNS names in lower case, and common names as `CN=billing`.
         """
 
     @property
@@ -252,8 +255,9 @@ class User(google.protobuf.message.Message):
         roles: collections.abc.Iterable[builtins.str] | None = ...,
         identities: collections.abc.Iterable[builtins.str] | None = ...,
         tokens: collections.abc.Iterable[global___Token] | None = ...,
+        has_password: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["identities", b"identities", "name", b"name", "roles", b"roles", "tokens", b"tokens"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["has_password", b"has_password", "identities", b"identities", "name", b"name", "roles", b"roles", "tokens", b"tokens"]) -> None: ...
 
 global___User = User
 
@@ -519,17 +523,25 @@ class SetModeRequest(google.protobuf.message.Message):
 
     MODE_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    COMMON_NAMES_FIELD_NUMBER: builtins.int
     mode: global___Mode.ValueType
-    """The new mode. Required."""
+    """The new mode. Required, unless `common_names` is set."""
     request_id: builtins.str
     """Makes a retry safe."""
+    common_names: builtins.bool
+    """Sets whether a client certificate without a bound name identifies the user that is named like its
+    common name.
+    """
     def __init__(
         self,
         *,
         mode: global___Mode.ValueType = ...,
         request_id: builtins.str = ...,
+        common_names: builtins.bool | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["mode", b"mode", "request_id", b"request_id"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_common_names", b"_common_names", "common_names", b"common_names"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_common_names", b"_common_names", "common_names", b"common_names", "mode", b"mode", "request_id", b"request_id"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_common_names", b"_common_names"]) -> typing.Literal["common_names"] | None: ...
 
 global___SetModeRequest = SetModeRequest
 
@@ -580,12 +592,17 @@ class StatusResponse(google.protobuf.message.Message):
     USER_FIELD_NUMBER: builtins.int
     NAMESPACE_FIELD_NUMBER: builtins.int
     SUBJECT_FIELD_NUMBER: builtins.int
+    COMMON_NAMES_FIELD_NUMBER: builtins.int
     initialized: builtins.bool
     """Whether Init was called."""
     mode: global___Mode.ValueType
     """The mode."""
     namespace: builtins.str
     """The namespace whose quotas the caller's sessions count against; empty if there is none."""
+    common_names: builtins.bool
+    """Whether the common names of client certificates identify users without being bound. False without a
+    valid credential.
+    """
     @property
     def user(self) -> global___User:
         """The caller; absent without a valid credential."""
@@ -604,9 +621,10 @@ class StatusResponse(google.protobuf.message.Message):
         user: global___User | None = ...,
         namespace: builtins.str = ...,
         subject: global___Subject | None = ...,
+        common_names: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["subject", b"subject", "user", b"user"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["initialized", b"initialized", "mode", b"mode", "namespace", b"namespace", "subject", b"subject", "user", b"user"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["common_names", b"common_names", "initialized", b"initialized", "mode", b"mode", "namespace", b"namespace", "subject", b"subject", "user", b"user"]) -> None: ...
 
 global___StatusResponse = StatusResponse
 
@@ -735,10 +753,13 @@ class UpdateUserRequest(google.protobuf.message.Message):
     ADD_IDENTITIES_FIELD_NUMBER: builtins.int
     REMOVE_IDENTITIES_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    REMOVE_PASSWORD_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name."""
     request_id: builtins.str
     """Makes a retry safe."""
+    remove_password: builtins.bool
+    """Removes its password, if it has one. Its logins end."""
     @property
     def add_roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Roles to add."""
@@ -764,8 +785,9 @@ class UpdateUserRequest(google.protobuf.message.Message):
         add_identities: collections.abc.Iterable[builtins.str] | None = ...,
         remove_identities: collections.abc.Iterable[builtins.str] | None = ...,
         request_id: builtins.str = ...,
+        remove_password: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["add_identities", b"add_identities", "add_roles", b"add_roles", "name", b"name", "remove_identities", b"remove_identities", "remove_roles", b"remove_roles", "request_id", b"request_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["add_identities", b"add_identities", "add_roles", b"add_roles", "name", b"name", "remove_identities", b"remove_identities", "remove_password", b"remove_password", "remove_roles", b"remove_roles", "request_id", b"request_id"]) -> None: ...
 
 global___UpdateUserRequest = UpdateUserRequest
 

@@ -34,7 +34,9 @@ class KeyValue(google.protobuf.message.Message):
     SESSION_ID_FIELD_NUMBER: builtins.int
     LEASE_ID_FIELD_NUMBER: builtins.int
     key: builtins.bytes
-    """The key; 1 to 8,192 bytes."""
+    """The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB. At feature
+    level 1, a key has at most 8 KiB.
+    """
     value: builtins.bytes
     """The value; at most 1.5 MiB."""
     create_revision: builtins.int
@@ -128,7 +130,7 @@ class RangeRequest(google.protobuf.message.Message):
     @property
     def whole(self) -> global___WholeRange:
         """Reads the whole range at once, to count, filter or sort it. Only `limit` then ends the
-        response. INVALID_ARGUMENT (TOO_LARGE) if that needs more than 20,000 keys or 4 MiB.
+        response, which may have up to 4 GiB and must be read within the node's --view-timeout.
         """
 
     def __init__(
@@ -278,7 +280,7 @@ class PutRequest(google.protobuf.message.Message):
     KEEP_VALUE_FIELD_NUMBER: builtins.int
     KEEP_SESSION_FIELD_NUMBER: builtins.int
     key: builtins.bytes
-    """The key; 1 to 8,192 bytes."""
+    """The key; as in KeyValue."""
     value: builtins.bytes
     """The value; at most 1.5 MiB."""
     session_id: builtins.int
@@ -368,7 +370,7 @@ class StreamedPut(google.protobuf.message.Message):
     VALUE_FIELD_NUMBER: builtins.int
     SESSION_ID_FIELD_NUMBER: builtins.int
     key: builtins.bytes
-    """The key; 1 to 8,192 bytes."""
+    """The key; as in KeyValue."""
     value: builtins.bytes
     """The value; at most 1.5 MiB."""
     session_id: builtins.int
@@ -645,8 +647,9 @@ class RequestOp(google.protobuf.message.Message):
     @property
     def txn(self) -> global___TxnRequest:
         """Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
-        are shorter than 128 by the longest list of each transaction around it. At most 16 levels,
-        with 1,024 comparisons and operations in all.
+        are shorter than 128 by the longest list of each transaction around it. All levels together
+        have about 250,000 comparisons and operations by default (--buffer-memory). At feature level 1,
+        a transaction that writes has at most 16 levels and 1,024 of them.
         """
 
     def __init__(

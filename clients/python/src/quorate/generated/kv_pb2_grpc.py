@@ -138,8 +138,8 @@ class KvServiceServicer(object):
 
     def DeleteRange(self, request, context):
         """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
-        INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
-        nothing is deleted then: delete the range in parts.
+        INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
+        The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -148,8 +148,8 @@ class KvServiceServicer(object):
     def Txn(self, request, context):
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
         revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
-        2 MiB. Nothing is changed in these cases.
+        INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
+        these cases. The response has the limits of that to a deletion.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

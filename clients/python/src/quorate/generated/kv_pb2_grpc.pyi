@@ -59,8 +59,8 @@ class KvServiceStub:
         quorate.generated.kv_pb2.DeleteRangeResponse,
     ]
     """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
-    INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
-    nothing is deleted then: delete the range in parts.
+    INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
+    The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
     """
 
     Txn: grpc.UnaryUnaryMultiCallable[
@@ -69,8 +69,8 @@ class KvServiceStub:
     ]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
     revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-    INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
-    2 MiB. Nothing is changed in these cases.
+    INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
+    these cases. The response has the limits of that to a deletion.
     """
 
     Watch: grpc.UnaryStreamMultiCallable[
@@ -162,8 +162,8 @@ class KvServiceAsyncStub:
         quorate.generated.kv_pb2.DeleteRangeResponse,
     ]
     """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
-    INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
-    nothing is deleted then: delete the range in parts.
+    INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
+    The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
     """
 
     Txn: grpc.aio.UnaryUnaryMultiCallable[
@@ -172,8 +172,8 @@ class KvServiceAsyncStub:
     ]
     """Evaluates comparisons and executes one of two lists of operations, atomically and in one
     revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-    INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
-    2 MiB. Nothing is changed in these cases.
+    INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
+    these cases. The response has the limits of that to a deletion.
     """
 
     Watch: grpc.aio.UnaryStreamMultiCallable[
@@ -273,8 +273,8 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.kv_pb2.DeleteRangeResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.DeleteRangeResponse]]:
         """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
-        INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits, or the response 2 MiB;
-        nothing is deleted then: delete the range in parts.
+        INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
+        The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
         """
 
     @abc.abstractmethod
@@ -285,8 +285,8 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[quorate.generated.kv_pb2.TxnResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.TxnResponse]]:
         """Evaluates comparisons and executes one of two lists of operations, atomically and in one
         revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
-        INVALID_ARGUMENT (TOO_LARGE) if it exceeds the WriteLimits, or its response is larger than
-        2 MiB. Nothing is changed in these cases.
+        INVALID_ARGUMENT (TOO_LARGE) if it may write and exceeds the WriteLimits. Nothing is changed in
+        these cases. The response has the limits of that to a deletion.
         """
 
     @abc.abstractmethod

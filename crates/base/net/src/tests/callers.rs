@@ -60,7 +60,7 @@ async fn connect(place: &Place, tls: &Arc<Tls>, own: Option<&(String, String)>) 
 }
 
 #[tokio::test]
-async fn a_certificate_gives_its_uris_then_its_dns_names_and_never_its_common_name() {
+async fn a_certificate_gives_its_uris_then_its_dns_names_then_its_common_name() {
     let place = Place::new();
     let tls = Tls::for_clients(place.peer(&["node"]), Vec::new()).unwrap();
     let names = async |names| {
@@ -73,14 +73,16 @@ async fn a_certificate_gives_its_uris_then_its_dns_names_and_never_its_common_na
         dns("*.example"),
         dns("spiffe://example/admin"),
         uri("admin.example"),
+        uri("CN=system:admin"),
+        dns("CN=root"),
         SanType::IpAddress([10, 0, 0, 1].into()),
         SanType::Rfc822Name("admin@example".try_into().unwrap()),
         uri("spiffe://example/Web"),
     ];
-    assert_eq!(names(mixed).await, ["spiffe://example/Web", "web.example"]);
-    assert!(names(Vec::new()).await.is_empty());
+    assert_eq!(names(mixed).await, ["spiffe://example/Web", "web.example", "cn=root", "CN=admin"]);
+    assert_eq!(names(Vec::new()).await, ["CN=admin"]);
     let many = (0..100).map(|number| dns(&format!("host-{number}"))).collect();
-    assert_eq!(names(many).await.len(), IDENTITIES_MAX);
+    assert_eq!(names(many).await.len(), IDENTITIES_MAX + 1);
 }
 
 #[test]
@@ -105,7 +107,7 @@ async fn an_optional_certificate_may_be_absent_but_not_from_another_ca() {
     assert!(bare.is_confidential() && bare.identities().is_none());
     let own = certificate(&place, vec![dns("web")]);
     let known = connect(&place, &tls, Some(&own)).await.unwrap();
-    assert_eq!(known.identities().unwrap().to_vec(), ["web"]);
+    assert_eq!(known.identities().unwrap().to_vec(), ["web", "CN=admin"]);
     assert!(
         connect(&place, &tls, Some(&certificate(&strangers, vec![dns("web")]))).await.is_none()
     );
@@ -130,4 +132,13 @@ fn plaintext_may_carry_a_token_only_from_loopback() {
         |from: &str| Caller::in_plaintext(from.parse().unwrap()).is_confidential();
     assert_eq!(["127.0.0.2", "::1", "::ffff:127.0.0.1"].map(is_confidential), [true; 3]);
     assert_eq!(["10.0.0.1", "fd00::1", "::ffff:10.0.0.1"].map(is_confidential), [false; 3]);
+}
+
+#[test]
+fn a_login_token_outlasts_its_expiry_only_while_its_connection_keeps_using_it() {
+    let (busy, token) = (Caller::default(), ([1; 32], 10));
+    assert!([9, 18, 27].into_iter().all(|now_ms| busy.uses_login(token, now_ms, 10)));
+    assert!(!Caller::default().uses_login(token, 28, 10), "another connection");
+    assert!(!busy.uses_login(([2; 32], 10), 28, 10), "another token");
+    assert!(!busy.uses_login(token, 37, 10), "it was idle");
 }

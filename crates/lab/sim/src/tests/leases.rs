@@ -31,6 +31,7 @@ planted! {
     a_lease_that_ends_in_steps: LeaseEndsInSteps by "lease-ends-at-once";
     a_lease_id_that_survives_its_lease: LeaseIdSurvives by "lease-ids";
     a_nested_comparison_that_sees_writes: NestedCompareSeesWrites by "keys-of-the-model";
+    a_large_result_without_its_own_writes: OutlineMissesWrites by "keys-of-the-model";
     a_kept_value_that_is_lost: KeptValueLost by "keys-of-the-model";
     a_limit_that_applies_before_the_sort: SortBeforeLimitSkipped by "keys-of-the-model";
     a_deletion_that_is_swept_at_the_compact_revision: DeletionSweptAtCompactRevision by "oldest-history-is-whole";

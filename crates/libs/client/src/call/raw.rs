@@ -10,9 +10,9 @@ use tonic::{
 };
 
 use crate::client::stack::Node;
-use quorate_proto::Method;
+use quorate_proto::{Method, Unary as _, kv::v1::RangeRequest};
 
-/// The maximum size of a response.
+/// The maximum size of a response, unless it has keys: those are as large as the caller asks.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// Sends an encoded request to a node.
@@ -21,7 +21,9 @@ pub(crate) async fn unary(
     method: Method,
     mut request: tonic::Request<Bytes>,
 ) -> Result<tonic::Response<Bytes>, Status> {
-    let mut calls = Grpc::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let has_keys = method.service == RangeRequest::METHOD.service;
+    let bytes_max = if has_keys { usize::MAX } else { RESPONSE_BYTES_MAX };
+    let mut calls = Grpc::new(node).max_decoding_message_size(bytes_max);
     calls.ready().await?;
     request.extensions_mut().insert(GrpcMethod::new(method.service, method.name));
     calls.unary(request, PathAndQuery::from_static(method.path), Raw).await

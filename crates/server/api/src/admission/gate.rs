@@ -156,6 +156,7 @@ impl Admission {
             quotas: Arc::clone(&self.quotas),
             rights: None,
             tenant,
+            outline_view: None,
             login: None,
             guard: None,
         };

@@ -82,6 +82,22 @@ impl Memory {
         self.share().cover(held, bytes).map_err(refused)
     }
 
+    /// Makes `held` cover a request that takes this many bytes once it is decoded.
+    ///
+    /// # Errors
+    /// `TOO_LARGE` if that alone exceeds the share of a connection, otherwise as [`Memory::hold_request`].
+    pub fn hold_decoded(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
+        let limit = self.quotas.response_bytes_max;
+        if bytes <= limit {
+            return self.hold_request(held, bytes);
+        }
+        let message = format!(
+            "the decoded request needs more than the {limit} bytes that this connection may use: \
+             split it, or raise --buffer-memory"
+        );
+        Err(refusal(Reason::TooLarge, message).with("limit", limit))
+    }
+
     /// Makes `held` cover a response that is being read and has grown to this many bytes.
     ///
     /// # Errors

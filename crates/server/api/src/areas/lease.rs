@@ -8,10 +8,19 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_stream::Stream;
 
-use crate::{admission::deadline::DEADLINE_DEFAULT, call::Call, node::Api, operation::Permission};
-use quorate_proto::command::v1::Refusal;
+use crate::{
+    admission::{Memory, deadline::DEADLINE_DEFAULT},
+    call::Call,
+    node::Api,
+    operation::Permission,
+    read::large::{Ranges, RangesResponse},
+};
+use quorate_proto::{command::v1::Refusal, kv::v1::RangeRequest};
 use quorate_replica::{streaming::Updates, to_refusal};
-use quorate_state_machine::{SessionInfo, View};
+use quorate_state_machine::{
+    EarlierWrites, EncodedSize, Error, Listing, ListingCost, RangeReader, Require, Requires,
+    SessionInfo, View,
+};
 use quorate_types::{Duration, SessionId};
 
 /// The response to one renewal of a lease.
@@ -36,6 +45,47 @@ pub struct LeaseTime {
     pub keys: Vec<Bytes>,
 }
 
+/// Requests the keys of a lease whose time is known. They count as one range.
+struct LeaseKeys {
+    lease_id: i64,
+    session: SessionId,
+    time: LeaseTime,
+}
+
+impl Requires for LeaseKeys {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        Permission::Credential.requires(require);
+    }
+}
+
+impl Ranges for LeaseKeys {
+    type Response = Option<LeaseTime>;
+
+    async fn prepare(&self, _: &Api, _: &Call) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn memory(&self) -> usize {
+        size_of::<Self>()
+    }
+
+    fn respond(&self, view: &View, range: RangeReader<'_>) -> Result<Self::Response, Error> {
+        let keys = range(&RangeRequest::default(), None)?.kvs.into_iter().map(|kv| kv.key);
+        let lease = view.lease(self.lease_id)?.filter(|lease| lease.session == self.session);
+        Ok(lease.map(|_| LeaseTime { keys: keys.collect(), ..self.time }))
+    }
+
+    fn list(
+        &self,
+        view: &View,
+        _: (&RangeRequest, Option<&EarlierWrites>),
+        size: EncodedSize,
+        check: &mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
+    ) -> Result<Listing, Error> {
+        view.list_lease(self.session, size, check)
+    }
+}
+
 impl Api {
     /// The caller's lease with this id, on a current state.
     ///
@@ -49,34 +99,38 @@ impl Api {
     /// The ids of the caller's leases.
     ///
     /// # Errors
-    /// As [`Api::lease`]; `TOO_LARGE` if they are too many for a response.
+    /// As [`Api::lease`]; `TOO_LARGE` if they need more memory than a connection gets.
     pub async fn lease_ids(&self, call: &Call) -> Result<Vec<i64>, Refusal> {
         self.barrier(call.deadline).await?;
-        self.scan_as(call, &Permission::Credential, |view| view.lease_ids().map_err(to_refusal))
-            .await
+        let memory = Memory::of(call);
+        let read = move |view: &View| {
+            let mut held = None;
+            view.lease_ids(|bytes| memory.hold_read(&mut held, bytes)).map_err(to_refusal)
+        };
+        self.scan_as(call, &Permission::Credential, read).await
     }
 
-    /// The remaining time of a lease; `None` if it does not exist. It does not renew the lease.
+    /// The remaining time of a lease; `None` if it does not exist. It does not renew the lease. With
+    /// `key_size`, the response has the lease's keys.
     ///
     /// # Errors
-    /// As [`Api::lease`].
+    /// As [`Api::lease`] and [`Api::read_ranges`].
     pub async fn lease_time(
-        &self,
+        self: &Arc<Self>,
         lease_id: i64,
-        with_keys: bool,
-        call: &Call,
-    ) -> Result<Option<LeaseTime>, Refusal> {
-        let Some(SessionInfo { session, ttl, .. }) = self.lease(lease_id, call).await? else {
-            return Ok(None);
+        key_size: Option<EncodedSize>,
+        call: Call,
+    ) -> Result<RangesResponse<Option<LeaseTime>>, Refusal> {
+        let Some(SessionInfo { session, ttl, .. }) = self.lease(lease_id, &call).await? else {
+            return Ok(RangesResponse::Whole(None));
         };
-        // The keys come first: if the lease still exists afterwards, it existed when they were read.
-        let mut keys = Vec::new();
-        if with_keys {
-            let read = move |view: &View| view.lease_keys(session).map_err(to_refusal);
-            keys = self.scan_as(call, &Permission::Credential, read).await?;
-        }
         let left = self.unless_ended(self.node.time_left(session, call.deadline).await)?;
-        Ok(left.map(|left| LeaseTime { left, ttl, keys }))
+        match (left.map(|left| LeaseTime { left, ttl, keys: Vec::new() }), key_size) {
+            (Some(time), Some(size)) => {
+                Box::pin(self.read_ranges(LeaseKeys { lease_id, session, time }, call, size)).await
+            }
+            (time, _) => Ok(RangesResponse::Whole(time)),
+        }
     }
 
     /// As [`Api::keep_alive`], for lease ids.

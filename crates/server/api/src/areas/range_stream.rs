@@ -86,7 +86,7 @@ async fn send_sorted(
         true => RangeResponse { kvs, ..summary.clone() },
         false => RangeResponse { kvs, ..RangeResponse::default() },
     };
-    pages.send(&queue, part).await
+    pages.send(&queue, |pages, is_last| part(pages.into_iter().flatten().collect(), is_last)).await
 }
 
 async fn send(

@@ -62,6 +62,16 @@ impl Authorizer {
             }
             Principal::Subject(verified) => view.rights_of_jwt(Arc::clone(&verified.0)),
             Principal::Token(sha256) => view.rights_of_token(sha256),
+            Principal::Login(token) => {
+                match view.password_by_id(token.user_id()).map_err(to_refusal)? {
+                    Some((actor, stored)) if token.is_of(&stored) => view.rights_of(actor),
+                    // It is refused like an unknown token.
+                    _ => view.rights_of_token(&[0; 32]),
+                }
+            }
+            Principal::Password { user_id, password_id } => {
+                view.rights_of(Actor { user_id: *user_id, credential_id: *password_id })
+            }
             Principal::Certificate(names) => view.rights_of_identities(names),
             Principal::User(name) => view.rights_of_user(name),
             Principal::ExposedToken => {

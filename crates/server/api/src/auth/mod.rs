@@ -5,5 +5,7 @@ mod buckets;
 pub(crate) mod denials;
 pub(crate) mod guard;
 pub(crate) mod jwt;
+pub(crate) mod passwords;
 pub(crate) mod principal;
 pub(crate) mod rates;
+mod recent;

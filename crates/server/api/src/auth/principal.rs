@@ -3,8 +3,8 @@
 use std::{cmp::Ordering, fmt, sync::Arc};
 
 use quorate_jwt::{TOKEN_BYTES_MAX, is_jwt};
-use quorate_net::{Caller, token_sha256};
-use quorate_proto::command::v1::JwtIdentity;
+use quorate_net::{Caller, password::LoginToken, token_sha256};
+use quorate_proto::command::v1::{Actor, JwtIdentity};
 use quorate_state_machine::Rights;
 use quorate_types::NodeId;
 
@@ -20,6 +20,15 @@ pub enum Principal {
     Jwt(Bearer),
     /// A client whose JWT a node has verified. It may have expired since, or lost its key or bindings.
     Subject(Verified),
+    /// A client of etcd's API with the token of a login, which has not expired but is not verified yet.
+    Login(Arc<LoginToken>),
+    /// A client whose login a node has verified. The password may have changed since.
+    Password {
+        /// The id of its user.
+        user_id: u64,
+        /// The id of that user's password.
+        password_id: u64,
+    },
     /// A client that has sent a token where others could read it. It is always refused.
     ExposedToken,
     /// A client with a verified certificate that has these names.
@@ -61,15 +70,28 @@ impl Principal {
         }
     }
 
-    /// Whether the client has sent a token or a JWT, which the state may not know.
-    pub(crate) fn has_token(&self) -> bool {
-        matches!(self.client(), Self::Token(_) | Self::Jwt(_) | Self::Subject(_))
+    pub(crate) const fn of_password(actor: Actor) -> Self {
+        Self::Password { user_id: actor.user_id, password_id: actor.credential_id }
     }
 
-    /// Replaces the text of a JWT by the identity in its rights, which all its calls share.
+    /// Whether the client has sent a token or a JWT, which the state may not know.
+    pub(crate) fn has_token(&self) -> bool {
+        matches!(
+            self.client(),
+            Self::Token(_)
+                | Self::Jwt(_)
+                | Self::Subject(_)
+                | Self::Login(_)
+                | Self::Password { .. }
+        )
+    }
+
+    /// Replaces a JWT or the token of a login by the identity in its rights, which all its calls share.
     pub(crate) fn keep_verified(&mut self, rights: &Rights) {
         if let (Self::Jwt(_), Some(identity)) = (&*self, rights.verified_jwt()) {
             *self = Self::Subject(Verified(Arc::clone(identity)));
+        } else if matches!(self, Self::Login(_)) && rights.is_known() {
+            *self = Self::of_password(rights.actor());
         }
     }
 

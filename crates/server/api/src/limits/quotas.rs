@@ -42,6 +42,8 @@ pub struct Limits {
     pub message_bytes_max: usize,
     /// The maximum number of bytes in unsent responses and unanswered requests.
     pub buffer_bytes_max: usize,
+    /// How long a large read may hold a view, which keeps replaced rows in memory and on disk.
+    pub view_timeout: core::time::Duration,
     /// Whether the limits are lowered under overload.
     pub overload_control: OverloadControl,
 }
@@ -64,6 +66,7 @@ impl Default for Limits {
             streams_max: 40_960,
             message_bytes_max: 8 << 20,
             buffer_bytes_max: 256 << 20,
+            view_timeout: core::time::Duration::from_secs(60),
             overload_control: OverloadControl::default(),
         }
     }
@@ -81,6 +84,7 @@ pub(crate) struct Quotas {
     reflection: Arc<Quota>,
     unproven_reflection: Arc<Quota>,
     pub(crate) turns: Turns,
+    pub(crate) view_timeout: core::time::Duration,
     pub(crate) memory: Arc<ConnectionMemory>,
     /// The size above which a request is refused.
     pub(crate) message_bytes_max: usize,
@@ -107,6 +111,7 @@ impl Quotas {
             reflection: Quota::new(Resource::Reflection, REFLECTION_MAX),
             unproven_reflection: Quota::new(Resource::Reflection, REFLECTION_MAX),
             turns: Turns::new(),
+            view_timeout: limits.view_timeout,
             memory,
             message_bytes_max: limits.message_bytes_max,
             response_bytes_max: limits.buffer_bytes_max / 4,

@@ -4,40 +4,48 @@
 //! and reads their pages from that view as its client takes them. It waits outside of the call, so
 //! overload control does not take the wait for latency.
 
-use std::sync::Arc;
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex},
+};
 
 use prost::Message as _;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_stream::{Stream, StreamExt as _};
 
 use crate::{
     admission::Memory,
     call::Call,
-    change::Change as _,
+    change::{Change, response_to, result_lost},
     limits::turns::Turn,
     node::{Api, invalid},
     read::Read,
 };
 use quorate_net::{Permit, Tenant};
 use quorate_proto::{
-    command::v1::{Reason, Refusal},
+    command::v1::{Outline, Reason, Refusal, command::Op, outcome},
     kv::v1::{KeyValue, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse},
     refusal,
 };
 use quorate_replica::{
     Needs,
-    streaming::{Queue, StreamScope, Updates, updates},
+    streaming::{Queue, StreamScope, updates},
     to_refusal,
 };
 use quorate_state_machine::{
-    EncodedSize, Error, Listing, ListingCost, RangeReader, Requires, View, only_reads, validate,
+    EarlierWrites, EncodedSize, Error, Listing, ListingCost, Outlined, RangeReader, Require,
+    Requires, View, only_reads, validate,
 };
-use quorate_types::Duration;
+use quorate_types::{Duration, lock};
 
 /// The most memory of a read that needs no turn, in bytes.
 const SMALL_BYTES_MAX: usize = 512 << 10;
 
-/// How long a read may hold a view, which keeps replaced rows in memory and on disk.
-const VIEW_LIFE_MAX: Duration = Duration::from_secs(60);
+/// The memory of an outline's operations for each of their encoded bytes, approximately.
+const DECODED_PER_BYTE: usize = 24;
+
+/// The most memory of small ranges that are read together, in bytes.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// The pause of a sort that has found the memory in use.
 const MEMORY_PAUSE: Duration = Duration::from_millis(250);
@@ -58,6 +66,25 @@ pub trait Ranges: Requires + Send + Sync + 'static {
     /// # Errors
     /// If the store cannot be read, or the error of `range`.
     fn respond(&self, view: &View, range: RangeReader<'_>) -> Result<Self::Response, Error>;
+
+    /// Lists one of its ranges.
+    ///
+    /// # Errors
+    /// As [`View::list`].
+    fn list(
+        &self,
+        view: &View,
+        range: (&RangeRequest, Option<&EarlierWrites>),
+        size: EncodedSize,
+        check: &mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
+    ) -> Result<Listing, Error> {
+        view.list(range, size, check)
+    }
+
+    /// The view for its first attempt, if that must not be the newest.
+    fn take_view(&self) -> Option<View> {
+        None
+    }
 }
 
 impl Ranges for RangeRequest {
@@ -73,7 +100,7 @@ impl Ranges for RangeRequest {
     }
 
     fn respond(&self, _: &View, range: RangeReader<'_>) -> Result<RangeResponse, Error> {
-        range(self)
+        range(self, None)
     }
 }
 
@@ -99,13 +126,52 @@ impl Ranges for TxnRequest {
     }
 }
 
-/// The response to [`Api::read_ranges`].
-#[derive(Debug)]
+/// A write that has taken effect, and whose keys are still to be read.
+struct Written<C> {
+    request: C,
+    outline: Outline,
+    view: Arc<Mutex<Option<View>>>,
+}
+
+impl<C: Requires> Requires for Written<C> {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        self.request.requires(require);
+    }
+}
+
+impl<C> Ranges for Written<C>
+where
+    C: Outlined<Whole: Send + 'static> + Requires + prost::Message + 'static,
+{
+    type Response = C::Whole;
+
+    async fn prepare(&self, _: &Api, _: &Call) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn memory(&self) -> usize {
+        self.request.encoded_len() + self.outline.encoded_len() * DECODED_PER_BYTE
+    }
+
+    fn respond(&self, _: &View, range: RangeReader<'_>) -> Result<C::Whole, Error> {
+        self.request.complete(&self.outline, range)
+    }
+
+    fn take_view(&self) -> Option<View> {
+        lock(&self.view).take()
+    }
+}
+
+/// The parts of a large response, and at most one refusal, which ends it.
+pub type Parts<R> = Pin<Box<dyn Stream<Item = Result<Part<R>, Refusal>> + Send>>;
+
+/// The response to [`Api::read_ranges`] and [`Api::change_ranges`].
+#[expect(missing_debug_implementations, reason = "a stream has no text")]
 pub enum RangesResponse<R> {
     /// A small response.
     Whole(R),
     /// A large one: its outline, and then the keys of its ranges in order.
-    Parts(Updates<Part<R>>),
+    Parts(Parts<R>),
 }
 
 /// A part of a large response.
@@ -113,21 +179,21 @@ pub enum RangesResponse<R> {
 pub enum Part<R> {
     /// The response without keys, and the encoded size of the keys of each of its ranges.
     Outline(R, Vec<u64>),
-    /// The next keys. They belong to one range.
-    Keys(Vec<KeyValue>),
+    /// The next pages of keys. Each belongs to one range.
+    Keys(Vec<Vec<KeyValue>>),
 }
 
 impl Api {
     /// Serves a range or a read-only transaction of any size from one view. `size` is that of a key in
     /// the caller's encoding. The parts of a large response end with a refusal at the call's deadline,
-    /// or a minute after its view was taken.
+    /// or at the end of its view's life.
     ///
     /// # Errors
     /// As [`Api::read`]; `OVERLOADED` if too many calls wait.
     pub async fn read_ranges<R: Ranges>(
         self: &Arc<Self>,
         request: R,
-        mut call: Call,
+        call: Call,
         size: EncodedSize,
     ) -> Result<RangesResponse<R::Response>, Refusal> {
         request.prepare(self, &call).await?;
@@ -137,6 +203,45 @@ impl Api {
         if let Some(response) = self.scan_as(&call, &*request, read).await? {
             return Ok(RangesResponse::Whole(response));
         }
+        self.read_in_parts(request, call, size).map(RangesResponse::Parts)
+    }
+
+    /// Executes a deletion or a transaction, whose response may have any size. `execute` gets its
+    /// command. A large response is read like that of [`Api::read_ranges`]; each of its puts and deletions
+    /// counts as a range.
+    ///
+    /// # Errors
+    /// That of `execute`. The parts end with `RESULT_NOT_KEPT` at any failure, because the write has
+    /// taken effect.
+    pub async fn change_ranges<C, F>(
+        self: &Arc<Self>,
+        request: C,
+        mut call: Call,
+        size: EncodedSize,
+        execute: impl FnOnce(Op, Call) -> F,
+    ) -> Result<RangesResponse<C::Response>, Refusal>
+    where
+        C: Change + Outlined<Whole = C::Response> + Requires + prost::Message + Clone + 'static,
+        C::Response: Send + 'static,
+        F: Future<Output = Result<outcome::Result, Refusal>>,
+    {
+        let view = Arc::clone(call.outline_view.insert(Arc::default()));
+        let outline = match execute(request.clone().into_command(), call.clone()).await? {
+            outcome::Result::Outline(outline) => outline,
+            result => return response_to::<C>(result).map(RangesResponse::Whole),
+        };
+        let written = Arc::new(Written { request, outline, view });
+        let parts = self.read_in_parts(written, call, size).map_err(|cause| result_lost(&cause))?;
+        let parts = parts.map(|part| part.map_err(|cause| result_lost(&cause)));
+        Ok(RangesResponse::Parts(Box::pin(parts)))
+    }
+
+    fn read_in_parts<R: Ranges>(
+        self: &Arc<Self>,
+        request: Arc<R>,
+        mut call: Call,
+        size: EncodedSize,
+    ) -> Result<Parts<R::Response>, Refusal> {
         call.permit = Some(call.quotas.wait_to_read(call.connection.as_ref(), call.tenant)?);
         let mut held = None;
         Memory::of(&call).hold_gathered(&mut held, request.memory())?;
@@ -144,7 +249,7 @@ impl Api {
         let drain = self.admission().drain().requests.clone();
         let scope = StreamScope { drain, needs: Needs::Nothing, ..self.scope(call.clone()) };
         let api = Arc::clone(self);
-        Ok(RangesResponse::Parts(updates(scope, move |queue| async move {
+        Ok(Box::pin(updates(scope, move |queue| async move {
             let _held = held;
             let (response, pages) = api.open_pages(&request, &call, size).await?;
             let sizes = pages.listings.iter().map(|listing| listing.encoded_bytes).collect();
@@ -164,16 +269,18 @@ impl Api {
         size: EncodedSize,
     ) -> Result<(R::Response, Pages<'a>), Refusal> {
         let _turn = call.quotas.turns.wait(call.connection.as_ref(), call.tenant).await;
+        let life = call.quotas.view_timeout;
         let attempt = || async {
-            let view = self.authorized_view(self.node.view(), call, &**request)?;
-            let expires = Instant::now() + VIEW_LIFE_MAX;
+            let view = request.take_view().unwrap_or_else(|| self.node.view());
+            let view = self.authorized_view(view, call, &**request)?;
+            let expires = Instant::now() + life;
             let (request, memory, caller) = (Arc::clone(request), Memory::of(call), Arc::new(()));
             let waiting = Arc::downgrade(&caller);
             let read = move |view: &View| {
                 let mut held = None;
                 // A sort reads single rows, which the end of the caller does not interrupt.
                 let mut hold = |bytes| match waiting.strong_count() {
-                    0 => Err(expired()),
+                    0 => Err(expired(life)),
                     _ => memory.hold_gathered(&mut held, bytes),
                 };
                 let (response, listings) = list(&*request, view, size, &mut hold)?;
@@ -194,9 +301,9 @@ impl Api {
             }
         };
         let ((response, listings, _held), view, expires) =
-            timeout(VIEW_LIFE_MAX, attempts).await.map_err(|_| expired())??;
+            timeout(life, attempts).await.map_err(|_| expired(life))??;
         let tenant = call.tenant;
-        Ok((response, Pages { api: self, tenant, view, expires, listings, _held, _turn }))
+        Ok((response, Pages { api: self, tenant, view, life, expires, listings, _held, _turn }))
     }
 }
 
@@ -207,8 +314,8 @@ fn read_small<R: Ranges>(
     size: EncodedSize,
 ) -> Result<Option<R::Response>, Refusal> {
     let (mut used, mut is_large) = (0, false);
-    let response = request.respond(view, &mut |range| {
-        let listing = view.list(range, size, &mut |cost: ListingCost| {
+    let response = request.respond(view, &mut |range, writes| {
+        let listing = request.list(view, (range, writes), size, &mut |cost: ListingCost| {
             is_large = used + cost.kept + cost.listed > SMALL_BYTES_MAX;
             if is_large { Err(Refusal::default()) } else { Ok(()) }
         })?;
@@ -230,9 +337,10 @@ fn list<R: Ranges>(
     hold: &mut dyn FnMut(usize) -> Result<(), Refusal>,
 ) -> Result<(R::Response, Vec<Arc<Listing>>), Refusal> {
     let (mut kept, mut listings) = (0, Vec::new());
-    let response = request.respond(view, &mut |range| {
+    let response = request.respond(view, &mut |range, writes| {
         kept += size_of::<Listing>();
-        let listing = view.list(range, size, &mut |cost: ListingCost| hold(kept + cost.kept))?;
+        let check = &mut |cost: ListingCost| hold(kept + cost.kept);
+        let listing = request.list(view, (range, writes), size, check)?;
         kept += listing.cost.kept;
         let summary = listing.summary.clone();
         listings.push(Arc::new(listing));
@@ -246,6 +354,7 @@ pub(crate) struct Pages<'a> {
     api: &'a Api,
     tenant: Tenant,
     view: View,
+    life: Duration,
     expires: Instant,
     listings: Vec<Arc<Listing>>,
     /// The memory of the listings.
@@ -259,38 +368,44 @@ impl Pages<'_> {
         self.listings.iter().all(|listing| listing.pages() == 0)
     }
 
-    /// Reads each page when the queue has space for it. `part` also gets whether the page is the last
-    /// of its range.
+    /// Reads each page when the queue has space for it, and those of small ranges together. `part` also
+    /// gets whether they are the last.
     pub(crate) async fn send<T: Send>(
         mut self,
         queue: &Queue<T>,
-        part: impl Fn(Vec<KeyValue>, bool) -> T + Send + Sync,
+        part: impl Fn(Vec<Vec<KeyValue>>, bool) -> T + Send + Sync,
     ) -> Result<(), Refusal> {
-        let (expires, listings) = (self.expires, std::mem::take(&mut self.listings));
+        let (life, expires) = (self.life, self.expires);
+        let listings = std::mem::take(&mut self.listings);
+        let mut pages = Vec::from_iter(listings.iter().flat_map(pages_of)).into_iter().peekable();
         let all = async {
-            for listing in listings {
-                for number in 0..listing.pages() {
-                    let Ok(slot) = queue.reserve_read().await else { return Ok(()) };
-                    let kvs = self.read(&listing, number).await?;
-                    let bytes = kvs.iter().map(|kv| size_of_val(kv) + kv.encoded_len()).sum();
-                    queue.resize(slot, bytes).send(part(kvs, number + 1 == listing.pages()));
+            while let Some(first) = pages.next() {
+                let (mut listed, mut batch) = (first.0.cost.listed, vec![first]);
+                while let Some(next) = pages.next_if(|it| listed + it.0.cost.listed <= BATCH_BYTES)
+                {
+                    listed += next.0.cost.listed;
+                    batch.push(next);
                 }
+                let Ok(slot) = queue.reserve_read().await else { return Ok(()) };
+                let read = self.read(batch.into()).await?;
+                let bytes =
+                    read.iter().flatten().map(|kv| size_of_val(kv) + kv.encoded_len()).sum();
+                queue.resize(slot, bytes).send(part(read, pages.peek().is_none()));
             }
             Ok::<_, Refusal>(())
         };
-        timeout_at(expires, all).await.map_err(|_| expired())?
+        timeout_at(expires, all).await.map_err(|_| expired(life))?
     }
 
-    async fn read(
-        &mut self,
-        listing: &Arc<Listing>,
-        number: usize,
-    ) -> Result<Vec<KeyValue>, Refusal> {
+    async fn read(&mut self, batch: Arc<[Page]>) -> Result<Vec<Vec<KeyValue>>, Refusal> {
         loop {
-            let listing = Arc::clone(listing);
-            let read = move |view: &View| listing.page(view, number).map_err(to_refusal);
+            let batch = Arc::clone(&batch);
+            let read = move |view: &View| {
+                let pages = batch.iter().map(|(listing, number)| listing.page(view, *number));
+                pages.collect::<Result<_, _>>().map_err(to_refusal)
+            };
             match self.api.reads.run(self.tenant, self.view.clone(), read).await {
-                Ok(kvs) => return Ok(kvs),
+                Ok(pages) => return Ok(pages),
                 Err(refusal) => self.api.node.await_repair(refusal, Some(self.expires)).await?,
             }
             // Only a later view has the repaired rows. The listing keeps its revision.
@@ -299,8 +414,14 @@ impl Pages<'_> {
     }
 }
 
-fn expired() -> Refusal {
-    let seconds = VIEW_LIFE_MAX.as_secs();
-    let message = format!("the response was not read in {seconds} s: read faster, or in pages");
-    refusal(Reason::DeadlineExceeded, message)
+/// A listing, and the number of one of its pages.
+type Page = (Arc<Listing>, usize);
+
+fn pages_of(listing: &Arc<Listing>) -> impl Iterator<Item = Page> {
+    (0..listing.pages()).map(|number| (Arc::clone(listing), number))
+}
+
+fn expired(life: Duration) -> Refusal {
+    let message = format!("the response was not read in {life:?}: read faster, or in pages");
+    refusal(Reason::DeadlineExceeded, message).with("exceeded", "--view-timeout")
 }

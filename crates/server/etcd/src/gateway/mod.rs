@@ -12,6 +12,7 @@ mod responses;
 mod routes;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod transcoder;
 mod work;
 

@@ -10,26 +10,27 @@ use bytes::{Buf as _, Bytes};
 use futures_util::stream::try_unfold;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use prost::Message as _;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tonic::{Status, body::Body};
 
-use super::work::convert;
+use super::{
+    transactions::{encode, is_transaction},
+    work::convert,
+};
 use crate::protocol::ETCD;
 use quorate_api::{Memory, Refusal};
 use quorate_listener::{PREFIX_BYTES, too_large};
 use quorate_net::Permit;
 use quorate_proto::{command::v1::Reason, refusal};
 
-/// The most objects, lists and commas in an object. The largest transaction that a node accepts has
-/// 15,400 with all fields.
-pub(super) const ELEMENTS_MAX: usize = 20_000;
+/// The most objects, lists and commas in an object, and the most that a parsed one takes, in bytes.
+pub(super) const ELEMENTS: (usize, usize) = (20_000, 1 << 10);
 
-/// The most that a parsed element takes, in bytes.
-const ELEMENT_BYTES: usize = 1 << 10;
+/// The same for a transaction. The largest one that etcd accepts has fewer, unless it spells out defaults.
+const TXN_ELEMENTS: (usize, usize) = (1_250_000, 16);
 
-/// The most nested objects and lists. Each level of a transaction has three.
-pub(super) const DEPTH_MAX: usize = 64;
+/// The most nested objects and lists. Each of the 129 levels of a transaction has three.
+pub(super) const DEPTH_MAX: usize = 392;
 
 const NULL: &[u8] = b"null";
 
@@ -90,7 +91,10 @@ impl Reader {
             while self.receive().await? {}
             return Ok(None);
         }
-        let mut object = Object { is_null: first == NULL[0], ..Object::default() };
+        let (elements_max, element_bytes) =
+            if is_transaction(&self.request) { TXN_ELEMENTS } else { ELEMENTS };
+        let is_null = first == NULL[0];
+        let mut object = Object { elements_max, element_bytes, is_null, ..Object::default() };
         if first != b'{' && !object.is_null {
             return Err(body_error(invalid("the body must consist of JSON objects")));
         }
@@ -121,6 +125,8 @@ struct Object {
     text: Vec<u8>,
     held: Option<Permit>,
     elements: usize,
+    elements_max: usize,
+    element_bytes: usize,
     depth: usize,
     deepest: usize,
     /// Whether the text begins like `null`.
@@ -137,10 +143,11 @@ impl Object {
             false => data.iter().position(|byte| self.ends_with(*byte)),
         };
         let part = data.split_to(last.map_or(data.len(), |last| last + 1));
-        if self.elements > ELEMENTS_MAX || self.deepest > DEPTH_MAX {
+        if self.elements > self.elements_max || self.deepest > DEPTH_MAX {
             let message = format!(
-                "the JSON has more than {ELEMENTS_MAX} elements or {DEPTH_MAX} levels; split it \
-                 into smaller requests"
+                "the JSON has more than {} elements or {DEPTH_MAX} levels; split it into smaller \
+                 requests",
+                self.elements_max
             );
             return Err(refusal(Reason::TooLarge, message));
         }
@@ -179,14 +186,10 @@ impl Object {
     fn parse(mut self, request: &MessageDescriptor, memory: &Memory) -> Result<Bytes, Refusal> {
         if self.held.is_some() {
             // The text, its decoded values, and their encoding.
-            let bytes = 3 * self.text.len() + self.elements * ELEMENT_BYTES;
-            memory.hold_request(&mut self.held, bytes)?;
+            let bytes = 3 * self.text.len() + self.elements * self.element_bytes;
+            memory.hold_decoded(&mut self.held, bytes)?;
         }
-        let options = DeserializeOptions::new().deny_unknown_fields(false);
-        let parse = |text: &[u8]| {
-            let mut json = serde_json::Deserializer::from_slice(text);
-            DynamicMessage::deserialize_with_options(request.clone(), &mut json, &options)
-        };
+        let parse = |text: &[u8]| encode(request, text);
         let message = parse(if self.text == NULL { b"{}" } else { &self.text[..] })
             // A valid request stays as it is, because a password may have line breaks too.
             .or_else(|error| match remove_line_breaks(&mut self.text) {
@@ -195,12 +198,7 @@ impl Object {
             })
             // An error may quote a whole value.
             .map_err(|error| invalid(format!("invalid JSON: {:.200}", error.to_string())))?;
-        let length = message.encoded_len();
-        let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
-        framed.push(0);
-        framed.extend((length as u32).to_be_bytes());
-        message.encode_raw(&mut framed);
-        Ok(framed.into())
+        Ok([&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat().into())
     }
 }
 

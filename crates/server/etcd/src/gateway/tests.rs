@@ -15,7 +15,7 @@ use super::{
     Fact,
     call::metadata,
     page,
-    requests::{DEPTH_MAX, ELEMENTS_MAX, messages},
+    requests::{DEPTH_MAX, ELEMENTS, messages},
     responses::{PIECE_BYTES, respond},
     routes::{ROUTES, describe, rpc_at},
     transcoder::Transcoder,
@@ -129,20 +129,40 @@ async fn requests_are_read_in_all_forms_that_clients_send() {
 
 #[tokio::test]
 async fn json_is_bounded_and_counted_before_it_is_parsed() {
-    let list = |count| format!(r#"{{"success":[{}{{}}]}}"#, "{}  ,".repeat(count));
+    let list = |count| format!(r#"{{"new":[{}{{}}]}}"#, "{}  ,".repeat(count));
     let nested = |depth| format!(r#"{{"new":{}{}}}"#, "[".repeat(depth), "]".repeat(depth));
     let value = |bytes| format!(r#"{{"new":"{}"}}"#, "[".repeat(bytes));
     for (what, json, expected) in [
         ("a short list", list(100), None),
-        ("a list that the memory does not hold", list(1_000), Some(Reason::Overloaded)),
-        ("a long list", list(ELEMENTS_MAX / 2), Some(Reason::TooLarge)),
+        ("a list that the memory does not hold", list(1_000), Some(Reason::TooLarge)),
+        ("a long list", list(ELEMENTS.0 / 2), Some(Reason::TooLarge)),
         ("the most levels", nested(DEPTH_MAX - 1), None),
         ("more levels", nested(DEPTH_MAX), Some(Reason::TooLarge)),
         ("a text with brackets", value(64 << 10), None),
         ("a long text", value(128 << 10), Some(Reason::TooLarge)),
     ] {
-        assert_eq!(converted("/v3/kv/txn", &json).await.err(), expected, "{what}");
+        assert_eq!(converted("/v3/kv/put", &json).await.err(), expected, "{what}");
     }
+    assert!(converted("/v3/kv/txn", &list(1_000)).await.is_ok(), "its elements take less");
+}
+
+#[tokio::test]
+async fn the_deepest_transaction_is_converted() {
+    use pb::request_op::Request::{RequestPut, RequestTxn};
+
+    let around = |request| pb::TxnRequest {
+        compare: vec![pb::Compare { key: "a".into(), ..Default::default() }],
+        failure: vec![pb::RequestOp { request: Some(request) }],
+        ..Default::default()
+    };
+    let text =
+        |op| format!(r#"{{"failure":[{{{op}}}],"success":null,"compare":[{{"key":"YQ=="}}]}}"#);
+    let mut txn = around(RequestPut(pb::PutRequest::default()));
+    let mut json = text(r#""request_put":{},"request_txn":null"#.to_owned());
+    for name in ["request_txn", "requestTxn"].into_iter().cycle().take(127) {
+        (txn, json) = (around(RequestTxn(txn)), text(format!(r#""{name}":{json}"#)));
+    }
+    assert_eq!(converted("/v3/kv/txn", &json).await, Ok(framed(&[txn])));
 }
 
 /// A message with all fields, and two elements in each list. Of a oneof it has the field that `variant`

@@ -14,8 +14,9 @@ use quorate_api::{RangeStream, only_reads};
 use quorate_etcd_proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
 use quorate_proto::kv::v1::{CompactRequest, WholeRange};
 
-/// etcd limits the log entry of a write to 1.5 MiB. 17 bytes of that surround the request.
-const WRITE_BYTES_MAX: usize = (3 << 19) - 17;
+/// etcd limits the log entry of a write to 1.5 MiB. 15 to 18 bytes of that surround the request,
+/// depending on the id of the member.
+const WRITE_BYTES_MAX: usize = (3 << 19) - 15;
 
 #[tonic::async_trait]
 impl Kv for Translator {
@@ -87,8 +88,11 @@ impl Kv for Translator {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let (call, request) = parts(request);
         let request = convert::deletion(request)?;
-        let done = self.api.change_retried(request, call).await.map_err(refused)?;
-        Ok(Response::new(convert::deletion_response(done, |at| self.header(at))))
+        let execute = |op, call| self.api.execute_retried(op, call);
+        let done = self.api.change_ranges(request, call, encoded_size, execute).await;
+        let translator = self.clone();
+        let convert = move |done| convert::deletion_response(done, |at| translator.header(at));
+        Ok(respond(done.map_err(refused)?, convert))
     }
 
     async fn txn(
@@ -99,14 +103,15 @@ impl Kv for Translator {
         let size = if is_read_only(&request) { Ok(()) } else { check_size(&request) };
         let request = convert::txn(request)?;
         size?;
-        if only_reads(&request) {
-            let read = Box::pin(self.api.read_ranges(request, call, encoded_size)).await;
-            let translator = self.clone();
-            let convert = move |read| convert::txn_response(read, |at| translator.header(at));
-            return Ok(respond(read.map_err(refused)?, convert));
-        }
-        let done = self.api.change_retried(request, call).await.map_err(refused)?;
-        Ok(Response::new(convert::txn_response(done, |at| self.header(at))))
+        let done = if only_reads(&request) {
+            Box::pin(self.api.read_ranges(request, call, encoded_size)).await
+        } else {
+            let execute = |op, call| self.api.execute_retried(op, call);
+            self.api.change_ranges(request, call, encoded_size, execute).await
+        };
+        let translator = self.clone();
+        let convert = move |done| convert::txn_response(done, |at| translator.header(at));
+        Ok(respond(done.map_err(refused)?, convert))
     }
 
     async fn compact(

@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     convert::{signed, unsigned},
+    services::ranges::{listed_size, respond},
     status::{LEASE_NOT_FOUND, TTL_TOO_LARGE, status},
     translator::{Responses, Translator, broken, parts, streamed},
 };
@@ -80,9 +81,10 @@ impl Lease for Translator {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let (call, pb::LeaseTimeToLiveRequest { id, keys }) = parts(request);
-        let lease = self.api.lease_time(id, keys, &call).await.map_err(status)?;
+        let lease =
+            self.api.lease_time(id, keys.then_some(listed_size), call).await.map_err(status)?;
         let header = self.current_header();
-        Ok(Response::new(match lease {
+        Ok(respond(lease, move |lease| match lease {
             Some(lease) => pb::LeaseTimeToLiveResponse {
                 header,
                 id,

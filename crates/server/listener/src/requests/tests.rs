@@ -45,6 +45,7 @@ impl Node {
         }
         let reporters = Reporters {
             metrics: metrics.clone(),
+            exceeded: ExceededLog::default(),
             slow: SlowLog::new(Duration::ZERO),
             spans: Spans::default(),
             activity: Arc::default(),

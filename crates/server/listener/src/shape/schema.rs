@@ -8,8 +8,12 @@ use prost_types::{
     field_descriptor_proto::{Label, Type},
 };
 
-/// The most elements of a list in one request, summed over all messages that have that list.
-const ELEMENTS_MAX: usize = 2_048;
+/// The most elements of a list in one request, summed over all messages that have that list. For the
+/// lists of transactions it is the limit in each message, and the memory of the connection bounds the sum.
+pub(super) const ELEMENTS_MAX: usize = 2_048;
+
+/// The start of the names of those lists. Their numbers are 1 to 3.
+const NESTED_LISTS: [&str; 2] = ["quorate.kv.v1.TxnRequest.", "etcdserverpb.TxnRequest."];
 
 /// The lists that may be longer, by the start of their names.
 pub(super) const LONG_LISTS: [(&str, usize); 5] = [
@@ -34,6 +38,8 @@ pub(super) struct Field {
     pub(super) content: Content,
     /// `None` unless the field is a list or a map.
     pub(super) elements_max: Option<usize>,
+    /// Its position among the lists of a transaction, if it is one.
+    pub(super) nested_list: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -138,7 +144,10 @@ impl Schema {
             let name = format!("{}.{}", &name[1..], field.name());
             let long = LONG_LISTS.iter().find(|(start, _)| name.starts_with(start));
             let max = long.map_or(ELEMENTS_MAX, |(_, max)| *max);
+            let is_list = field.label() == Label::Repeated;
+            let is_nested = is_list && NESTED_LISTS.iter().any(|start| name.starts_with(start));
             Field {
+                nested_list: is_nested.then(|| field.number().unsigned_abs() as usize - 1),
                 number: field.number().unsigned_abs().into(),
                 name,
                 content: match field.r#type() {
@@ -149,7 +158,7 @@ impl Schema {
                     Type::Bytes => Content::Bytes,
                     _ => Content::Number,
                 },
-                elements_max: (field.label() == Label::Repeated).then_some(max),
+                elements_max: is_list.then_some(max),
             }
         };
         let shape = Shape(messages[name].field.iter().map(field).collect());

@@ -122,8 +122,12 @@ fn nested_transactions_are_bounded_in_depth_and_counted_over_all_levels() {
     let deeper = nested(DEPTH_MAX / 2 + 1, 0);
     assert!(deeper.len() < UNSCANNED_BYTES_MAX);
     assert_eq!(refusal_of(TXN, &deeper), Some(Reason::TooLarge));
-    assert_eq!(refusal_of(TXN, &nested(16, 128)), None);
-    assert_eq!(refusal_of(TXN, &nested(16, 129)), Some(Reason::TooLarge));
+    assert!(TxnRequest::decode(&nested(DEPTH_MAX, 0)[..]).is_err(), "the decoder has a limit too");
+    for (comparisons, counted) in [(127, 0), (128, 16 * 128 + 15)] {
+        let mut scanner = scanner(TXN);
+        scanner.read(&framed(&nested(16, comparisons)), 1 << 20).unwrap();
+        assert_eq!(scanner.element_bytes(), counted * ELEMENT_BYTES);
+    }
 }
 
 #[test]

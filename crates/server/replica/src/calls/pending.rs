@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::calls::{Reply, capacity::Reserved};
 use quorate_proto::command::v1::Outcome;
+use quorate_state_machine::View;
 use quorate_types::{Instant, lock};
 
 /// The number of tables for calls, so that services and applier rarely need the same lock.
@@ -18,8 +19,8 @@ const SHARDS: usize = 16;
 /// The result of a call.
 #[derive(Debug)]
 pub(crate) enum CallResult {
-    /// The outcome of a proposal, applied by this node.
-    Outcome(Outcome),
+    /// The outcome of a proposal, applied by this node. An outline has the state after its entry.
+    Outcome(Outcome, Option<View>),
     /// Any other response.
     Reply(Reply),
 }

@@ -118,7 +118,7 @@ impl Future for Proposal {
             Ok((settled, _)) => {
                 self.settled = true;
                 match settled {
-                    CallResult::Outcome(outcome) => Ok(outcome),
+                    CallResult::Outcome(outcome, _) => Ok(outcome),
                     CallResult::Reply(reply) => Err(refused(reply)),
                 }
             }

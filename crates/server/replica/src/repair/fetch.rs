@@ -76,7 +76,7 @@ impl Fetch {
             if !unread.is_empty() && source.ask_at <= now {
                 source.ask_at = now.after(2 * PAGE_TIMEOUT);
                 self.awaited = Some((server, now.after(PAGE_TIMEOUT)));
-                let ranges = unread.iter().take(RANGES_MAX).map(ranges::to_wire).collect();
+                let ranges = ranges::first_to_wire(&unread, RANGES_MAX);
                 jobs.send(
                     server,
                     Content::Fetch(wire::Fetch { index: self.index.value(), ranges }),

@@ -378,7 +378,7 @@ impl Repair {
             damaged: self.is_damaged(),
             stuck: self.is_stuck(),
             outvoted: self.is_outvoted,
-            unrepaired: self.unrepaired().iter().take(REPORTED_MAX).map(ranges::to_wire).collect(),
+            unrepaired: ranges::first_to_wire(self.unrepaired(), REPORTED_MAX),
             retained: self.retention.retained.iter().map(|index| index.value()).collect(),
             candidates: self.retention.candidates().map(LogIndex::value).collect(),
         }

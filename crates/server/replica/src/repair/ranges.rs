@@ -3,8 +3,22 @@
 use quorate_proto::raft::v1::repair_request::Range;
 use quorate_types::KeyRange;
 
+/// A list in a message ends with the range that reaches this size.
+const LISTED_BYTES: usize = 256 << 10;
+
 pub(super) fn to_wire(range: &KeyRange) -> Range {
     Range { start: range.start.clone(), end: range.end.clone().unwrap_or_default() }
+}
+
+/// The first ranges, as far as one message takes them: at most `count_max`, and fewer with long keys.
+pub(super) fn first_to_wire(ranges: &[KeyRange], count_max: usize) -> Vec<Range> {
+    let mut bytes = 0;
+    let fits = |range: &Range| {
+        let has_space = bytes < LISTED_BYTES;
+        bytes += range.start.len() + range.end.len();
+        has_space
+    };
+    ranges.iter().take(count_max).map(to_wire).take_while(fits).collect()
 }
 
 pub(super) fn from_wire(range: &Range) -> KeyRange {

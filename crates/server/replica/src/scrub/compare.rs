@@ -34,14 +34,17 @@ pub(super) fn first_difference(blocks: &Blocks) -> Vec<StateDifference> {
     Vec::new()
 }
 
+/// How much of a key a message shows, in bytes.
+const SHOWN_BYTES_MAX: usize = 1_024;
+
 fn difference(node: NodeId, row: &ScrubbedRow, outvoted: bool) -> StateDifference {
     let ScrubbedRow { row, revision, key, position, .. } = row.clone();
     let place = if position > 0 {
         format!("the event at position {position}")
     } else if key.is_empty() {
-        format!("internal row \"{}\"", row.escape_ascii())
+        format!("internal row \"{}\"", row[..row.len().min(SHOWN_BYTES_MAX)].escape_ascii())
     } else {
-        format!("key \"{}\"", key.escape_ascii())
+        format!("key \"{}\"", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
     };
     let advice = if outvoted {
         format!(

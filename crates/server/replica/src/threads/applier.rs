@@ -19,7 +19,7 @@ use crate::{
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_state_machine::{
-    ApplyError, ApplyFailure, Head, Machine, MachineConfig, SnapshotError, View,
+    ApplyError, ApplyFailure, Head, Machine, MachineConfig, SnapshotError, View, is_outline,
 };
 use quorate_storage::{LOST_MEMBER, Step, reached, with_advice};
 use quorate_store::StoreError;
@@ -343,7 +343,9 @@ struct PendingCallers<'a> {
 
 impl Callers for PendingCallers<'_> {
     fn settle(&mut self, sequence: u64, outcome: Outcome) -> bool {
-        self.shared.pending.settle(sequence, CallResult::Outcome(outcome), self.marks)
+        // The next entry may compact the keys of an outline.
+        let view = is_outline(&outcome).then(|| self.shared.view());
+        self.shared.pending.settle(sequence, CallResult::Outcome(outcome, view), self.marks)
     }
 
     fn park(&mut self, sequence: u64) {

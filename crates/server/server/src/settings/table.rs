@@ -77,6 +77,15 @@ settings! {
     /// 0 to 24 h.
     #[serde(deserialize_with = "duration_text")]
     etcd_leaderless_timeout: Duration = "1m", duration();
+    /// How long the token of a login with a password is valid, or its connection may leave it unused.
+    ///
+    /// 1 s to 24 h.
+    #[serde(deserialize_with = "duration_text")]
+    etcd_token_ttl: Duration = "5m", duration();
+    /// Iterations of PBKDF2-HMAC-SHA-512 for new passwords; use the same on all nodes.
+    ///
+    /// 1,000 to 10,000,000. Lower it only in tests.
+    etcd_password_iterations: u32 = "220000", value("N");
     /// Address to serve Kafka's protocol on.
     ///
     /// It has the certificates and the limits of the listener for clients.
@@ -232,6 +241,11 @@ settings! {
     /// At least 64 MiB.
     #[serde(deserialize_with = "bytes_text")]
     buffer_memory: u64 = "256MiB", bytes();
+    /// How long a client may take to read a large range, which keeps a view of the state.
+    ///
+    /// 100 ms to 1 h.
+    #[serde(deserialize_with = "duration_text")]
+    view_timeout: Duration = "1m", duration();
     /// Maximum number of SQL statements that clients run at the same time.
     ///
     /// At least 1.

@@ -201,6 +201,12 @@ impl Config {
         if self.etcd_leaderless_timeout > longest {
             return refuse("--etcd-leaderless-timeout", "must be at most 24h");
         }
+        if !(Duration::from_secs(1)..=longest).contains(&self.etcd_token_ttl) {
+            return refuse("--etcd-token-ttl", "must be between 1s and 24h");
+        }
+        if !(1_000..=10_000_000).contains(&self.etcd_password_iterations) {
+            return refuse("--etcd-password-iterations", "must be between 1000 and 10000000");
+        }
         if self.retained_log_bytes < 1 << 20 {
             return refuse("--retained-log-bytes", "must be at least 1 MiB (1048576)");
         }
@@ -297,12 +303,17 @@ impl Config {
             Ok(bytes) if (64 << 20..=1 << 40).contains(&self.buffer_memory) => bytes,
             _ => return refuse("--buffer-memory", "must be between 64 MiB and 1024 GiB"),
         };
+        let view_timeout = self.view_timeout;
+        if !(Duration::from_millis(100)..=Duration::from_secs(3_600)).contains(&view_timeout) {
+            return refuse("--view-timeout", "must be between 100ms and 1h");
+        }
         Ok(Limits {
             calls_max,
             waits_max,
             streams_max,
             message_bytes_max,
             buffer_bytes_max,
+            view_timeout,
             overload_control,
         })
     }

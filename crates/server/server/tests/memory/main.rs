@@ -33,6 +33,10 @@ const FIXED_BYTES: usize = 16 << 20;
 const DOCUMENT_BYTES: usize = 112 << 20;
 /// The same for the deletion of 4 MiB of keys, which writes each key several times.
 const DELETED_BYTES: usize = 48 << 20;
+/// The same for the 32 values of 1 MiB that a transaction keeps, and so writes again.
+const KEPT_BYTES: usize = 3 * (32 << 20);
+/// The same for the put of the longest key, which several rows and their segments repeat.
+const LONGEST_KEY_BYTES: usize = 16 << 20;
 /// The same for the services of an xDS stream, and for the attributes of a batch of CloudEvents.
 const PARTS_BYTES: usize = 16 << 20;
 /// The most that a response counts if it is sent in parts: one value.
@@ -132,13 +136,21 @@ impl Node {
             "config/Publish" | "flagd/Fetch" | "http/Spring" => DOCUMENT_BYTES,
             "xds/Services" | "http/Attributes" => PARTS_BYTES,
             "etcd/LeaseRevoke" | "kv/DeleteRange" if LONG_KEYS.contains(&what) => DELETED_BYTES,
+            // The deletion is carried out while this watch waits.
+            "etcd/Watch" if what.contains("logical/") => DELETED_BYTES,
+            "etcd/Put" | "json/Put" if what.contains("<k*1500000>") => LONGEST_KEY_BYTES,
+            "kv/Txn" if what.contains("keep_value") => KEPT_BYTES,
             _ => 0,
         };
         // These are encoded while they are sent.
-        let is_in_parts = matches!(
-            rpc.name.split_once('/'),
-            Some(("etcd" | "json", "Range" | "RangeStream" | "Txn"))
-        );
+        let is_in_parts = match rpc.name.split_once('/') {
+            Some(("kv", "Range")) => what.contains("whole"),
+            Some(("kv" | "etcd" | "json", "DeleteRange" | "Txn")) => true,
+            Some(("etcd" | "json", method)) => {
+                matches!(method, "Range" | "RangeStream" | "Watch" | "LeaseTimeToLive")
+            }
+            _ => false,
+        };
         let response = if is_in_parts { response.min(PART_BYTES) } else { response };
         if peak > MULTIPLE * (message.len() + response) + FIXED_BYTES + extra {
             self.faults.push(report);
@@ -163,6 +175,9 @@ impl Node {
         let head = head.header("content-type", content_type);
         let (listener, head) = match rpc.area() {
             "raft" => (&self.peer, head),
+            "etcd" | "json" if rpc.path.to_lowercase().contains("auth/") => {
+                (&self.etcd, head.header("authorization", TOKEN))
+            }
             "etcd" | "json" => (&self.etcd, head),
             "auth" => (&self.client, head.header("authorization", format!("Bearer {TOKEN}"))),
             _ => (&self.client, head),
@@ -311,6 +326,7 @@ async fn start() -> Node {
         bootstrap: true,
         initial_cluster: "1=127.0.0.1:1".to_owned(),
         lab: true,
+        etcd_password_iterations: 1_000,
         ..Config::default()
     };
     let server = Server::start(config.validate().expect("it is valid")).await.expect("it starts");

@@ -1,5 +1,6 @@
 //! The commands and reads of users, roles and namespaces (decision 37).
 
+mod accounts;
 mod admin;
 mod bindings;
 pub(crate) mod counting;

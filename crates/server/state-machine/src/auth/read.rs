@@ -3,13 +3,16 @@
 use prost::Message;
 
 use crate::{
-    auth::{admin::not_found, roles::check_wanted},
+    auth::{
+        admin::{check_name, not_found},
+        roles::check_wanted,
+    },
     core::{
         Error, Fields, Key, Names, RequiredAccess, Rights, Table, View, decode, invalid,
         miscounted,
         rows::page::{page_size, page_start},
         tenant::{
-            rows::{NamespaceRow, UserRow, load_role},
+            rows::{NamespaceRow, UserRow, common_names_id, load_role},
             subject::{IssuerRow, bindings_key, issuer_key},
         },
         text,
@@ -19,7 +22,7 @@ use quorate_proto::auth::v1::{
     Access, CanRequest, CanResponse, Grant, Kind, ListBindingsRequest, ListBindingsResponse,
     ListIssuersRequest, ListIssuersResponse, ListNamespacesRequest, ListNamespacesResponse,
     ListRolesRequest, ListRolesResponse, ListUsersRequest, ListUsersResponse, Mode, Namespace,
-    StatusResponse, Subject, User,
+    Role, StatusResponse, Subject, User,
 };
 use quorate_store::{Row, StoreError};
 use quorate_types::LogTime;
@@ -44,6 +47,7 @@ impl View {
             user: known.map(|rights| self.user_of(rights)).transpose()?.flatten(),
             subject,
             namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
+            common_names: known.is_some() && common_names_id(self.reader().as_ref())?.is_some(),
         })
     }
 
@@ -107,6 +111,39 @@ impl View {
         Ok(ListRolesResponse { roles, next_page_token })
     }
 
+    /// The roles of one user.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of an unknown user.
+    pub fn roles_of(&self, user: &str) -> Result<Vec<String>, Error> {
+        check_name("user", user)?;
+        let row = UserRow::named(self.reader().as_ref(), user)?;
+        Ok(row.ok_or_else(|| not_found("user", user))?.roles)
+    }
+
+    /// One role.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of an unknown role.
+    pub fn role(&self, name: &str) -> Result<Role, Error> {
+        check_name("role", name)?;
+        Ok(load_role(self.reader().as_ref(), name)?.ok_or_else(|| not_found("role", name))?)
+    }
+
+    /// The names of all users that the viewer manages.
+    pub fn user_names(&self) -> Result<Vec<String>, StoreError> {
+        self.managed_names(Table::UserName)
+    }
+
+    /// The names of all roles that the viewer manages.
+    pub fn role_names(&self) -> Result<Vec<String>, StoreError> {
+        self.managed_names(Table::Role)
+    }
+
+    fn managed_names(&self, table: Table) -> Result<Vec<String>, StoreError> {
+        self.managed(table, "", "").map(|row| text(Fields::of_key(&row?.0).rest())).collect()
+    }
+
     /// `auth.v1.AuthService/ListNamespaces`.
     pub fn namespaces(
         &self,
@@ -158,11 +195,13 @@ impl View {
         Ok(ListBindingsResponse { bindings, next_page_token })
     }
 
-    /// The rows of the users or roles that the viewer manages, in any mode.
+    /// The rows of the users or roles that the viewer manages, in any mode. Before the first
+    /// administrator, these are all.
     fn managed(&self, table: Table, prefix: &str, after: &str) -> quorate_store::Rows<'_> {
         let range = Key::of(table).raw(prefix.as_bytes()).prefix();
         let start = page_start(range.start, &Key::of(table).raw(after.as_bytes()));
-        let names = self.viewer().and_then(|rights| rights.set(Access::Admin, Kind::Cluster));
+        let viewer = self.viewer().filter(|rights| rights.head.version != 0);
+        let names = viewer.and_then(|rights| rights.set(Access::Admin, Kind::Cluster));
         self.scan_names(names, Key::of(table), start, range.end)
     }
 }

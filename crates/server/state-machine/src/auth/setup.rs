@@ -6,12 +6,14 @@ use crate::{
     auth::{
         admin::{changed, require_in_any_mode},
         roles,
-        users::{TOKENS_MAX, add_token, check_secret, new_user, read_ttl, store},
+        users::{TOKENS_MAX, add_token, check_secret, new_user, next_id, read_ttl, store},
     },
     core::{
-        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, WriteBuffer, done, invalid,
-        tenant::rows::{ADMIN, UserRow, load_role, recovered_key},
+        CHECKED, Command, Disk, Error, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, Table, WriteBuffer, decode, done, invalid,
+        tenant::rows::{
+            ADMIN, UserRow, common_names_id, common_names_key, load_role, recovered_key, user_key,
+        },
     },
 };
 use quorate_proto::{
@@ -20,7 +22,7 @@ use quorate_proto::{
         SetModeResponse, Token,
     },
     command::v1::{
-        Done, Origin, Outcome, Reason, RecoverAdmin, Refusal, outcome::Result as Answer,
+        Actor, Done, Origin, Outcome, Reason, RecoverAdmin, Refusal, outcome::Result as Answer,
     },
     refusal,
 };
@@ -29,19 +31,40 @@ use quorate_types::Duration;
 
 const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
 
+/// Creates the role `admin` if it is missing.
+pub(super) fn provide_admin_role(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
+    if load_role(buffer, ADMIN)?.is_none() {
+        roles::create(buffer, ADMIN, &[Grant::on_prefix(Access::Admin, Kind::Cluster, "")])?;
+    }
+    Ok(())
+}
+
+/// The users that etcd's calls have created before the first administrator.
+pub(super) fn early_users(buffer: &WriteBuffer<'_>) -> Result<Vec<UserRow>, StoreError> {
+    if buffer.head.auth.version != 0 || buffer.counters.users == 0 {
+        return Ok(Vec::new());
+    }
+    buffer.scan_prefix(Key::of(Table::User)).map(|row| decode(row?.1)).collect()
+}
+
 /// Gives the user `admin` a token, and creates what is missing for that.
 fn admit_administrator(
     buffer: &mut WriteBuffer<'_>,
     secret: Option<&Secret>,
     token_options: (Duration, &str),
 ) -> Result<Option<Token>, Error> {
-    if load_role(buffer, ADMIN)?.is_none() {
-        let everything = Grant::on_prefix(Access::Admin, Kind::Cluster, "");
-        roles::create(buffer, ADMIN, &[everything])?;
-        buffer.head.auth.mode = Mode::Off;
+    // Any caller may have chosen these passwords.
+    for user in early_users(buffer)? {
+        buffer.save(user_key(user.id), &UserRow { password: None, ..user });
     }
+    provide_admin_role(buffer)?;
+    buffer.head.auth.mode = buffer.head.auth.mode.max(Mode::Off);
     let old = UserRow::named(buffer, ADMIN)?;
     let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
+    // A script for etcd may have given this name to an ordinary user.
+    if !user.roles.iter().any(|role| role == ADMIN) {
+        user.password = None;
+    }
     // The limits of the user `admin` must not block a recovery of access.
     user.roles = vec![ADMIN.to_owned()];
     let tokens = user.credentials.iter().filter(|credential| credential.secret.is_some()).count();
@@ -104,6 +127,11 @@ impl Command for InitRequest {
                            auth recover` on a node";
             return Err(refusal(Reason::AuthObjectExists, message).into());
         }
+        if buffer.rights.is_some() && buffer.counters.users > 0 {
+            let message = "etcd's calls have created users in this cluster: finish with `etcdctl auth \
+                           enable`, or delete them with `etcdctl user delete`";
+            return Err(refusal(Reason::AuthObjectExists, message).into());
+        }
         let token_options = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
         let token = admit_administrator(buffer, self.secret.as_ref(), token_options)?;
         buffer.head.auth.mode = self.mode().max(Mode::Off);
@@ -162,18 +190,32 @@ impl Command for SetModeRequest {
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        vec![Record::new("SetAuthMode", self.mode().word(), "")]
+        let mode = Some(self.mode()).filter(|mode| *mode != Mode::Unspecified);
+        let mode = mode.map(|mode| Record::new("SetAuthMode", mode.word(), ""));
+        let switch = self.common_names.map(|is_on| if is_on { "on" } else { "off" });
+        mode.into_iter().chain(switch.map(|word| Record::new("SetCommonNames", word, ""))).collect()
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        match self.mode() {
-            Mode::Unspecified => Err(invalid("`mode` must be off, observe or enforce")),
-            Mode::Off | Mode::Observe | Mode::Enforce => Ok(()),
+        if self.mode() == Mode::Unspecified && self.common_names.is_none() {
+            return Err(invalid("`mode` must be off, observe or enforce"));
         }
+        Ok(())
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let previous = core::mem::replace(&mut buffer.head.auth.mode, self.mode());
+        let previous = buffer.head.auth.mode;
+        if self.mode() != Mode::Unspecified {
+            buffer.head.auth.mode = self.mode();
+        }
+        match self.common_names.filter(|_| buffer.has_level(2)) {
+            Some(true) if common_names_id(buffer)?.is_none() => {
+                let credential_id = next_id(buffer);
+                buffer.save(common_names_key(), &Actor { user_id: 0, credential_id });
+            }
+            Some(false) => buffer.delete(common_names_key()),
+            Some(true) | None => {}
+        }
         changed(buffer, SetModeResponse { previous: previous.into() })
     }
 }

@@ -1,5 +1,6 @@
 //! Permissions, quotas and the audit log in the state machine. The simulator searches further.
 
+mod accounts;
 mod features;
 mod freeing;
 mod quotas;

@@ -25,6 +25,7 @@ use crate::{
     event::audit::NODE,
 };
 use quorate_proto::{
+    COMMON_NAME_PREFIX,
     auth::v1::{
         CreateTokenRequest, CreateTokenResponse, CreateUserRequest, CreateUserResponse,
         DeleteUserRequest, DeleteUserResponse, RevokeTokenRequest, RevokeTokenResponse, Secret,
@@ -48,6 +49,9 @@ const LABEL_BYTES_MAX: usize = 128;
 /// How long a token is valid: by default, at most, and if it comes from a node's disk.
 const TOKEN_TTL: Duration = Duration::from_secs(90 * 86_400);
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(3_653 * 86_400);
+
+/// Stands for a password among the changes in an audit event. No role or identity has this form.
+pub(super) const PASSWORD: &str = "(password)";
 
 pub(super) fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
     let Some(Secret { sha256, scram }) = secret.filter(|secret| secret.sha256.len() == 32) else {
@@ -82,23 +86,38 @@ fn check_parts(roles: &[String], identities: &[String]) -> Result<(), Refusal> {
     roles.iter().try_for_each(|role| check_name("role", role))?;
     identities.iter().try_for_each(|identity| {
         check_text("identities", identity, 1, IDENTITY_BYTES_MAX)?;
-        let is_dns = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
-        let is_uri = identity.contains(':') && identity.bytes().all(|byte| byte.is_ascii_graphic());
-        if is_uri || identity.bytes().all(is_dns) {
-            return Ok(());
+        match identity.strip_prefix(COMMON_NAME_PREFIX) {
+            Some(name) if !name.is_empty() => Ok(()),
+            _ => check_alternative_name(identity),
         }
-        Err(invalid(format!(
-            "identity {identity:?} must be a URI, or a DNS name in lower case without a wildcard"
-        )))
     })
 }
 
-fn next_id(buffer: &mut WriteBuffer<'_>) -> u64 {
+fn check_alternative_name(identity: &str) -> Result<(), Refusal> {
+    let is_dns = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
+    let is_uri = identity.contains(':') && identity.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_uri || identity.bytes().all(is_dns) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "identity {identity:?} must be a URI, or a DNS name in lower case without a wildcard"
+    )))
+}
+
+/// Level 1 has no common names.
+fn check_level(buffer: &WriteBuffer<'_>, identities: &[String]) -> Result<(), Refusal> {
+    if buffer.has_level(2) {
+        return Ok(());
+    }
+    identities.iter().try_for_each(|identity| check_alternative_name(identity))
+}
+
+pub(super) fn next_id(buffer: &mut WriteBuffer<'_>) -> u64 {
     buffer.counters.auth_id += 1;
     buffer.counters.auth_id
 }
 
-fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<UserRow, Error> {
+pub(super) fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<UserRow, Error> {
     Ok(UserRow::named(buffer, name)?.ok_or_else(|| not_found("user", name))?)
 }
 
@@ -155,7 +174,7 @@ pub(super) fn store(
     if let Some(new) = new {
         insert(buffer, new)?;
     }
-    if loses_administrator && !has_administrator(buffer)? {
+    if loses_administrator && buffer.head.auth.version != 0 && !has_administrator(buffer)? {
         plant!(LastAdministratorRemoved => return Ok(()));
         let message = "no user with the role \"admin\" and a valid credential would remain: give \
                        one a token first";
@@ -197,7 +216,8 @@ fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Result<(), Error> {
 
 fn is_administrator(buffer: &WriteBuffer<'_>, user: &UserRow) -> bool {
     user.roles.iter().any(|role| role == ADMIN)
-        && user.credentials.iter().any(|credential| credential.is_valid(buffer.now))
+        && (user.password.is_some()
+            || user.credentials.iter().any(|credential| credential.is_valid(buffer.now)))
 }
 
 fn has_administrator(buffer: &WriteBuffer<'_>) -> Result<bool, StoreError> {
@@ -254,6 +274,7 @@ impl Command for CreateUserRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        check_level(buffer, &self.identities)?;
         if UserRow::named(buffer, &self.name)?.is_some() {
             return Err(exists("user", &self.name).into());
         }
@@ -293,11 +314,9 @@ impl Command for UpdateUserRequest {
 
     fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         let added = [&self.add_roles, &self.add_identities];
-        vec![Record::new(
-            "UpdateUser",
-            &self.name,
-            changes_detail(buffer, &added, &[&self.remove_roles, &self.remove_identities]),
-        )]
+        let password = Vec::from_iter(self.remove_password.then(|| PASSWORD.to_owned()));
+        let removed = [&self.remove_roles, &self.remove_identities, &password];
+        vec![Record::new("UpdateUser", &self.name, changes_detail(buffer, &added, &removed))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -307,6 +326,8 @@ impl Command for UpdateUserRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        check_level(buffer, &self.add_identities)?;
+        check_level(buffer, &self.remove_identities)?;
         let old = find(buffer, &self.name)?;
         let has = old.describe(Duration::ZERO);
         let role = self.remove_roles.iter().find(|role| !has.roles.contains(role));
@@ -324,6 +345,7 @@ impl Command for UpdateUserRequest {
         user.credentials.retain(|credential| {
             credential.secret.is_some() || !self.remove_identities.contains(&credential.text)
         });
+        user.password.take_if(|_| self.remove_password);
         add_parts(buffer, &mut user, &self.add_roles, &self.add_identities);
         store(buffer, Some(&old), Some(&user))?;
         admit_roles(buffer, &self.add_roles)?;

@@ -16,8 +16,8 @@ use quorate_types::plant;
 /// The maximum number of bytes of keys and names that an entry releases.
 const RELEASED_BYTES_MAX: usize = 1 << 20;
 
-/// The most memory for the results of a write of keys, and for the values that it keeps, in bytes.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+/// How many times larger than its encoding a result of small keys is in memory, approximately.
+const RESULT_MEMORY_FACTOR: usize = 4;
 
 /// The remaining budget of a command.
 #[derive(Clone, Copy, Debug)]
@@ -27,13 +27,39 @@ pub(crate) struct Budget {
     bytes: u64,
     /// For a write of keys from level 2 on: how much more its own entry may delete.
     direct: Option<Limits>,
-    /// The bytes of such a write's results.
-    kept: usize,
+    /// What a pending deletion counts for such a write.
+    keys_per_pending: u64,
+    /// The memory of its result, in bytes.
+    returned: usize,
+    result: ResultForm,
+    /// The most encoded bytes of that result. It may take [`RESULT_MEMORY_FACTOR`] times as much memory.
+    result_max: usize,
+}
+
+/// How a write of keys returns keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ResultForm {
+    /// In its outcome, or it is refused.
+    Whole,
+    /// In its outcome, as long as they fit.
+    WholeSoFar,
+    /// They do not fit, so the outcome is an outline (`kv/outline.rs`).
+    Outline,
 }
 
 impl Budget {
     pub(crate) const fn new(limits: Limits) -> Self {
-        Self { limits, keys: 0, bytes: 0, direct: None, kept: 0 }
+        let (result, result_max) = (ResultForm::Whole, RESULT_BYTES_MAX);
+        Self {
+            limits,
+            keys: 0,
+            bytes: 0,
+            direct: None,
+            keys_per_pending: 0,
+            returned: 0,
+            result,
+            result_max,
+        }
     }
 
     /// The budget of a write of keys, whose deletions beyond `direct` are logical (decision 63).
@@ -55,24 +81,70 @@ impl Budget {
         Some(self)
     }
 
-    /// Counts a part of the result. A large budget no longer bounds these, so it refuses early.
-    pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Refusal> {
-        self.kept += bytes;
-        self.check_kept(self.kept)
+    /// The budget of a wide transaction: its own entry may delete as much as `direct` allows, and each
+    /// pending deletion counts as so many keys, because each operation reads them all.
+    pub(crate) const fn widen(&mut self, direct: Limits, keys_per_pending: u64) {
+        (self.direct, self.keys_per_pending) = (Some(direct), keys_per_pending);
     }
 
-    /// Refuses a large write that holds so many bytes for its result.
-    pub(crate) fn check_kept(&self, bytes: usize) -> Result<(), Refusal> {
-        if !self.is_large() || bytes <= KEPT_BYTES_MAX {
+    /// Counts pending deletions.
+    pub(crate) const fn spend_pending(&mut self, count: u64) {
+        self.keys = self.keys.saturating_add(count * self.keys_per_pending);
+    }
+
+    /// Lets a large write omit the keys of its result, instead of being refused for them, if it has
+    /// more than `result_max` bytes.
+    pub(crate) const fn allow_outline(&mut self, result_max: usize) {
+        if self.is_large() {
+            (self.result, self.result_max) = (ResultForm::WholeSoFar, result_max);
+        }
+    }
+
+    /// Whether the result has no keys.
+    pub(crate) fn is_outline(&self) -> bool {
+        self.result == ResultForm::Outline
+    }
+
+    /// Omits the keys of the result from now on; `false` if that is not allowed.
+    pub(crate) fn begin_outline(&mut self) -> bool {
+        if self.result == ResultForm::WholeSoFar {
+            self.result = ResultForm::Outline;
+        }
+        self.is_outline()
+    }
+
+    /// Whether an outcome stays as it is, instead of becoming an outline.
+    pub(crate) fn fits_outcome(&self, outcome: &impl prost::Message) -> bool {
+        match self.result {
+            ResultForm::Whole => true,
+            ResultForm::WholeSoFar => outcome.encoded_len() <= self.result_max,
+            ResultForm::Outline => false,
+        }
+    }
+
+    /// Counts the memory of keys in the result. A large budget does not bound it otherwise.
+    pub(crate) fn add_result(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let checked = self.expect_result(bytes);
+        self.returned += bytes;
+        checked
+    }
+
+    /// Begins an outline, or else refuses, if the result cannot take so much more memory.
+    pub(crate) fn expect_result(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.check_result(bytes).or_else(|full| self.begin_outline().then_some(()).ok_or(full))
+    }
+
+    /// Refuses a large write whose result cannot take so much more memory.
+    pub(crate) fn check_result(&self, bytes: usize) -> Result<(), Refusal> {
+        let limit = self.result_max * RESULT_MEMORY_FACTOR;
+        if !self.is_large() || self.returned + bytes <= limit {
             return Ok(());
         }
         let message = format!(
-            "the keys and values that the request returns or keeps need more than {KEPT_BYTES_MAX} \
-             bytes: ask for less in one request"
+            "the keys and values that the request returns need more than {limit} bytes: ask for \
+             less in one request"
         );
-        Err(refusal(Reason::TooLarge, message)
-            .with("exceeded", "result")
-            .with("limit", KEPT_BYTES_MAX))
+        Err(refusal(Reason::TooLarge, message).with("exceeded", "result").with("limit", limit))
     }
 
     /// Counts keys that are read or changed, and bytes that are read. Returns `false` once the

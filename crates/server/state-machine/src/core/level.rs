@@ -15,7 +15,7 @@ pub const FEATURE_LEVEL: u32 = 2;
 
 /// Counts the changes of [`FEATURE_LEVEL`] before its release. Data of another draft is refused, because
 /// its entries were applied differently.
-pub const LEVEL_DRAFT: u32 = 5;
+pub const LEVEL_DRAFT: u32 = 6;
 
 /// The level that every node supports.
 pub const FIRST_LEVEL: u32 = 1;
@@ -24,8 +24,8 @@ pub const FIRST_LEVEL: u32 = 1;
 /// node of a released program supports it.
 pub const TEST_LEVEL: u32 = 100;
 
-/// The deepest nesting of messages, as in prost.
-const DEPTH_MAX: usize = 100;
+/// The deepest nesting of messages. Each of the 129 levels of a transaction has two.
+const DEPTH_MAX: usize = 270;
 
 static FEATURES: LazyLock<Features> = LazyLock::new(|| {
     let test = format!("{TEST_LEVEL} field command.v1.Command 2046 test_command");

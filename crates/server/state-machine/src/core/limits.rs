@@ -8,8 +8,11 @@ use quorate_proto::{
     refusal,
 };
 
-/// The longest key, in bytes.
-pub(crate) const KEY_BYTES_MAX: usize = 8_192;
+/// The longest key at level 1, in bytes. A longer one leaves less space for its value.
+pub const KEY_BYTES_MAX: usize = 8_192;
+
+/// The longest key in a request, in bytes: the largest request that etcd receives.
+pub(crate) const NAMED_KEY_BYTES_MAX: usize = 2 << 20;
 
 /// The largest value, in bytes.
 pub(crate) const VALUE_BYTES_MAX: usize = 3 << 19;
@@ -40,11 +43,11 @@ const METADATA_ENTRIES_MAX: usize = 64;
 const METADATA_BYTES_MAX: usize = 16 * 1024;
 
 /// Checks the length of a key.
-pub(crate) fn check_key(what: &str, key: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check_key(what: &str, key: &[u8], bytes_max: usize) -> Result<(), Refusal> {
     match key.len() {
         0 => Err(invalid(format!("the {what} is empty"))),
-        bytes if bytes > KEY_BYTES_MAX => {
-            Err(invalid(format!("the {what} has {bytes} bytes; the limit is {KEY_BYTES_MAX}")))
+        bytes if bytes > bytes_max => {
+            Err(invalid(format!("the {what} has {bytes} bytes; the limit is {bytes_max}")))
         }
         _ => Ok(()),
     }
@@ -52,18 +55,26 @@ pub(crate) fn check_key(what: &str, key: &[u8]) -> Result<(), Refusal> {
 
 /// Checks the keys of a range; an empty end stands for one key.
 pub(crate) fn check_range(what: &str, start: &[u8], end: &[u8]) -> Result<(), Refusal> {
-    // The next page starts at the last key with a zero byte, also after the longest key.
-    let last = start.strip_suffix(&[0]).filter(|last| !end.is_empty() && !last.is_empty());
-    check_key(&format!("{what}'s key"), last.unwrap_or(start))?;
-    if end.is_empty() { Ok(()) } else { check_key(&format!("{what}'s end"), end) }
+    check_bounds(what, (start, end), NAMED_KEY_BYTES_MAX)
 }
 
-/// Checks the size of a value.
-pub(crate) fn check_value(value: &[u8]) -> Result<(), Refusal> {
-    if value.len() > VALUE_BYTES_MAX {
-        return Err(too_large("the value", value.len(), VALUE_BYTES_MAX));
-    }
-    Ok(())
+/// The same with another limit for each key.
+pub(crate) fn check_bounds(
+    what: &str,
+    (start, end): (&[u8], &[u8]),
+    bytes_max: usize,
+) -> Result<(), Refusal> {
+    // The next page starts at the last key with a zero byte, also after the longest key.
+    let last = start.strip_suffix(&[0]).filter(|last| !end.is_empty() && !last.is_empty());
+    check_key(&format!("{what}'s key"), last.unwrap_or(start), bytes_max)?;
+    if end.is_empty() { Ok(()) } else { check_key(&format!("{what}'s end"), end, bytes_max) }
+}
+
+/// Checks the sizes of a key and of its new value.
+pub(crate) fn check_put(key: &[u8], value: &[u8]) -> Result<(), Refusal> {
+    check_key("key", key, NAMED_KEY_BYTES_MAX)?;
+    check_size("the value", value.len(), VALUE_BYTES_MAX)?;
+    check_size("the key with its value", key.len() + value.len(), KEY_BYTES_MAX + VALUE_BYTES_MAX)
 }
 
 /// Checks a name's length and that it has no zero byte, which ends a name in rows.

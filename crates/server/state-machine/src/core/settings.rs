@@ -1,7 +1,7 @@
 //! Settings of the state machine. They influence the result of entries, so only tests and the
 //! simulator change them: every real node uses the defaults, which belong to a feature level.
 
-use crate::core::level::FEATURE_LEVEL;
+use crate::core::{level::FEATURE_LEVEL, limits::RESULT_BYTES_MAX};
 use quorate_proto::kv::v1::WriteLimits;
 use quorate_types::{Duration, LogIndex};
 
@@ -33,6 +33,8 @@ pub struct MachineConfig {
     pub retained_revisions: u64,
     /// How much work one entry may do.
     pub limits: Limits,
+    /// The result of a write of keys is an outline above this size, in bytes.
+    pub outline_above: usize,
     /// How many requests with a UUID are remembered at most.
     pub remembered_requests: u64,
     /// How many finished decisions of transactions are kept at most, besides those of namespaces.
@@ -64,6 +66,7 @@ impl Default for MachineConfig {
         Self {
             retained_revisions: RETAINED_REVISIONS,
             limits: LIMITS,
+            outline_above: RESULT_BYTES_MAX,
             remembered_requests: REMEMBERED_REQUESTS,
             kept_decisions: KEPT_DECISIONS,
             decision_window: DECISION_WINDOW,

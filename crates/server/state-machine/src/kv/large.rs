@@ -20,6 +20,7 @@ use crate::core::{
     },
     settings::{Limits, WRITE_LIMITS},
 };
+use crate::kv::extent::Extent;
 use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal, command::Op, outcome::Result as Answer},
     kv::v1::{
@@ -231,11 +232,15 @@ fn add_scans(txn: &TxnRequest, scans: &mut Vec<Scan>) {
 }
 
 /// The ranges and values that a write of keys may read, in either branch.
-pub struct Scans(Vec<Scan>);
+pub struct Scans {
+    all: Vec<Scan>,
+    /// That of the elements of a wide transaction.
+    own_work: u64,
+}
 
 impl core::fmt::Debug for Scans {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_tuple("Scans").field(&self.0.len()).finish()
+        f.debug_tuple("Scans").field(&self.all.len()).finish()
     }
 }
 
@@ -248,7 +253,8 @@ impl Scans {
             Op::DeleteRange(range) => scans.extend(scan_of(&range.key, &range.range_end, false)),
             _ => add_scans(op.txn()?, &mut scans),
         }
-        (!scans.is_empty()).then_some(Self(scans))
+        let own_work = op.txn().map_or(0, |txn| Extent::of(txn).work());
+        (!scans.is_empty() || own_work > 0).then_some(Self { all: scans, own_work })
     }
 
     /// Estimates their work in a state, in visits of the index of keys. It stops at `max`.
@@ -256,8 +262,8 @@ impl Scans {
     /// # Errors
     /// If the store cannot be read.
     pub fn work(&self, view: &View, max: u64) -> Result<u64, StoreError> {
-        let (reader, mut work) = (view.reader().as_ref(), 0);
-        for scan in self.0.iter().filter(|scan| !scan.range.is_empty()) {
+        let (reader, mut work) = (view.reader().as_ref(), self.own_work);
+        for scan in self.all.iter().filter(|scan| !scan.range.is_empty()) {
             let weight = |(_, current): (Bytes, Current)| match scan.reads_values {
                 true => VERSION_WORK + u64::from(current.bytes) / BYTES_PER_WORK,
                 false => 1,
@@ -278,7 +284,7 @@ impl Scans {
                 }
             }
         }
-        Ok(work)
+        Ok(work.min(max))
     }
 }
 

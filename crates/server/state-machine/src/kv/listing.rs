@@ -5,6 +5,7 @@
 //! other order a [`Record`] for each key within the limit.
 
 use core::{cmp::Ordering, ops::ControlFlow};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -25,7 +26,7 @@ use quorate_proto::{
     kv::v1::{KeyValue, RangeRequest, RangeResponse, WholeRange, whole_range::SortBy},
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::Revision;
+use quorate_types::{KeyRange, Revision, SessionId};
 
 /// The most memory of a page with several keys, in bytes.
 const PAGE_BYTES: usize = if cfg!(test) { 512 } else { 256 << 10 };
@@ -39,6 +40,91 @@ const SORTED_AT_ONCE_MIN: usize = if cfg!(test) { 4 } else { 1_024 };
 /// The size of a key in the caller's encoding, from the key without its value and the value's length.
 pub type EncodedSize = fn(&KeyValue, usize) -> usize;
 
+/// A range without keys.
+pub(crate) fn empty_range() -> RangeRequest {
+    // An end of one zero byte would select all keys.
+    let key = Bytes::from_static(&[1]);
+    RangeRequest { key: key.clone(), range_end: key, ..RangeRequest::default() }
+}
+
+/// A callback that answers the ranges of a request, in the order of its response.
+pub type RangeReader<'a> =
+    &'a mut dyn FnMut(&RangeRequest, Option<&EarlierWrites>) -> Result<RangeResponse, Error>;
+
+/// The writes of a transaction, each with the position of its operation.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    pub(super) puts: Vec<(Bytes, usize)>,
+    pub(super) deletions: Vec<(KeyRange, usize)>,
+}
+
+/// What a transaction has written before one of its operations. That operation sees these writes, and
+/// otherwise the revision before the transaction.
+#[derive(Clone, Debug)]
+pub struct EarlierWrites {
+    /// In the order of their keys.
+    all: Arc<Writes>,
+    /// The transaction's revision.
+    revision: u64,
+    /// The operation's position.
+    position: usize,
+}
+
+impl EarlierWrites {
+    /// Those before the first operation.
+    pub(super) fn new(mut all: Writes, revision: u64) -> Self {
+        all.puts.sort_unstable();
+        all.deletions.sort_unstable_by(|(one, _), (other, _)| one.start.cmp(&other.start));
+        Self { all: Arc::new(all), revision, position: 0 }
+    }
+
+    /// Goes on to the next operation.
+    pub(super) const fn advance(&mut self) {
+        self.position += 1;
+    }
+
+    /// As [`visit`], for a request at the revision before the transaction.
+    fn visit(
+        &self,
+        view: &View,
+        request: &RangeRequest,
+        mut add: impl FnMut(&dyn Reader, FoundKey) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let range = KeyRange::from_wire(&request.key, &request.range_end);
+        let Writes { puts, deletions } = &*self.all;
+        let puts = puts[puts.partition_point(|(key, _)| *key < range.start)..].iter();
+        let puts = puts.take_while(|(key, _)| range.contains(key));
+        let mut puts = puts.filter(|(_, at)| *at < self.position).map(|(key, _)| key).peekable();
+        let deletions = deletions.iter().filter(|(_, at)| *at < self.position);
+        let mut deletions = deletions.map(|(range, _)| range).peekable();
+        let written = |key: &Bytes| {
+            let request =
+                RangeRequest { key: key.clone(), revision: self.revision, ..Default::default() };
+            let mut version = None;
+            scan(view, &request, |_, found| Ok(version.replace(found).is_none()))?;
+            let missing = || StoreError::Corrupt(format!("revision {} lacks a put", self.revision));
+            Ok::<_, Error>(version.ok_or_else(missing)?)
+        };
+        let mut continues = true;
+        scan(view, request, |reader, found| {
+            let (key, mut is_replaced) = (found.key(), false);
+            while continues && let Some(put) = puts.next_if(|put| *put <= key) {
+                (continues, is_replaced) = (add(reader, written(put)?)?, put == key);
+            }
+            while deletions.next_if(|range| range.start <= key && !range.contains(key)).is_some() {}
+            let is_deleted = deletions.peek().is_some_and(|range| range.contains(key));
+            if continues && !is_replaced && !is_deleted {
+                continues = add(reader, found)?;
+            }
+            Ok(continues)
+        })?;
+        while continues && let Some(put) = puts.next() {
+            continues = add(view.reader().as_ref(), written(put)?)?;
+        }
+        Ok(())
+    }
+}
+
 /// What a listing needs so far, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ListingCost {
@@ -49,10 +135,13 @@ pub struct ListingCost {
 }
 
 /// The keys of a whole range at one revision, without their content.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Listing {
     /// The request, with the revision that it has read.
     request: RangeRequest,
+    writes: Option<EarlierWrites>,
+    /// The lease whose keys it lists instead, and the view of the caller.
+    lease: Option<(SessionId, View)>,
     pages: Vec<Page>,
     /// Empty in the order of the keys.
     records: Vec<Record>,
@@ -85,14 +174,14 @@ struct Record {
 }
 
 impl View {
-    /// Lists a whole range. It calls `check` whenever its cost grows, and regularly while it sorts by
+    /// Lists a whole range; without `whole`, it counts no key beyond the limit. It calls `check` whenever its cost grows, and regularly while it sorts by
     /// value. Only that sort and past versions need values.
     ///
     /// # Errors
     /// As [`View::range`], and the refusal of `check`.
     pub fn list(
         &self,
-        request: &RangeRequest,
+        (request, writes): (&RangeRequest, Option<&EarlierWrites>),
         size: EncodedSize,
         check: &mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
     ) -> Result<Listing, Error> {
@@ -100,29 +189,32 @@ impl View {
         let newest = self.head()?.kv_revision().value();
         let revision = if request.revision == 0 { newest } else { request.revision };
         let request = RangeRequest { revision, ..request.clone() };
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let mut builder = Builder {
-            view: self,
-            options: request.whole.unwrap_or_default(),
-            limit: limit.unwrap_or(usize::MAX),
-            size,
-            check,
-            filled: 0,
-            listing: Listing {
-                request: request.clone(),
-                pages: Vec::new(),
-                records: Vec::new(),
-                summary: RangeResponse { revision: newest, ..RangeResponse::default() },
-                encoded_bytes: 0,
-                cost: ListingCost::default(),
-            },
-        };
+        let mut builder = Builder::new(self, &request, size, check);
+        (builder.listing.writes, builder.listing.summary.revision) = (writes.cloned(), newest);
         if request.count_only || builder.options.sort_by() == SortBy::Unspecified {
             builder.list_by_key(&request)?;
         } else {
             builder.list_by_field(&request)?;
         }
         Ok(builder.listing)
+    }
+
+    /// Lists the keys of a lease that the viewer may read, without any other field.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal of `check`.
+    pub fn list_lease(
+        &self,
+        session: SessionId,
+        size: EncodedSize,
+        check: &mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
+    ) -> Result<Listing, Error> {
+        let mut builder = Builder::new(self, &RangeRequest::default(), size, check);
+        for key in self.lease_keys(session, &[])? {
+            let kv = KeyValue { key: key?, ..KeyValue::default() };
+            builder.append(&kv.key, size(&kv, 0), 0)?;
+        }
+        Ok(Listing { lease: Some((session, self.clone())), ..builder.listing })
     }
 }
 
@@ -145,6 +237,13 @@ impl Listing {
         let is_reversed = options.descending && self.records.is_empty();
         let page = &self.pages[if is_reversed { self.pages.len() - 1 - number } else { number }];
         let mut kvs = Vec::with_capacity(page.keys);
+        if let Some((session, of_caller)) = &self.lease {
+            let view = of_caller.clone().through(Arc::clone(view.reader()));
+            for key in view.lease_keys(*session, &page.first)?.take(page.keys) {
+                kvs.push(KeyValue { key: key?, ..KeyValue::default() });
+            }
+            return Ok(kvs);
+        }
         if let Some(records) = self.records.get(page.start..page.start + page.keys) {
             let revision = Revision::new(self.request.revision);
             read::check_revision(&view.head()?, Keyspace::User, revision)?;
@@ -156,7 +255,7 @@ impl Listing {
         }
         let takes_all = options == WholeRange { descending: is_reversed, ..WholeRange::default() };
         let rest = RangeRequest { key: page.first.clone(), ..self.request.clone() };
-        visit(view, &rest, |reader, found| {
+        visit(view, (&rest, self.writes.as_ref()), |reader, found| {
             if takes_all || selects(&options, &found.load(reader, true)?.0) {
                 kvs.push(found.load(reader, keys_only)?.0);
             }
@@ -181,7 +280,19 @@ struct Builder<'a> {
     listing: Listing,
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
+    fn new(
+        view: &'a View,
+        request: &RangeRequest,
+        size: EncodedSize,
+        check: &'a mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
+    ) -> Self {
+        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+        let listing = Listing { request: request.clone(), ..Listing::default() };
+        let (options, limit) = (request.whole.unwrap_or_default(), limit.unwrap_or(usize::MAX));
+        Self { view, options, limit, size, check, filled: 0, listing }
+    }
+
     /// The key without its value, and its encoded size; `None` if the filters omit it.
     fn select(
         &self,
@@ -218,16 +329,17 @@ impl Builder<'_> {
 
     fn list_by_key(&mut self, request: &RangeRequest) -> Result<(), Error> {
         let (view, mut skipped, mut taken) = (self.view, 0_usize, 0);
+        let writes = self.listing.writes.clone();
         // A scan only ascends, so the limit of a descending range omits its first keys.
         if self.options.descending && request.limit > 0 && !request.count_only {
-            visit(view, request, |reader, found| {
+            visit(view, (request, writes.as_ref()), |reader, found| {
                 skipped += usize::from(self.select(reader, &found)?.is_some());
                 Ok(true)
             })?;
             skipped = skipped.saturating_sub(self.limit);
             self.listing.summary.more = skipped > 0;
         }
-        visit(view, request, |reader, found| {
+        visit(view, (request, writes.as_ref()), |reader, found| {
             self.listing.summary.count += 1;
             if request.count_only || self.listing.summary.more && taken == self.limit {
                 return Ok(true);
@@ -241,13 +353,13 @@ impl Builder<'_> {
                 taken += 1;
                 self.append(&kv.key, size, 0)?;
             }
-            Ok(true)
+            Ok(request.whole.is_some() || taken < self.limit)
         })
     }
 
     fn list_by_field(&mut self, request: &RangeRequest) -> Result<(), Error> {
-        let (view, mut records) = (self.view, Vec::new());
-        visit(view, request, |reader, found| {
+        let (view, writes, mut records) = (self.view, self.listing.writes.clone(), Vec::new());
+        visit(view, (request, writes.as_ref()), |reader, found| {
             let position = u32::try_from(self.listing.summary.count).unwrap_or(u32::MAX);
             self.listing.summary.count += 1;
             let Some((kv, size)) = self.select(reader, &found)? else { return Ok(true) };
@@ -348,6 +460,17 @@ fn rank_value(value: &[u8], pivot: &[u8]) -> u64 {
 
 /// Passes the keys of a range to a closure, as long as that returns `true`.
 fn visit(
+    view: &View,
+    (request, writes): (&RangeRequest, Option<&EarlierWrites>),
+    add: impl FnMut(&dyn Reader, FoundKey) -> Result<bool, Error>,
+) -> Result<(), Error> {
+    match writes {
+        Some(writes) => writes.visit(view, request, add),
+        None => scan(view, request, add),
+    }
+}
+
+fn scan(
     view: &View,
     request: &RangeRequest,
     add: impl FnMut(&dyn Reader, FoundKey) -> Result<bool, Error>,

@@ -3,8 +3,11 @@
 pub(crate) mod audit;
 pub(crate) mod compaction;
 pub(crate) mod deletions;
+mod extent;
+pub(crate) mod first_level;
 pub(crate) mod large;
 pub(crate) mod listing;
+pub(crate) mod outline;
 pub(crate) mod put_stream;
 pub(crate) mod range;
 pub(crate) mod retention;

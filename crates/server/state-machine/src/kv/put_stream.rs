@@ -12,12 +12,8 @@ use crate::{
     core::{
         Command, Disk, Error, Key, Keyspace, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
         Require, Requirement, Requires, Retry, Table, WriteBuffer,
-        access::requirement::require_session,
-        done,
-        error::session_not_found,
-        invalid,
-        limits::{check_key, check_value},
-        request_id::Requester,
+        access::requirement::require_session, done, error::session_not_found, invalid,
+        limits::check_put, request_id::Requester,
     },
     session,
 };
@@ -80,8 +76,7 @@ struct OrderRow {
 /// # Errors
 /// The refusal of the put.
 pub fn validate_streamed_put(put: &StreamedPut) -> Result<(), Refusal> {
-    check_key("key", &put.key)?;
-    check_value(&put.value)
+    check_put(&put.key, &put.value)
 }
 
 impl Command for PutBatch {

@@ -41,7 +41,7 @@ pub(crate) fn range(
         Some(_) => {
             let limit = *budget;
             // A candidate takes several times the bytes that it has in a response.
-            whole(reader, head, request, (budget, &mut |bytes| limit.check_kept(bytes / 2)))
+            whole(reader, head, request, (budget, &mut |bytes| limit.check_result(bytes / 2)))
         }
     }
 }

@@ -4,10 +4,9 @@
 //! runs. A rejected operation undoes the whole transaction.
 
 use core::cmp::Ordering;
-use std::vec;
+use std::{collections::BTreeSet, vec};
 
 use bytes::Bytes;
-use prost::Message as _;
 
 use crate::{
     core::{
@@ -21,7 +20,13 @@ use crate::{
             read::{self, validate_range},
         },
     },
-    kv::{self, audit::range_deletions, check_held_lock, large},
+    kv::{
+        self,
+        audit::range_deletions,
+        check_held_lock,
+        extent::{self, Extent},
+        large, outline,
+    },
     lock,
 };
 use quorate_proto::{
@@ -40,11 +45,14 @@ use quorate_types::{KeyRange, Revision, plant};
 /// The maximum number of comparisons in a transaction, and of operations in each of its lists.
 const OPS_MAX: usize = 128;
 
-/// The maximum number of comparisons and operations of a transaction with all nested ones.
+/// At level 1, the maximum number of comparisons and operations of a transaction with all nested ones.
 const ELEMENTS_MAX: usize = 1_024;
 
-/// The maximum number of transactions inside each other.
+/// At level 1, the maximum number of transactions inside each other.
 const DEPTH_MAX: usize = 16;
+
+/// The maximum number of such elements from level 2 on. etcd's largest write has fewer.
+const WIDE_ELEMENTS_MAX: usize = 400_000;
 
 impl Command for TxnRequest {
     fn policy(&self) -> Policy<'_> {
@@ -81,11 +89,13 @@ impl Command for TxnRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        check_txn(self, (OPS_MAX, 1), &mut 0).map(drop)
+        check_txn(self, OPS_MAX, &mut 0).map(drop)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        done(txn(buffer, self)?)
+        large::allow(buffer);
+        buffer.budget.allow_outline(buffer.config.outline_above);
+        done(compare_and_execute(buffer, self)?)
     }
 }
 
@@ -105,7 +115,7 @@ fn check_compare(compare: &Compare) -> Result<(), Refusal> {
 /// Checks a transaction whose lists may have `ops_max` elements. Returns what either branch writes.
 fn check_txn<'a>(
     txn: &'a TxnRequest,
-    (ops_max, depth): (usize, usize),
+    ops_max: usize,
     elements: &mut usize,
 ) -> Result<Writes<'a>, Refusal> {
     let lists = [txn.compare.len(), txn.success.len(), txn.failure.len()];
@@ -116,13 +126,11 @@ fn check_txn<'a>(
         return too_many(format!(
             "a transaction's list holds {longest} elements; the limit is {ops_max}"
         ));
-    } else if depth > DEPTH_MAX || *elements > ELEMENTS_MAX {
-        return too_many(format!(
-            "transactions nest at most {DEPTH_MAX} deep, with {ELEMENTS_MAX} elements in all"
-        ));
+    } else if *elements > WIDE_ELEMENTS_MAX {
+        return too_many(format!("transactions have at most {WIDE_ELEMENTS_MAX} elements in all"));
     }
     txn.compare.iter().try_for_each(check_compare)?;
-    let nested = (ops_max - longest, depth + 1);
+    let nested = ops_max - longest;
     let mut writes = check_ops(&txn.success, nested, elements)?;
     writes.extend(check_ops(&txn.failure, nested, elements)?);
     Ok(writes)
@@ -131,7 +139,7 @@ fn check_txn<'a>(
 /// Checks one list: each operation, and that no key is written twice.
 fn check_ops<'a>(
     ops: &'a [RequestOp],
-    nested: (usize, usize),
+    nested: usize,
     elements: &mut usize,
 ) -> Result<Writes<'a>, Refusal> {
     let mut writes = Writes::default();
@@ -145,7 +153,7 @@ fn check_ops<'a>(
             }
             Some(Request::Put(request)) => {
                 request.check()?;
-                own.puts.push(&request.key);
+                own.puts.insert(&request.key);
                 (&*request.request_id, request.require_lock.is_some())
             }
             Some(Request::DeleteRange(request)) => {
@@ -165,7 +173,7 @@ fn check_ops<'a>(
             ));
         }
         let twice = |message: &str| Err(invalid(message).with("rule", "duplicate_key"));
-        if own.puts.iter().any(|key| writes.puts.binary_search(key).is_ok()) {
+        if !own.puts.is_disjoint(&writes.puts) {
             return twice("a transaction writes one key twice");
         } else if own.deletes_a_put_of(&writes) || writes.deletes_a_put_of(&own) {
             return twice("a transaction writes one key twice: a put lies in a deleted range");
@@ -178,25 +186,38 @@ fn check_ops<'a>(
 /// The keys that some operations may write.
 #[derive(Default)]
 struct Writes<'a> {
-    /// The keys of the puts, ascending.
-    puts: Vec<&'a Bytes>,
+    puts: BTreeSet<&'a Bytes>,
     deletes: Vec<KeyRange>,
 }
 
 impl Writes<'_> {
-    fn extend(&mut self, other: Self) {
-        for key in other.puts {
-            self.puts.insert(self.puts.partition_point(|known| *known < key), key);
+    fn extend(&mut self, mut other: Self) {
+        // Only the smaller set moves, or each level of a deep transaction would move all keys.
+        if other.puts.len() > self.puts.len() {
+            core::mem::swap(&mut self.puts, &mut other.puts);
         }
+        self.puts.extend(other.puts);
         self.deletes.extend(other.deletes);
     }
 
     fn deletes_a_put_of(&self, other: &Self) -> bool {
         self.deletes.iter().any(|range| {
-            let first = other.puts.get(other.puts.partition_point(|key| **key < range.start));
+            let first = other.puts.range::<Bytes, _>(&range.start..).next();
             first.is_some_and(|key| range.contains(key))
         })
     }
+}
+
+/// Refuses a valid transaction that exceeds the limits of level 1.
+pub(super) fn check_first_level(txn: &TxnRequest) -> Result<(), Refusal> {
+    let extent = Extent::of(txn);
+    if extent.levels > DEPTH_MAX || extent.elements > ELEMENTS_MAX {
+        let message = format!(
+            "transactions nest at most {DEPTH_MAX} deep, with {ELEMENTS_MAX} elements in all"
+        );
+        return Err(invalid(message).with("rule", "too_many_operations"));
+    }
+    extent::check_short_keys(txn)
 }
 
 /// Executes a transaction. Stops when the budget is exceeded; the command is then rejected.
@@ -205,6 +226,14 @@ pub(crate) fn txn(
     request: &TxnRequest,
 ) -> Result<TxnResponse, Error> {
     large::allow(buffer);
+    compare_and_execute(buffer, request)
+}
+
+fn compare_and_execute(
+    buffer: &mut WriteBuffer<'_>,
+    request: &TxnRequest,
+) -> Result<TxnResponse, Error> {
+    extent::widen(buffer, request)?;
     let mut results = Vec::new();
     choose_branches(buffer, request, &mut results)?;
     let before = buffer.head.kv_revision();
@@ -287,14 +316,7 @@ fn run(
         Request::Range(request) if request.revision > path.before.value() => {
             return Err(read::future(Revision::new(request.revision), path.before).into());
         }
-        Request::Range(request) => {
-            let mut budget = buffer.budget;
-            let response = kv::range::range(buffer, &buffer.head, request, &mut budget);
-            buffer.budget = budget;
-            let response = response?;
-            buffer.budget.keep(size_of_val(&response.kvs[..]) + response.encoded_len())?;
-            Response::Range(response)
-        }
+        Request::Range(request) => Response::Range(outline::range(buffer, request)?),
         Request::Put(request) => Response::Put(kv::put(buffer, request)?),
         Request::DeleteRange(request) => Response::DeleteRange(kv::delete_range(buffer, request)?),
         Request::Txn(request) => {

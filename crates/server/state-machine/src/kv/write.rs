@@ -11,13 +11,14 @@ use crate::{
         done,
         error::session_not_found,
         invalid,
-        limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
+        limits::{LOCK_NAME_BYTES_MAX, check_put, check_range},
         rows::{
             keyspace::{self, Binding},
             pending::Pending,
             read,
         },
         settings::PlantedPanic,
+        tenant::share::admits_deletion,
     },
     kv::{audit::range_deletion, large},
     lock,
@@ -74,8 +75,7 @@ impl Command for PutRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        check_key("key", &self.key)?;
-        check_value(&self.value)?;
+        check_put(&self.key, &self.value)?;
         if self.keep_value && !self.value.is_empty() {
             return Err(invalid("`value` must be empty with `keep_value`"));
         }
@@ -118,11 +118,11 @@ pub(crate) fn put(
             binding = current.binding();
         }
     }
-    let prev = current.filter(|_| request.prev_kv || *keep_value);
+    let is_returned = request.prev_kv && !buffer.budget.is_outline();
+    let prev = current.filter(|_| is_returned || *keep_value);
     let prev = prev.map(|current| keyspace::load(buffer, current.id)).transpose()?;
     let bytes = prev.as_ref().map_or(0, |prev| prev.value.len());
-    // A value that is kept is written again, so it takes memory like one that is returned.
-    buffer.budget.keep(bytes)?;
+    buffer.budget.add_result(if is_returned { bytes } else { 0 })?;
     if !buffer.budget.spend(1, bytes) {
         return Ok(PutResponse::default());
     }
@@ -135,7 +135,7 @@ pub(crate) fn put(
         assert!(key != fatal.as_bytes(), "{} in the put of {fatal}", PlantedPanic::MESSAGE);
     }
     lease::check_size(buffer, binding)?;
-    Ok(PutResponse { revision, prev_kv: prev.filter(|_| request.prev_kv) })
+    Ok(PutResponse { revision, prev_kv: prev.filter(|_| is_returned) })
 }
 
 impl Command for DeleteRangeRequest {
@@ -175,6 +175,7 @@ impl Command for DeleteRangeRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         large::allow(buffer);
+        buffer.budget.allow_outline(buffer.config.outline_above);
         done(delete_range(buffer, self)?)
     }
 }
@@ -192,12 +193,13 @@ pub(crate) fn delete_range(
     let mut response = DeleteRangeResponse { deleted: count, ..Default::default() };
     for key in keys {
         if request.prev_kv
+            && !buffer.budget.is_outline()
             && let Some(prev) = buffer.row(Keyspace::User, &key)?
         {
             if !buffer.budget.spend(0, prev.value.len()) {
                 break;
             }
-            buffer.budget.keep(size_of_val(&prev) + prev.encoded_len())?;
+            buffer.budget.add_result(size_of_val(&prev) + prev.encoded_len())?;
             response.prev_kvs.push(prev);
         }
         if direct.is_some() {
@@ -205,10 +207,11 @@ pub(crate) fn delete_range(
         }
     }
     if direct.is_none() {
-        if Pending::load(buffer, &buffer.head)?.is_full() {
+        if !admits_deletion(buffer, &Pending::load(buffer, &buffer.head)?, &range.start)? {
             let message = "many large deletions are still being carried out: try again";
             return Err(refusal(Reason::Overloaded, message).into());
         }
+        buffer.budget.spend_pending(1);
         buffer.counters.deletion_bytes += keyspace::deletions_bytes(count, bytes);
         let count = u32::try_from(count).expect("the limits of writes are lower");
         buffer.delete_logically(&range, SessionId::ZERO, count);
@@ -244,9 +247,10 @@ fn deletable(
         let Some(key) = key else { continue };
         (found.count, found.bytes) = (found.count + 1, found.bytes + key.len() as u64);
         if is_returned {
-            budget.check_kept(found.bytes as usize + found.keys.len() * size_of::<Bytes>())?;
+            budget.expect_result(found.bytes as usize + found.keys.len() * size_of::<Bytes>())?;
         }
-        if is_returned || budget.after_direct(found.count, found.bytes).is_some() {
+        let is_listed = is_returned && !budget.is_outline();
+        if is_listed || budget.after_direct(found.count, found.bytes).is_some() {
             found.keys.push(key);
         }
     }

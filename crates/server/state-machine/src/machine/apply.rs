@@ -26,7 +26,7 @@ use crate::{
         tenant::{self, audit::Use, usage},
     },
     dedup, event, group,
-    kv::{self, compaction},
+    kv::{self, compaction, outline},
     machine::{
         caller::{self, Callers},
         failure::{self, ApplyFailure, Panic, Work},
@@ -154,7 +154,7 @@ impl Machine {
     }
 
     /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A
-    /// run ends early if it becomes large, and before an entry that panics or meets damage:
+    /// run ends early if it becomes large, after an outline, and before an entry that panics or meets damage:
     /// [`Applied::head`] is its end, and the caller applies the rest.
     ///
     /// # Errors
@@ -230,9 +230,12 @@ impl Machine {
         let run = failure::catch(|| -> Result<Finished, ApplyError> {
             for (position, entry) in entries.iter().enumerate() {
                 last = position;
+                let known = buffer.applied.outcomes.len();
                 apply_entry(&mut buffer, &mut self.callers, entry).inspect_err(fail_if_corrupt)?;
                 rows.check()?;
-                if buffer.weight > RUN_BYTES_MAX {
+                let mut outcomes = buffer.applied.outcomes[known..].iter();
+                if buffer.weight > RUN_BYTES_MAX || outcomes.any(|(_, it)| outline::is_outline(it))
+                {
                     break;
                 }
             }
@@ -390,6 +393,9 @@ fn decide(
     op: &Op,
 ) -> Result<Option<Outcome>, Error> {
     validate(op)?;
+    if !buffer.has_level(2) {
+        kv::first_level::check_first_level(op)?;
+    }
     if let Op::CommitQuery(commit) = op {
         // No client waits for a commit, so a query that may not continue is paused instead.
         let decision = caller::authorize_query(buffer, callers, commit)
@@ -428,9 +434,13 @@ fn decide(
 /// Executes a command within its budget and the quotas, and audits it.
 fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Option<Outcome>, Error> {
     let command = command::of(op);
-    let decision = catch_refusal(command.apply(buffer, call))?;
-    let bytes = match &decision {
-        Ok(Some(outcome)) => outcome.encoded_len(),
+    let before = buffer.head.kv_revision();
+    let mut decision = catch_refusal(command.apply(buffer, call))?;
+    let bytes = match &mut decision {
+        Ok(Some(outcome)) => {
+            outline::omit_keys(&mut buffer.budget, outcome);
+            outcome.encoded_len()
+        }
         Ok(None) => {
             assert!(command.cancellation(*call).is_some(), "a call that waits can be cancelled");
             0
@@ -438,6 +448,7 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
         Err(_) => 0,
     };
     let outcome = buffer.budget.check(bytes).and(decision)?;
+    let is_outline = buffer.budget.is_outline();
     // A deletion may pass a lock to a waiter, but is never refused for that.
     if let Some(exceeded) = usage::settle(buffer)?
         && command.policy().quota == QuotaCheck::Enforced
@@ -449,7 +460,7 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
     {
         audit(buffer, op, command.audit(buffer, response))?;
     }
-    Ok(outcome)
+    Ok(outcome.map(|outcome| if is_outline { outline::wrap(outcome, before) } else { outcome }))
 }
 
 /// Appends the events of a command, unless it has changed nothing, or refuses it for their share.

@@ -44,7 +44,10 @@ pub(crate) fn authorize(
     let applies = |mode| matches!(mode, Mode::Observe | Mode::Enforce);
     let mut found =
         if applies(mode) { rights.authenticate(now).map_err(Error::from) } else { Ok(()) };
+    let mut is_open = false;
     request.requires(&mut |requirement| match requirement {
+        _ if is_open => {}
+        Requirement::UnlessOpen => is_open = rights.head.version == 0,
         Requirement::AnyMode if rights.head.version == 0 => {
             let message = "this cluster has no users: run `quorate auth init` first";
             (mode, found) =
@@ -125,7 +128,15 @@ impl Authorizer<'_> {
             Requirement::User(name) => self.user(name),
             Requirement::SelfOrManager(name) if name.is_empty() || *name == rights.user => Ok(()),
             Requirement::SelfOrManager(name) => self.user(name),
-            Requirement::AnyMode | Requirement::Node => unreachable!("`authorize` has handled it"),
+            Requirement::MemberOrManager(name) if self.has_role(name)? => Ok(()),
+            Requirement::MemberOrManager(name) => Ok(self.manages(name)?),
+            Requirement::AnyManager => match rights.set(Access::Admin, Kind::Cluster) {
+                Some(managed) if !managed.ranges().is_empty() => Ok(()),
+                _ => Ok(self.manages("")?),
+            },
+            Requirement::UnlessOpen | Requirement::AnyMode | Requirement::Node => {
+                unreachable!("`authorize` has handled it")
+            }
         }
     }
 
@@ -153,6 +164,12 @@ impl Authorizer<'_> {
             Kind::Cluster,
             Names::prefix(namespace),
         ))
+    }
+
+    fn has_role(&self, name: &str) -> Result<bool, StoreError> {
+        let user = UserRow::load(self.reader, self.rights.actor.user_id)?.unwrap_or_default();
+        let roles = self.rights.subject.as_ref().map_or(&user.roles, |subject| &subject.roles);
+        Ok(roles.iter().any(|role| role == name))
     }
 
     fn role(&self, name: &str) -> Result<(), Error> {

@@ -12,16 +12,16 @@ use crate::{
         rows::head,
         settings::{Limits, MachineConfig},
     },
-    kv::txn::{choose_branches, only_reads, txn},
+    kv::{
+        listing::{RangeReader, empty_range},
+        txn::{choose_branches, only_reads, txn},
+    },
     machine::reports::Areas,
 };
 use quorate_proto::kv::v1::{
     RangeRequest, RangeResponse, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
     response_op::Response,
 };
-
-/// A callback that answers the ranges of a request, in the order of its response.
-pub type RangeReader<'a> = &'a mut dyn FnMut(&RangeRequest) -> Result<RangeResponse, Error>;
 
 impl View {
     /// Runs a valid transaction that [`only_reads`], without a limit on its comparisons. `range`
@@ -43,7 +43,25 @@ impl View {
         buffer.budget = Budget::new(Limits::NONE);
         let mut choices = Vec::new();
         choose_branches(&mut buffer, request, &mut choices)?;
-        respond(request, &mut choices.into_iter(), buffer.head.kv_revision().value(), range)
+        let read: RangeReader<'_> = &mut |request, _| self.page_with(request, range);
+        respond(request, &mut choices.into_iter(), buffer.head.kv_revision().value(), read)
+    }
+
+    /// Has `range` answer a range. For a page, it first determines where that ends.
+    fn page_with(
+        &self,
+        request: &RangeRequest,
+        range: RangeReader<'_>,
+    ) -> Result<RangeResponse, Error> {
+        if request.whole.is_some() || request.range_end.is_empty() {
+            return range(request, None);
+        }
+        let mut page = self.range(request)?;
+        let keys = match core::mem::take(&mut page.kvs).len() as u64 {
+            0 => empty_range(),
+            limit => RangeRequest { limit, ..request.clone() },
+        };
+        Ok(RangeResponse { kvs: range(&keys, None)?.kvs, ..page })
     }
 
     /// `kv.v1.KvService/Txn` for a request that [`only_reads`], with the same limits as in the log.
@@ -77,7 +95,7 @@ fn respond(
     let mut responses = Vec::new();
     for op in if succeeded { &request.success } else { &request.failure } {
         let response = match &op.request {
-            Some(Request::Range(request)) => Response::Range(range(request)?),
+            Some(Request::Range(request)) => Response::Range(range(request, None)?),
             Some(Request::Txn(nested)) => Response::Txn(respond(nested, choices, revision, range)?),
             _ => unreachable!("a view does not change"),
         };

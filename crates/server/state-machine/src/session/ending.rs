@@ -33,6 +33,7 @@ use crate::{
             write_buffer,
         },
         settings::WRITE_LIMITS,
+        tenant::share::admits_deletion,
     },
     session::{self, lease, sequences},
 };
@@ -352,7 +353,9 @@ fn release_large_lease(
     bound: &KeyRange,
 ) -> Result<bool, StoreError> {
     let pending = Pending::load(buffer, &buffer.head)?;
-    if pending.is_full() || !buffer.release_budget.take(0) {
+    let row = buffer.scan(&bound.start, bound.end.as_deref()).next().transpose()?;
+    let lowest = row.map(|(key, _)| key.slice(bound.start.len()..)).unwrap_or_default();
+    if !admits_deletion(buffer, &pending, &lowest)? || !buffer.release_budget.take(0) {
         return Ok(false);
     }
     // Earlier deletions may have left it no key, and it then takes no revision.

@@ -3,22 +3,18 @@
 use bytes::Bytes;
 
 use crate::{
-    core::{
-        Error, Fields, Key, Keyspace, Table, View,
-        limits::{too_large, too_many},
-        rows::view::SessionInfo,
-    },
+    core::{Error, Fields, Key, Keyspace, Table, View, rows::view::SessionInfo},
     session::{lease, lifecycle::bound},
 };
-use quorate_proto::{auth::v1::Kind, session::v1::DescribeResponse};
+use quorate_proto::{auth::v1::Kind, command::v1::Refusal, session::v1::DescribeResponse};
 use quorate_store::StoreError;
-use quorate_types::SessionId;
+use quorate_types::{KeyRange, SessionId};
 
-/// The maximum number of ids in a list, which then takes less than 6 MiB in a response.
+/// A list of more ids reserves its memory. This many take less than 6 MiB in a response.
 const LISTED_MAX: usize = 400_000;
 
-/// The most memory for the list of a lease's keys, in bytes.
-const LISTED_BYTES_MAX: usize = 16 << 20;
+/// The memory of an id while it is sorted and encoded, in bytes.
+const LISTED_ID_BYTES: usize = 40;
 
 impl View {
     /// The session of the viewer's lease; `None` if it has no such lease.
@@ -38,11 +34,14 @@ impl View {
         }
     }
 
-    /// The ids of the viewer's leases, oldest first.
+    /// The ids of the viewer's leases, oldest first. `reserve` gets the memory of a long list.
     ///
     /// # Errors
-    /// If the store cannot be read, or the refusal for more than 400,000.
-    pub fn lease_ids(&self) -> Result<Vec<i64>, Error> {
+    /// If the store cannot be read, or the refusal of `reserve`.
+    pub fn lease_ids(
+        &self,
+        mut reserve: impl FnMut(usize) -> Result<(), Refusal>,
+    ) -> Result<Vec<i64>, Error> {
         let user = self
             .viewer()
             .filter(|rights| rights.is_restricted())
@@ -58,30 +57,24 @@ impl View {
                 ids.push((Fields::of_value(&session).u64()?, id));
             }
             if ids.len() > LISTED_MAX {
-                return Err(too_many("the list of leases", ids.len(), LISTED_MAX).into());
+                reserve(ids.len() * LISTED_ID_BYTES)?;
             }
         }
         ids.sort_unstable();
         Ok(ids.into_iter().map(|(_, id)| id).collect())
     }
 
-    /// The keys of a lease that the viewer may read, ascending.
+    /// The keys of a lease that the viewer may read, ascending from `first`.
     ///
     /// # Errors
-    /// If the store cannot be read, or the refusal if the list would take more than 16 MiB.
-    pub fn lease_keys(&self, session: SessionId) -> Result<Vec<Bytes>, Error> {
-        let (table, mut keys, mut bytes) = (bound(session, Keyspace::User), Vec::new(), 0);
-        let rows = self.scan_visible(Kind::Key, table.clone(), table.clone().prefix());
-        for key in self.existing_below(&table, rows)? {
-            let key = key?;
-            bytes += size_of::<Bytes>() + key.len();
-            if bytes > LISTED_BYTES_MAX {
-                return Err(
-                    too_large("the list of the lease's keys", bytes, LISTED_BYTES_MAX).into()
-                );
-            }
-            keys.push(key);
-        }
-        Ok(keys)
+    /// If the store cannot be read.
+    pub fn lease_keys<'a>(
+        &'a self,
+        session: SessionId,
+        first: &[u8],
+    ) -> Result<impl Iterator<Item = Result<Bytes, StoreError>> + use<'a>, StoreError> {
+        let table = bound(session, Keyspace::User);
+        let range = KeyRange { start: table.clone().raw(first).bytes(), ..table.clone().prefix() };
+        self.existing_below(&table, self.scan_visible(Kind::Key, table.clone(), range))
     }
 }

@@ -3,6 +3,9 @@
 use crate::core::{Keyspace, Table};
 use quorate_types::KeyRange;
 
+/// How much of a name is shown, in bytes.
+const QUOTED_BYTES_MAX: usize = 1_024;
+
 /// Describes a range of rows, such as a damaged one. The text may have the names of any namespace.
 #[must_use]
 pub fn describe_rows(range: &KeyRange) -> String {
@@ -62,6 +65,9 @@ const OTHERS: &str = ", and a part of the index of locks and other objects";
 
 /// A name as text in quotes, with escapes for other bytes.
 pub(super) fn quoted(name: &[u8]) -> String {
+    if name.len() > QUOTED_BYTES_MAX {
+        return quoted(&name[..QUOTED_BYTES_MAX]) + "...";
+    }
     match core::str::from_utf8(name) {
         Ok(text) => format!("{text:?}"),
         Err(_) => format!("\"{}\"", name.escape_ascii()),

@@ -24,9 +24,9 @@ const VERSION: u32 = 4;
 /// The largest chunk, in bytes.
 pub(crate) const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// The largest key and value that a row may have. Far above what the machine writes, and far below
+/// The largest key and value that a row may have. Above what the machine writes, and far below
 /// what a corrupt length could request.
-const KEY_BYTES_MAX: usize = 64 << 10;
+const KEY_BYTES_MAX: usize = 4 << 20;
 const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// How many bytes of rows are loaded in one batch.

@@ -298,12 +298,17 @@ impl Manifest {
     fn describe(&self, context: &Context, tables: &Tables, parts: &mut Parts) -> Result<Root> {
         let mut root = Root::default();
         // Where a part ends depends on the content, so a change does not move later parts.
-        let ends =
-            |segment: &Arc<Segment>| segment.meta.checksum.is_multiple_of(context.options.part);
+        let is_long = |segment: &Arc<Segment>| segment.long_key_bytes() > 0;
+        let ends = |segment: &Arc<Segment>| {
+            is_long(segment) || segment.meta.checksum.is_multiple_of(context.options.part)
+        };
         for (id, table) in tables {
             for run in &table.runs {
                 let mut slices = run.segments.split_inclusive(ends);
-                let tail = part(slices.next_back().unwrap_or_default());
+                // Each checkpoint writes the root again, so that has no long key.
+                let has_tail = !run.segments.last().is_some_and(is_long);
+                let tail = if has_tail { slices.next_back() } else { None };
+                let tail = part(tail.unwrap_or_default());
                 let mut record = RunRecord { table: (*id).into(), parts: Vec::new(), tail };
                 for slice in slices {
                     let offsets = offsets(slice);

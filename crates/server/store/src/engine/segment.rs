@@ -34,6 +34,8 @@ const USES_BEFORE_LOADING: u32 = 32;
 /// The summaries of a file take about this fraction of it, and the cache may grow to that.
 const CACHE_DIVISOR: u64 = 64;
 const CACHE_BYTES_MAX: u64 = 256 << 20;
+/// The first and last key of a segment stay in memory. Up to this size, they are a small part of it.
+const SHORT_BOUNDS_BYTES_MAX: usize = 34 << 10;
 /// The maximum number of reports that wait to be taken.
 const REPORTS_MAX: usize = 1_024;
 
@@ -214,6 +216,12 @@ impl Segment {
 
     pub(super) fn is_small(&self) -> bool {
         self.meta.bytes < self.context.options.small() as u64
+    }
+
+    /// The memory of its first and last key if they are long, in bytes; otherwise 0.
+    pub(super) const fn long_key_bytes(&self) -> u64 {
+        let bytes = self.meta.first.len() + self.meta.last.len();
+        if bytes > SHORT_BOUNDS_BYTES_MAX { bytes as u64 } else { 0 }
     }
 
     pub(super) fn is_index(&self) -> bool {

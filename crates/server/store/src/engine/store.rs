@@ -178,7 +178,9 @@ impl Engine {
     /// Replaces everything below the active write buffer.
     fn publish(&self, tables: Arc<Tables>) {
         let index = tables.get(&INDEX_TABLE).into_iter().flat_map(|table| table.segments());
-        self.index_bytes.store(index.map(|segment| segment.resident_bytes()).sum(), Relaxed);
+        let long_keys = all_segments(&tables).map(|segment| segment.long_key_bytes());
+        let resident = index.map(|segment| segment.resident_bytes()).chain(long_keys);
+        self.index_bytes.store(resident.sum(), Relaxed);
         let segments = all_segments(&tables);
         let bytes =
             segments.map(|segment| segment.meta.bytes + segment.meta.rows * SNAPSHOT_ROW_BYTES);

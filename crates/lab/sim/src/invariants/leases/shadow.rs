@@ -41,6 +41,8 @@ const HISTORY_BYTES: usize = 2_000;
 #[derive(Debug)]
 pub(crate) struct Leases {
     pub(in crate::invariants) shadow: Shadow,
+    /// A second shadow, whose results of deletions and transactions are all outlines.
+    outlining: Shadow,
     model: Model,
     retained: Retained,
     /// The sessions that must not expire.
@@ -71,6 +73,10 @@ impl Leases {
     pub(crate) fn new(config: MachineConfig) -> Self {
         Self {
             retained: Retained::new(config.retained_revisions),
+            outlining: Shadow::new(
+                Arc::new(MemoryStore::default()),
+                MachineConfig { outline_above: 0, ..config.clone() },
+            ),
             shadow: Shadow::new(Arc::new(MemoryStore::default()), config),
             model: Model::default(),
             lasting: BTreeSet::new(),
@@ -134,7 +140,24 @@ impl Leases {
         if set.is_some() || !applied.sessions.is_empty() {
             self.check_lists(&view)?;
         }
-        Ok(())
+        self.check_outline(entry, done)
+    }
+
+    /// Checks that an outline and the history give the result that the entry has returned whole.
+    fn check_outline(&mut self, entry: &Entry, whole: Option<&Done>) -> Result<(), Broken> {
+        let (applied, command) = (self.outlining.apply(entry), command_of(entry));
+        let (Some(op), Some(Done::Outline(outline)), Some(Done::DeleteRange(_) | Done::Txn(_))) =
+            (&command.op, result_of(&command, &applied), whole)
+        else {
+            return Ok(());
+        };
+        let read = catch_refusal(self.outlining.view().complete(op, outline)).expect(READABLE);
+        // A retry may come after a compaction, and the entry itself may compact a past revision.
+        let is_compacted = read.as_ref().is_err_and(|lost| lost.reason() == Reason::Compacted);
+        self.seen.extend(read.is_ok().then_some("outlines completed"));
+        require(is_compacted || read.as_ref().ok() == whole, "keys-of-the-model", || {
+            format!("the outline of {op:?} leads to {read:?}, not to {whole:?}")
+        })
     }
 
     /// Whether a command of the workload has taken effect before. It then gets the same response.
@@ -298,7 +321,7 @@ impl Leases {
 
     /// Checks the reads of leases and of the retention.
     fn check_lists(&self, view: &View) -> Result<(), Broken> {
-        let mut listed = view.lease_ids().expect("there are few");
+        let mut listed = view.lease_ids(|_| Ok(())).expect("there are few");
         listed.sort_unstable();
         let open = self.model.sessions.iter().filter(|(_, lease_id)| **lease_id != 0);
         let open: BTreeMap<_, _> = open.map(|(session, lease_id)| (*lease_id, *session)).collect();
@@ -307,7 +330,8 @@ impl Leases {
         })?;
         for (lease_id, session) in open {
             let found = view.lease(lease_id).expect(READABLE).map(|lease| lease.session.value());
-            let keys = view.lease_keys(SessionId::new(session)).expect(READABLE);
+            let keys = view.lease_keys(SessionId::new(session), b"").expect(READABLE);
+            let keys = Vec::from_iter(keys.map(|key| key.expect(READABLE)));
             let expected = self.model.bound_to(session).map(|kv| &kv.key);
             require(found == Some(session) && keys.iter().eq(expected), "lease-ids", || {
                 format!("lease {lease_id} of session {session} is read as {found:?} with {keys:?}")

@@ -280,7 +280,11 @@ impl Draw<'_> {
                 self.create_token(user, 600_000)
             }
             _ if known.mode != Some(Mode::Enforce) && self.one_in(8) => {
-                Op::SetAuthMode(auth::SetModeRequest { mode: Mode::Enforce.into(), request_id })
+                Op::SetAuthMode(auth::SetModeRequest {
+                    mode: Mode::Enforce.into(),
+                    request_id,
+                    common_names: None,
+                })
             }
             _ => return None,
         })
@@ -294,7 +298,7 @@ impl Draw<'_> {
         match self.rng.below(18) {
             0 => {
                 let mode = self.pick(&[Mode::Off, Mode::Observe, Mode::Enforce]).into();
-                Op::SetAuthMode(auth::SetModeRequest { mode, request_id })
+                Op::SetAuthMode(auth::SetModeRequest { mode, request_id, common_names: None })
             }
             1 => self.create_user(user, if user == "root" { "admin" } else { given }),
             2 => {

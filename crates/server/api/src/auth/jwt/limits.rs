@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use crate::auth::jwt::recent::Recent;
+use crate::auth::recent::Recent;
 use quorate_net::network_of;
 use quorate_resilience::rate_limit::{Config, RateLimiter};
 use quorate_types::{Duration, Instant, lock};

@@ -2,6 +2,5 @@
 
 mod limits;
 pub(crate) mod precheck;
-mod recent;
 pub(crate) mod refresh;
 pub(crate) mod verifier;

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    auth::jwt::{limits::limiter, recent::Recent},
+    auth::{jwt::limits::limiter, recent::Recent},
     peers::Pending,
 };
 use quorate_proto::{

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use crate::auth::{
     jwt::{
         limits::{Limits, Sender},
-        recent::Recent,
         refresh::Refreshes,
     },
     principal::{Bearer, Text, Verified},
+    recent::Recent,
 };
 use quorate_jwt::{Claims, Jwt, check_micros, claimed_caller, hash, quoted};
 use quorate_net::token_sha256;

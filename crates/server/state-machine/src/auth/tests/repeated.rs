@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{create_token, create_user, secret, tenants::*};
+use super::{accounts::add_user, create_token, create_user, secret, tenants::*};
 use crate::{
     limit_deletion,
     testing::{Harness, delete, put},
@@ -223,6 +223,7 @@ impl Walk {
             create_user("u", "n/reader"),
             op!(auth::UpdateUserRequest { name: "u", add_roles: ["r".to_owned()] }),
             create_token("u", "token"),
+            add_user("etcd"),
             op!(command::CreateIssuer { request: issuer }),
             op!(auth::SetBindingRequest { binding: binding }),
             op!(auth::DeleteBindingRequest {
@@ -241,6 +242,7 @@ impl Walk {
             op!(auth::DeleteRoleRequest { name: "r" }),
             op!(auth::DeleteNamespaceRequest { name: "n" }),
             op!(auth::SetModeRequest { mode: auth::Mode::Observe }),
+            op!(auth::SetModeRequest { common_names: true }),
             op!(member::SetPriorityRequest { node_id: 1_u64, priority: 5_u32 }),
             op!(member::AddMemberRequest { node_id: 4_u64, peer_address: "host:4", learner: true }),
             op!(member::PromoteMemberRequest { node_id: 4_u64 }),

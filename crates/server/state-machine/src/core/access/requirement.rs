@@ -95,6 +95,13 @@ pub enum Requirement<'a> {
     User(&'a str),
     /// The caller is this user, or may manage it.
     SelfOrManager(&'a str),
+    /// The caller has this role, or may manage roles of its name.
+    MemberOrManager(&'a str),
+    /// The right to manage some users and roles.
+    AnyManager,
+    /// While the cluster has no administrator, the following requirements do not apply: any caller could
+    /// become the first.
+    UnlessOpen,
     /// The cluster has users, and the following requirements hold in every mode.
     AnyMode,
     /// Only a node may propose the command, never a client.

@@ -23,8 +23,8 @@ const QUOTED_BYTES_MAX: usize = 200;
 /// The state of permissions as a whole.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AuthHead {
-    /// The number of the entry that last changed permissions; 0 if there are no users. The version
-    /// shows whether [`Rights`] are current, and decides nothing.
+    /// The number of the entry that last changed permissions; 0 before the first administrator. The
+    /// version shows whether [`Rights`] are current, and decides nothing.
     pub version: u64,
     /// Whether grants are enforced.
     pub mode: Mode,
@@ -290,8 +290,8 @@ impl Rights {
                     .to_owned()
             }
             (AuthStatus::Unbound(name), _) => format!(
-                "no URI or DNS name of the client certificate {name:?} is bound to a user: bind \
-                 one, or send a token"
+                "no name of the client certificate {name:?} is bound to a user: bind one, or send \
+                 a token"
             ),
         };
         let refused = refusal(Reason::Unauthenticated, message);

@@ -6,7 +6,7 @@ use crate::{
     QuotaCheck, Rate, Requirement, Requires as _, Retry,
     core::{
         command::of,
-        limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
+        limits::{KEY_BYTES_MAX, NAMED_KEY_BYTES_MAX, VALUE_BYTES_MAX},
     },
     limit_deletion, policy,
     testing::{Harness, delete, put, range},
@@ -31,13 +31,14 @@ fn keys_and_values_have_their_sizes() {
     let longest = "k".repeat(KEY_BYTES_MAX);
     let largest = "v".repeat(VALUE_BYTES_MAX);
     assert_eq!(reason(&put(&longest, &largest)), None);
-    assert_eq!(reason(&put(&format!("{longest}k"), "")), Some(Reason::InvalidArgument));
+    assert_eq!(reason(&put(&format!("{longest}{largest}"), "")), None);
+    assert_eq!(reason(&put(&format!("{longest}k"), &largest)), Some(Reason::TooLarge));
     assert_eq!(reason(&put("", "")), Some(Reason::InvalidArgument));
     assert_eq!(reason(&put("k", &format!("{largest}v"))), Some(Reason::TooLarge));
     assert_eq!(reason(&delete("", "")), Some(Reason::InvalidArgument));
     assert_eq!(reason(&delete("\0", "\0")), None);
     assert!(validate_range(&range("", "", 0)).is_err());
-    let end = Bytes::from(vec![b'k'; KEY_BYTES_MAX + 1]);
+    let end = Bytes::from(vec![b'k'; NAMED_KEY_BYTES_MAX + 1]);
     assert!(validate_range(&RangeRequest { range_end: end, ..range("a", "", 0) }).is_err());
 }
 

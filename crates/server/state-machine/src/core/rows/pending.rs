@@ -16,7 +16,7 @@ use crate::core::rows::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, Revision, SessionId, plant};
 
-/// The most pending deletions. One transaction has no more operations.
+/// The most pending deletions, besides the shares of namespaces. One transaction has no more operations.
 const PENDING_MAX: usize = 1_024;
 
 /// The rest of a deletion.
@@ -84,7 +84,7 @@ impl Pending {
         rows.into_iter().flatten().map(|row| decode(row?.1))
     }
 
-    /// Whether no further deletion may wait.
+    /// Whether a further deletion needs the share of its namespace.
     pub(crate) const fn is_full(&self) -> bool {
         self.0.len() >= PENDING_MAX
     }

@@ -14,11 +14,12 @@ use crate::core::{
         view::View,
         write_buffer::{load, text},
     },
-    tenant::rows::{NamespaceRow, UserRow, identity_key, load_role, token_key},
+    tenant::rows::{NamespaceRow, UserRow, common_names_id, identity_key, load_role, token_key},
 };
 use quorate_proto::{
+    COMMON_NAME_PREFIX,
     auth::v1::{Grant, Kind, Secret},
-    command::v1::Actor,
+    command::v1::{Actor, PasswordHash},
 };
 use quorate_store::{Reader, StoreError};
 
@@ -35,10 +36,14 @@ pub(crate) fn rights_of(
     }
     rights.status = AuthStatus::Unknown;
     let Some(user) = UserRow::load(reader, actor.user_id)? else { return Ok(rights) };
-    if actor.credential_id != 0 {
-        let credential = user.credentials.iter().find(|known| known.id == actor.credential_id);
-        let Some(credential) = credential else { return Ok(rights) };
+    let id = actor.credential_id;
+    if let Some(credential) = user.credentials.iter().find(|known| known.id == id) {
         rights.expires = credential.expires();
+    } else if id != 0
+        && user.password.as_ref().is_none_or(|password| password.id != id)
+        && common_names_id(reader)? != Some(id)
+    {
+        return Ok(rights);
     }
     grant_roles(reader, &mut rights, &user.name, &user.roles)?;
     rights.user = user.name;
@@ -80,6 +85,11 @@ fn home(
     Ok(None)
 }
 
+fn password(user: UserRow) -> Option<(Actor, PasswordHash)> {
+    let password = user.password?;
+    Some((Actor { user_id: user.id, credential_id: password.id }, password.hash))
+}
+
 impl View {
     /// The number of the namespace that a name is in, if that exists.
     pub fn namespace_number(&self, name: &str) -> Result<Option<u32>, StoreError> {
@@ -101,10 +111,19 @@ impl View {
         self.rights_or(load(self.reader().as_ref(), &token_key(sha256))?, AuthStatus::Unknown)
     }
 
-    /// The rights of the first of a certificate's names that is bound to a user.
+    /// The rights of the first of a certificate's names that is bound to a user, or else of the user that
+    /// is named like its common name, if an administrator has turned that on.
     pub fn rights_of_identities(&self, identities: &[String]) -> Result<Rights, StoreError> {
         let find = |name: &String| load(self.reader().as_ref(), &identity_key(name)).transpose();
-        let actor = identities.iter().find_map(find).transpose()?;
+        let mut actor = identities.iter().find_map(find).transpose()?;
+        if actor.is_none()
+            && let Some(name) =
+                identities.last().and_then(|last| last.strip_prefix(COMMON_NAME_PREFIX))
+            && let Some(credential_id) = common_names_id(self.reader().as_ref())?
+        {
+            let user = UserRow::named(self.reader().as_ref(), name)?;
+            actor = user.map(|user| Actor { user_id: user.id, credential_id });
+        }
         let name = identities.first().cloned().unwrap_or_default();
         self.rights_or(actor, AuthStatus::Unbound(name))
     }
@@ -122,6 +141,20 @@ impl View {
     pub fn secrets_of(&self, user: &str) -> Result<Vec<Secret>, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), user)?.unwrap_or_default();
         Ok(user.credentials.into_iter().filter_map(|credential| credential.secret).collect())
+    }
+
+    /// What is stored of the password of the user with this name, and the caller that it identifies. Only
+    /// for a login; never show it.
+    pub fn password_by_name(
+        &self,
+        user: &str,
+    ) -> Result<Option<(Actor, PasswordHash)>, StoreError> {
+        Ok(UserRow::named(self.reader().as_ref(), user)?.and_then(password))
+    }
+
+    /// The same for the user with this id.
+    pub fn password_by_id(&self, user: u64) -> Result<Option<(Actor, PasswordHash)>, StoreError> {
+        Ok(UserRow::load(self.reader().as_ref(), user)?.and_then(password))
     }
 
     fn rights_or(&self, actor: Option<Actor>, otherwise: AuthStatus) -> Result<Rights, StoreError> {

@@ -9,7 +9,10 @@ use crate::core::rows::{
     tables::{Fields, Key, Table},
     write_buffer::load,
 };
-use quorate_proto::auth::v1::{Kind, Namespace, Quotas, Role, Secret, Token, Usage, User};
+use quorate_proto::{
+    auth::v1::{Kind, Namespace, Quotas, Role, Secret, Token, Usage, User},
+    command::v1::{Actor, PasswordHash},
+};
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime};
 
@@ -28,6 +31,18 @@ pub(crate) struct UserRow {
     pub(crate) roles: Vec<String>,
     #[prost(message, repeated, tag = "4")]
     pub(crate) credentials: Vec<CredentialRow>,
+    /// From level 2 on.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) password: Option<PasswordRow>,
+}
+
+/// A chosen password. Its logins share its id as their credential, and have no rows (decision 64).
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct PasswordRow {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(message, required, tag = "2")]
+    pub(crate) hash: PasswordHash,
 }
 
 /// A token, or a name in certificates.
@@ -87,6 +102,7 @@ impl UserRow {
             roles: self.roles.clone(),
             identities: identities.map(|credential| credential.text.clone()).collect(),
             tokens: self.credentials.iter().filter_map(|known| known.token(offset)).collect(),
+            has_password: self.password.is_some(),
         }
     }
 }
@@ -210,6 +226,16 @@ pub(crate) fn identity_key(identity: &str) -> Key {
 /// The row that keeps the secret of a recovery from being used again.
 pub(crate) fn recovered_key(sha256: &[u8]) -> Key {
     Key::of(Table::Credential).u8(2).raw(sha256)
+}
+
+/// The row that exists while common names identify users without being bound.
+pub(crate) fn common_names_key() -> Key {
+    Key::of(Table::Credential).u8(3)
+}
+
+/// The id of the credential of all callers whose unbound common names identify them.
+pub(crate) fn common_names_id(reader: &dyn Reader) -> Result<Option<u64>, StoreError> {
+    Ok(load::<Actor>(reader, &common_names_key())?.map(|actor| actor.credential_id))
 }
 
 pub(crate) fn role_key(name: &str) -> Key {

@@ -12,6 +12,7 @@ use crate::core::{
     access::names::namespace_of,
     error::Error,
     rows::{
+        pending::Pending,
         tables::{Key, Table, miscounted},
         write_buffer::{WriteBuffer, load},
     },
@@ -19,6 +20,9 @@ use crate::core::{
 };
 use quorate_proto::auth::v1::Kind;
 use quorate_store::{Reader, StoreError};
+
+/// The pending deletions that a namespace can have, however many others have.
+const DELETIONS_GUARANTEED: usize = 4;
 
 /// What a namespace has a share of. The numbers are stored.
 #[derive(Clone, Copy, Debug)]
@@ -156,6 +160,29 @@ pub(crate) fn existing_namespace<'a>(
 /// The namespace that a name other than a lock's is in if that exists.
 pub(crate) fn prefix_namespace(name: &str) -> Option<&str> {
     namespace_of(Kind::Cluster, name.as_bytes()).map(|namespace| &name[..namespace.len()])
+}
+
+/// Whether a further deletion may be pending. It counts for the namespace of its first key.
+pub(crate) fn admits_deletion(
+    reader: &dyn Reader,
+    pending: &Pending,
+    start: &[u8],
+) -> Result<bool, StoreError> {
+    fn owner<'a>(reader: &dyn Reader, key: &'a [u8]) -> Result<Option<&'a [u8]>, StoreError> {
+        let Some(name) = namespace_of(Kind::Key, key) else { return Ok(None) };
+        Ok(NamespaceRow::load(reader, name)?.map(|_| name))
+    }
+    if !pending.is_full() {
+        return Ok(true);
+    }
+    let (own, mut count) = (owner(reader, start)?, 0);
+    for deletion in &pending.0 {
+        count += usize::from(owner(reader, &deletion.start)? == own);
+        if count == DELETIONS_GUARANTEED {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Checks that a new object leaves other namespaces their share of a cluster-wide limit. Beyond its

@@ -2,14 +2,15 @@
 
 use super::*;
 use crate::{
-    ChangeFilter, ChangePosition, MachineConfig, Salvaged,
+    ChangeFilter, ChangePosition, MachineConfig, Salvaged, is_outline,
     testing::{Decided as _, Harness, changes, delete, put, range},
 };
 use quorate_proto::{
+    auth::v1::CreateNamespaceRequest,
     command::v1::{RaiseStateFormat, Reason},
     kv::v1::{
         CompactRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
-        compare::Operator,
+        WholeRange, compare::Operator,
     },
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
@@ -138,6 +139,75 @@ fn clients_cannot_distinguish_a_logical_deletion_and_it_leaves_the_same_rows() {
     assert!(waits > 300 && set_aside > 100, "{waits} waits, {set_aside} rows set aside");
 }
 
+/// A transaction whose reads come before, between and after its writes.
+fn draw_reading(rng: &mut Rng, revision: u64, depth: u32) -> TxnRequest {
+    let key = |rng: &mut Rng| Bytes::from(format!("{:02}", rng.below(60)));
+    let request = |rng: &mut Rng| {
+        let (start, prev_kv) = (key(rng), rng.below(3) > 0);
+        let range_end = if rng.below(4) == 0 { Bytes::new() } else { key(rng) };
+        match rng.below(10) {
+            0 if depth < 2 => Request::Txn(draw_reading(rng, revision, depth + 1)),
+            1 => {
+                let (key, other) = (start, DeleteRangeRequest::default());
+                Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv, ..other })
+            }
+            2..5 => {
+                let value = key(rng);
+                Request::Put(PutRequest { key: start, value, prev_kv, ..PutRequest::default() })
+            }
+            _ => Request::Range(RangeRequest {
+                key: start,
+                range_end,
+                limit: rng.below(3) * rng.below(9),
+                revision: if rng.below(5) == 0 { revision - rng.below(3).min(revision) } else { 0 },
+                keys_only: rng.below(5) == 0,
+                count_only: rng.below(9) == 0,
+                whole: (rng.below(3) > 0).then(|| WholeRange {
+                    sort_by: rng.below(5) as i32,
+                    descending: rng.below(2) == 0,
+                    min_mod_revision: rng.below(2) * revision.saturating_sub(9),
+                    ..WholeRange::default()
+                }),
+                stale: false,
+            }),
+        }
+    };
+    let [success, failure] =
+        [6, 2].map(|count| (0..count).map(|_| RequestOp { request: Some(request(rng)) }).collect());
+    let (operator, target) = (Operator::Less.into(), Some(Target::Version(4)));
+    let compare = vec![Compare { key: key(rng), operator, target, ..Compare::default() }];
+    TxnRequest { compare, success, failure, ..TxnRequest::default() }
+}
+
+#[test]
+fn an_outline_and_the_history_give_the_result_that_the_entry_would_have_returned() {
+    let mut outlines = 0;
+    for seed in 0..12 {
+        let limits = Limits { keys: 4, released: 1, ..Limits::default() };
+        let outline_above = 20 << (seed % 6);
+        let mut h = Harness::with(MachineConfig { limits, outline_above, ..Default::default() });
+        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+        let mut model = at_level_2(Limits::default());
+        let mut rng = Rng::new(seed);
+        // A founded cluster never has revision 0.
+        assert_eq!(h.put("00", ""), model.put("00", ""));
+        for step in 0..400 {
+            let revision = model.machine.head().kv.revision.value();
+            let op = match step % 2 {
+                0 => draw(&mut rng, revision),
+                _ => Op::Txn(draw_reading(&mut rng, revision, 0)),
+            };
+            let mut outcome = h.outcome(op.clone());
+            if let Some(Answer::Outline(outline)) = &outcome.result {
+                outcome.result = Some(h.view().complete(&op, outline).unwrap());
+                outlines += 1;
+            }
+            assert_eq!(outcome, model.outcome(op.clone()), "{seed}: {op:?}");
+        }
+    }
+    assert!(outlines > 700, "{outlines} outlines");
+}
+
 #[test]
 fn an_entry_writes_few_rows_of_a_large_deletion_and_an_idle_cluster_completes_it() {
     let mut h = at_level_2(Limits::default());
@@ -149,6 +219,39 @@ fn an_entry_writes_few_rows_of_a_large_deletion_and_an_idle_cluster_completes_it
     finish(&mut h);
     let list = changes(&h.view(), applied.head.kv.revision.value(), usize::MAX).unwrap();
     assert_eq!(list.changes.len(), 10_001);
+}
+
+#[test]
+fn a_namespace_that_fills_the_queue_of_deletions_leaves_others_their_share() {
+    let mut h = slow();
+    for name in ["shop", "vault"] {
+        let name = name.to_owned();
+        h.apply(Op::CreateNamespace(CreateNamespaceRequest { name, ..Default::default() }));
+    }
+    let fill = |h: &mut Harness, prefix: &str, keys: usize| {
+        let keys = Vec::from_iter((0..keys).map(|key| format!("{prefix}/{key:04}")));
+        for keys in keys.chunks(4) {
+            let put = |key: &String| PutRequest { key: key.clone().into(), ..Default::default() };
+            h.apply(txn(Vec::new(), keys.iter().map(put).map(Request::Put)));
+        }
+    };
+    for prefix in ["shop/c", "vault", "outside"] {
+        fill(&mut h, prefix, 3);
+    }
+    fill(&mut h, "shop/a", 40);
+    fill(&mut h, "shop/b", 1_041);
+    // 1,023 deletions of single keys wait behind this one. Each entry deletes two more itself.
+    h.apply(delete("shop/a", "shop/b"));
+    for keys in Vec::from_iter(0..1_023 + 2 * 9).chunks(120) {
+        let key = |key| format!("shop/b/{key:04}").into();
+        let one = |number| DeleteRangeRequest { key: key(number), ..Default::default() };
+        h.apply(txn(Vec::new(), keys.iter().map(one).map(Request::DeleteRange)));
+    }
+    assert_eq!(h.refused(delete("shop/c/", "shop/d")).reason(), Reason::Overloaded);
+    for name in ["vault", "outside"] {
+        let outcome = h.outcome(delete(&format!("{name}/"), &format!("{name}0")));
+        assert!(matches!(outcome.result, Some(Answer::DeleteRange(done)) if done.deleted == 3));
+    }
 }
 
 #[test]
@@ -188,11 +291,11 @@ fn a_large_write_stops_reading_values_once_its_result_is_too_large() {
     for op in [
         txn(Vec::new(), [Request::Range(all)]),
         txn(Vec::new(), keys().map(|key| Request::Range(range(&key, "", 0)))),
-        txn(Vec::new(), keys().map(replace).map(Request::Put)),
+        txn(Vec::new(), keys().take(30).map(replace).map(Request::Put)),
         Op::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: true, ..Default::default() }),
     ] {
         let before = h.store.read().bytes;
-        assert_eq!(h.refused(op).reason(), Reason::TooLarge);
+        assert!(is_outline(&h.outcome(op)));
         assert!(h.store.read().bytes - before < 30 << 20);
     }
 }

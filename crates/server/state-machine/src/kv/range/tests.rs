@@ -32,7 +32,8 @@ fn model(all: &[KeyValue], request: &RangeRequest) -> (Vec<KeyValue>, bool) {
 
 /// Reads the pages of a listing, and checks the size that it has announced.
 fn listed(view: &View, later: &View, request: &RangeRequest) -> RangeResponse {
-    let listing = view.list(request, |kv, value| kv.key.len() + value, &mut |_| Ok(())).unwrap();
+    let listing =
+        view.list((request, None), |kv, value| kv.key.len() + value, &mut |_| Ok(())).unwrap();
     let pages = (0..listing.pages()).flat_map(|number| listing.page(later, number).unwrap());
     let kvs = Vec::from_iter(pages);
     let bytes = kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();
@@ -107,7 +108,7 @@ fn a_whole_range_is_refused_instead_of_cut_and_a_limit_bounds_its_memory() {
 
 #[test]
 fn a_page_can_start_after_the_longest_key() {
-    let after = "k".repeat(crate::core::limits::KEY_BYTES_MAX) + "\0";
+    let after = "k".repeat(crate::core::limits::NAMED_KEY_BYTES_MAX) + "\0";
     assert_eq!(validate_range(&range(&after, "l", 0)), Ok(()));
     assert!(validate_range(&range(&after, "", 0)).is_err());
 }

@@ -334,8 +334,8 @@ fn nested_transactions_are_bounded_and_write_no_key_twice_on_any_path() {
 
     let deep = |levels| (1..levels).fold(Vec::new(), |ops, _| vec![only(ops)]);
     let wide = |count| only(vec![reads(range("a", "", 0)); count]);
-    assert_eq!(rule(deep(16)) + &rule(vec![wide(127)]), "");
-    for too_many in [deep(17), vec![wide(128)], vec![wide(110); 10]] {
+    assert_eq!(rule(deep(129)) + &rule(vec![wide(127)]), "");
+    for too_many in [deep(130), vec![wide(128)]] {
         assert_eq!(rule(too_many), "too_many_operations");
     }
 }

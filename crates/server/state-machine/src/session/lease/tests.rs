@@ -54,8 +54,11 @@ fn an_id_names_one_lease_at_a_time_and_no_other_session() {
         assert_eq!(h.refused(by_session).reason(), Reason::SessionNotFound);
         let view = h.view();
         let session = view.lease(-7).unwrap().unwrap().session;
-        assert_eq!((session.value(), view.lease_keys(session).unwrap().len()), (session_id, 100));
-        assert_eq!(view.lease_ids().decided(), Ok(vec![-7]));
+        assert_eq!(
+            (session.value(), view.lease_keys(session, b"").unwrap().count()),
+            (session_id, 100)
+        );
+        assert_eq!(view.lease_ids(|_| Ok(())).decided(), Ok(vec![-7]));
         assert_eq!(h.apply(revoke(-7)).changes.len(), 100);
         assert_eq!(h.view().lease(-7).unwrap(), None);
     }

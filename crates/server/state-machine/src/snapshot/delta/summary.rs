@@ -13,7 +13,7 @@ use quorate_store::{Reader, Rows, StoreError};
 pub(super) const BUCKET_ROWS_MAX: u32 = 512;
 
 /// The weight of the rows that are compared at a time: at most about 32 MiB of values and 2 MiB of
-/// keys.
+/// keys, and one more row.
 const PAGE_ROWS: u32 = 32 * BUCKET_ROWS_MAX;
 
 /// Consecutive rows.
@@ -36,7 +36,9 @@ pub(super) fn hash_row(seed: u64, key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn weight(key: &[u8], value: &[u8]) -> u32 {
-    (1 + key.len() / 128 + value.len() / 2_048).min(BUCKET_ROWS_MAX as usize) as u32
+    // Keys are sent, so a long one has its full weight.
+    let of_key = 1 + key.len() / 128;
+    (of_key + value.len() / 2_048).min(BUCKET_ROWS_MAX as usize).max(of_key) as u32
 }
 
 /// Takes the next bucket; returns its last key, its hash and its weight.
@@ -95,7 +97,7 @@ pub(super) fn buckets(ranges: &[Range], summary: &SummarizeStateResponse) -> Opt
             };
             last = [last.get(..shared as usize)?, suffix].concat().into();
             read += 1 + last.len() / 128;
-            if last <= after || read > 2 * PAGE_ROWS as usize {
+            if last <= after || read > 3 * PAGE_ROWS as usize {
                 return None;
             }
             buckets.push(Bucket { after, last: last.clone(), hash });

@@ -159,6 +159,19 @@ fn the_index_has_few_runs_and_at_most_150_bytes_for_a_key_plus_the_key() {
 }
 
 #[test]
+fn long_keys_of_any_table_count_for_the_index_and_survive_a_restart() {
+    let files = MemoryFiles::new();
+    let engine = open(&files, EngineOptions::default());
+    let long = |number| Bytes::from([&key(9, number)[..], &vec![0; 1 << 20]].concat());
+    (0..4)
+        .for_each(|number| persist(&engine, [(key(9, number), Some(1)), (long(number), Some(1))]));
+    assert!(engine.index_bytes() >= 4 << 20);
+    let rows = all(&engine);
+    drop(engine);
+    assert!(rows.len() == 8 && all(&open(&files, EngineOptions::default())) == rows);
+}
+
+#[test]
 fn ascending_rows_are_written_once() {
     let engine = open(&MemoryFiles::new(), EngineOptions::tiny());
     let append =

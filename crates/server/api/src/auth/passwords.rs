@@ -1,0 +1,193 @@
+//! Runs the slow hash of passwords on blocking threads, and limits wrong guesses (decision 64).
+//!
+//! The attempts of an address take turns, so it has at most one place in the queue for a thread. An attempt
+//! counts before its hash starts, so neither parallel nor cancelled calls pass the limit. A right password
+//! is remembered, because etcd's Go client logs in again for each stream.
+
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::{Arc, Mutex, Weak},
+};
+
+use tokio::{
+    sync::{Mutex as Turns, OwnedMutexGuard, Semaphore},
+    time::Instant,
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::auth::recent::Recent;
+use quorate_net::{
+    network_of,
+    password::{self, DerivedKey},
+};
+use quorate_proto::{
+    command::v1::{PasswordHash, Reason, Refusal},
+    refusal,
+};
+use quorate_types::{Duration, lock};
+
+/// How many hashes a node runs at once.
+const HASHES_MAX: usize = 2;
+
+/// How many wrong passwords an address may send at once, and the time for each further one: for one user,
+/// and for all.
+const GUESSES: [(u32, Duration); 2] = [(10, Duration::from_secs(3)), (30, Duration::from_secs(1))];
+
+/// How many counts of guesses, and how many right passwords a node remembers.
+const COUNTS_MAX: usize = 16_384;
+const REMEMBERED_MAX: usize = 8_192;
+
+/// The settings of passwords.
+#[derive(Clone, Copy, Debug)]
+pub struct PasswordOptions {
+    /// The iterations of the slow hash for new passwords.
+    pub iterations: u32,
+    /// How long the token of a login is valid.
+    pub token_ttl: Duration,
+}
+
+/// An address, or the network of one of IPv6.
+type Source = Option<IpAddr>;
+
+/// The keys of the two counts of an attempt: with the hash of its user's name, and without.
+type Counts = [(Source, Option<u64>); 2];
+
+/// The hashes of a node.
+#[derive(Debug)]
+pub(crate) struct Passwords {
+    pub(crate) options: PasswordOptions,
+    /// Stands for the password of an unknown user.
+    decoy: PasswordHash,
+    threads: Arc<Semaphore>,
+    /// The addresses with calls in flight. Admission bounds the number of these.
+    turns: Mutex<HashMap<Source, Weak<Turns<()>>>>,
+    /// When each count is back at zero.
+    guesses: Mutex<Recent<(Source, Option<u64>), Instant>>,
+    remembered: Mutex<Recent<[u8; 32], DerivedKey>>,
+}
+
+impl Passwords {
+    pub(crate) fn new(options: PasswordOptions) -> Arc<Self> {
+        Arc::new(Self {
+            options,
+            decoy: password::decoy(options.iterations),
+            threads: Arc::new(Semaphore::new(HASHES_MAX)),
+            turns: Mutex::default(),
+            guesses: Mutex::new(Recent::new(COUNTS_MAX)),
+            remembered: Mutex::new(Recent::new(REMEMBERED_MAX)),
+        })
+    }
+
+    /// Hashes a new password.
+    pub(crate) async fn hash(&self, from: Source, text: &str) -> Result<PasswordHash, Refusal> {
+        let turn = self.turn(from.map(network_of)).await;
+        let (text, iterations) = (text.to_owned(), self.options.iterations);
+        self.run(turn, move || password::hash(text.as_bytes(), iterations)).await
+    }
+
+    /// The key of a password if it is right. Without a `stored` one, that takes as long.
+    pub(crate) async fn check(
+        self: &Arc<Self>,
+        from: Source,
+        (user, text): (&str, &str),
+        stored: Option<&PasswordHash>,
+    ) -> Result<Option<DerivedKey>, Refusal> {
+        let from = from.map(network_of);
+        let turn = self.turn(from).await;
+        let counts = [(from, Some(xxh3_64(user.as_bytes()))), (from, None)];
+        self.admit(counts)?;
+        let stored = stored.unwrap_or(&self.decoy).clone();
+        let fingerprint = password::fingerprint(text.as_bytes(), &stored);
+        let remembered = lock(&self.remembered).get(&fingerprint).map(|(key, _)| *key);
+        if remembered.is_some() {
+            return Ok(remembered);
+        }
+        self.count(counts, |until, cost| until + cost);
+        let (this, text) = (Arc::clone(self), text.to_owned());
+        let check = move || {
+            let key = Some(DerivedKey::of(text.as_bytes(), &stored))
+                .filter(|key| key.matches(&stored))?;
+            this.count(counts, |until, cost| until.checked_sub(cost).unwrap_or(until));
+            lock(&this.remembered).insert(fingerprint, key, 1);
+            Some(key)
+        };
+        self.run(turn, check).await
+    }
+
+    async fn turn(&self, from: Source) -> OwnedMutexGuard<()> {
+        let own = {
+            let mut turns = lock(&self.turns);
+            turns.get(&from).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let new = Arc::default();
+                turns.retain(|_, other| other.strong_count() > 0);
+                turns.insert(from, Arc::downgrade(&new));
+                new
+            })
+        };
+        own.lock_owned().await
+    }
+
+    /// Runs a hash, which keeps its turn and its thread's permit even if the call is cancelled.
+    async fn run<T: Send + 'static>(
+        &self,
+        turn: OwnedMutexGuard<()>,
+        hash: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let permit = Arc::clone(&self.threads).acquire_owned().await;
+        let result = quorate_runtime::blocking(move || {
+            let _held = (turn, permit);
+            hash()
+        });
+        result.await.map_err(|_| refusal(Reason::Internal, "the hash of the password was aborted"))
+    }
+
+    fn admit(&self, counts: Counts) -> Result<(), Refusal> {
+        let (guesses, now) = (lock(&self.guesses), Instant::now());
+        for (key, (burst, cost)) in counts.iter().zip(GUESSES) {
+            if guesses.get(key).is_some_and(|(until, _)| *until > now + cost * (burst - 1)) {
+                let message = format!("too many wrong passwords from this address: wait {cost:?}");
+                return Err(refusal(Reason::RateLimited, message));
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&self, counts: Counts, change: fn(Instant, Duration) -> Instant) {
+        let (mut guesses, now) = (lock(&self.guesses), Instant::now());
+        for (key, (_, cost)) in counts.into_iter().zip(GUESSES) {
+            let until = guesses.get(&key).map_or(now, |(until, _)| now.max(*until));
+            guesses.insert(key, change(until, cost), 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn wrong_guesses_are_limited_for_each_address_and_right_ones_are_not() {
+        let passwords =
+            Passwords::new(PasswordOptions { iterations: 1, token_ttl: Duration::ZERO });
+        let stored = passwords.hash(None, "right").await.unwrap();
+        let attempt = async |from: &str, user: &str, text: &str| {
+            let stored = Some(&stored).filter(|_| user == "ada");
+            let checked = passwords.check(from.parse().ok(), (user, text), stored).await;
+            checked.ok().map(|key| key.is_some())
+        };
+        for _ in 0..50 {
+            assert_eq!(attempt("10.0.0.1", "ada", "right").await, Some(true));
+        }
+        for user in ["ada", "unknown", "other"] {
+            for _ in 0..10 {
+                assert_eq!(attempt("10.0.0.1", user, "guess").await, Some(false));
+            }
+            assert_eq!(attempt("10.0.0.1", user, "right").await, None, "{user}");
+        }
+        assert_eq!(attempt("10.0.0.1", "fourth", "guess").await, None);
+        assert_eq!(attempt("10.0.0.2", "ada", "right").await, Some(true));
+        tokio::time::advance(GUESSES[0].1).await;
+        assert_eq!(attempt("10.0.0.1", "ada", "right").await, Some(true));
+    }
+}
