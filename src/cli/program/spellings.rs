@@ -14,6 +14,7 @@ const NOUNS: &[[&str; 2]] = &[
     ["backup", "backups"],
     ["binding", "bindings"],
     ["cluster", "clusters"],
+    ["common-name", "common-names"],
     ["completion", "completions"],
     ["config", "configs"],
     ["election", "elections"],

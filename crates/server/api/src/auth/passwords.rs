@@ -104,12 +104,12 @@ impl Passwords {
             return Ok(remembered);
         }
         self.count(counts, |until, cost| until + cost);
-        let (this, text) = (Arc::clone(self), text.to_owned());
+        let (passwords, text) = (Arc::clone(self), text.to_owned());
         let check = move || {
             let key = Some(DerivedKey::of(text.as_bytes(), &stored))
                 .filter(|key| key.matches(&stored))?;
-            this.count(counts, |until, cost| until.checked_sub(cost).unwrap_or(until));
-            lock(&this.remembered).insert(fingerprint, key, 1);
+            passwords.count(counts, |until, cost| until.checked_sub(cost).unwrap_or(until));
+            lock(&passwords.remembered).insert(fingerprint, key, 1);
             Some(key)
         };
         self.run(turn, check).await
