@@ -31,6 +31,8 @@ pub struct Options {
     pub health: Health,
     /// The timers of watches.
     pub watches: WatchOptions,
+    /// Whether the members use TLS with each other, for the scheme of their URLs.
+    pub has_peer_tls: bool,
 }
 
 /// etcd's services on a node.
@@ -45,8 +47,8 @@ impl Frontend {
     /// All services over a request layer.
     #[must_use]
     pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, options: Options) -> Self {
-        let Options { health, watches } = options;
-        let translator = Translator { api: Arc::clone(&api), watches };
+        let Options { health, watches, has_peer_tls } = options;
+        let translator = Translator { api: Arc::clone(&api), watches, has_peer_tls };
         let requests =
             Requests::new(&ETCD, &api, services(&translator).with(health.grpc()), reporters);
         let scrapes = gateway::Scrapes::new(Arc::clone(&api));

@@ -24,4 +24,5 @@ pub struct WatchOptions {
 pub(crate) struct Translator {
     pub(crate) api: Arc<Api>,
     pub(crate) watches: WatchOptions,
+    pub(crate) has_peer_tls: bool,
 }

@@ -111,24 +111,6 @@ impl Handle {
         Ok(outcome)
     }
 
-    /// A unique command without an effect, and a future that proposes it and waits until it is applied.
-    pub(crate) fn marker(
-        &self,
-        timeout: Duration,
-    ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
-        let open =
-            OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
-        let command =
-            self.encode(open.sequence, None, command::Op::AdvanceTime(Default::default()));
-        let kind = CallKind::Propose { command: command.clone(), cancellation: None };
-        Ok((command, async move {
-            match open.call(kind, Some(Deadline::now() + timeout)).await? {
-                CallResult::Outcome(..) => Ok(()),
-                CallResult::Reply(reply) => Err(refused(reply)),
-            }
-        }))
-    }
-
     /// Waits until this node's state contains everything acknowledged before the call (ReadIndex).
     ///
     /// # Errors

@@ -100,6 +100,7 @@ struct Limits {
     pool: Pool,
     passwords: quorate_api::PasswordOptions,
     etcd_watches: quorate_etcd::WatchOptions,
+    has_peer_tls: bool,
 }
 
 impl Server {
@@ -192,6 +193,7 @@ impl Server {
                 iterations: config.given.etcd_password_iterations,
                 token_ttl: config.given.etcd_token_ttl,
             },
+            has_peer_tls: config.peer_tls.is_some(),
             etcd_watches: quorate_etcd::WatchOptions {
                 progress_interval: config.given.etcd_progress_interval,
                 leaderless_timeout: config.given.etcd_leaderless_timeout,
@@ -276,8 +278,8 @@ impl Server {
             let reporters = Arc::clone(&reporters);
             clients.push(match adapter {
                 Adapter::Etcd => {
-                    let watches = limits.etcd_watches;
-                    let options = quorate_etcd::Options { health, watches };
+                    let (watches, has_peer_tls) = (limits.etcd_watches, limits.has_peer_tls);
+                    let options = quorate_etcd::Options { health, watches, has_peer_tls };
                     listener.serve(quorate_etcd::Frontend::new(api, reporters, options))
                 }
                 Adapter::Kafka => {

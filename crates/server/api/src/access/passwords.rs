@@ -71,14 +71,14 @@ impl Api {
         let token = password.trim_ascii();
         if !is_token(token) {
             self.barrier(call.deadline).await?;
-            // A client can register a token of any form.
+            // A client can register a token of any form, also one that equals another user's password.
             let as_token = Principal::Token(token_sha256(token.as_bytes()));
             let rights = self.rights_of(&as_token, call.deadline).await?;
             if rights.head().version == 0 {
                 let message = "this cluster has no administrator: run `etcdctl auth enable` first";
                 return Err(refusal(Reason::AuthNotInitialized, message));
             }
-            if !rights.is_known() {
+            if !rights.is_known() || rights.user() != user {
                 return self.check_password(user, password, call).await;
             }
         }

@@ -381,7 +381,8 @@ impl Pages<'_> {
         let all = async {
             while let Some(first) = pages.next() {
                 let (mut listed, mut batch) = (first.0.cost.listed, vec![first]);
-                while let Some(next) = pages.next_if(|it| listed + it.0.cost.listed <= BATCH_BYTES)
+                while let Some(next) =
+                    pages.next_if(|page| listed + page.0.cost.listed <= BATCH_BYTES)
                 {
                     listed += next.0.cost.listed;
                     batch.push(next);

@@ -26,7 +26,8 @@ impl Cluster for Translator {
         let nodes = ResolveRequest { service: NODE_SERVICE.into(), stale, ..Default::default() };
         let nodes = self.api.read(nodes, call).await.map_err(status)?;
         let members = list.members.iter().filter(|listed| listed.state() != MemberState::Removed);
-        let members = members.map(|listed| member(listed, &nodes.instances)).collect();
+        let scheme = if self.has_peer_tls { "https" } else { "http" };
+        let members = members.map(|listed| member(listed, &nodes.instances, scheme)).collect();
         Ok(Response::new(pb::MemberListResponse { header: self.header(0), members }))
     }
 }
@@ -37,7 +38,7 @@ pub(super) fn is_learner(member: &Member) -> bool {
 }
 
 /// `nodes` are the instances of the nodes that run. Below feature level 2, only they have URLs.
-fn member(member: &Member, nodes: &[Instance]) -> pb::Member {
+fn member(member: &Member, nodes: &[Instance], peer_scheme: &str) -> pb::Member {
     let name = format!("node-{}", member.node_id);
     let node = nodes.iter().find(|node| node.instance_id == name);
     let stored = Some(&member.etcd_url).filter(|url| !url.is_empty());
@@ -47,7 +48,7 @@ fn member(member: &Member, nodes: &[Instance]) -> pb::Member {
         id: member.node_id,
         // In etcd, a member without a name has never started.
         name: if member.incarnation.is_empty() { String::new() } else { name },
-        peer_ur_ls: peer.map(|address| format!("http://{address}")).into_iter().collect(),
+        peer_ur_ls: peer.map(|address| format!("{peer_scheme}://{address}")).into_iter().collect(),
         client_ur_ls: url.cloned().into_iter().collect(),
         is_learner: is_learner(member),
     }

@@ -8,11 +8,12 @@ use core::{
     pin::Pin,
     sync::atomic::Ordering,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 use std::{net::IpAddr, sync::Arc};
 
 use prost::Message as _;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant as Deadline};
 
 use crate::{
     Handle,
@@ -22,7 +23,7 @@ use crate::{
         pending::{CallResult, StageTimes},
         stamps::SlotId,
     },
-    handle::{overloaded, refused, stopping},
+    handle::{OpenCall, overloaded, refused, stopping},
     replica::Event,
     threads::shared::NodeShared,
 };
@@ -44,6 +45,24 @@ pub struct Proposal {
 }
 
 impl Handle {
+    /// A unique command without an effect, and a future that proposes it and waits until it is applied.
+    pub(crate) fn marker(
+        &self,
+        timeout: Duration,
+    ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
+        let open =
+            OpenCall::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+        let command =
+            self.encode(open.sequence, None, command::Op::AdvanceTime(Default::default()));
+        let kind = CallKind::Propose { command: command.clone(), cancellation: None };
+        Ok((command, async move {
+            match open.call(kind, Some(Deadline::now() + timeout)).await? {
+                CallResult::Outcome(..) => Ok(()),
+                CallResult::Reply(reply) => Err(refused(reply)),
+            }
+        }))
+    }
+
     /// The entry for a command of this node, or of a caller with its address.
     pub(super) fn encode(
         &self,

@@ -15,7 +15,7 @@ use crate::{
         audit::list,
         done, invalid,
         rows::tables::last_number,
-        tenant::rows::{ADMIN, PasswordRow, UserRow, load_role, members_key},
+        tenant::rows::{ADMIN, PasswordRow, UserRow, common_names_id, load_role, members_key},
     },
     event,
 };
@@ -210,15 +210,17 @@ fn enable(buffer: &mut WriteBuffer<'_>) -> Result<Option<Outcome>, Error> {
     if !root.roles.iter().any(|role| role == ADMIN) {
         return Err(missing("no_root_role", "user \"root\" is no administrator: grant the role"));
     }
-    if root.password.is_none() {
+    let has_common_names = common_names_id(buffer)?.is_some();
+    if root.password.is_none() && !has_common_names {
         let message = "user \"root\" has no password, so no one could log in: run `etcdctl user \
-                       passwd root` first";
+                       passwd root` or `quorate auth common-names on` first";
         return Err(invalid(message).into());
     }
     buffer.head.auth.mode = Mode::Enforce;
     let outcome = changed(buffer, Done {});
     // The audit log begins here, so it has no events of these users.
-    let detail = format!("users {}", list(users.iter().map(|user| &user.name)));
+    let switch = if has_common_names { ", common names on" } else { "" };
+    let detail = format!("users {}{switch}", list(users.iter().map(|user| &user.name)));
     event::audit::append(buffer, Record::new("InitAuth", ROOT, detail))?;
     outcome
 }

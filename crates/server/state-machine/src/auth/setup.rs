@@ -12,7 +12,7 @@ use crate::{
         CHECKED, Command, Disk, Error, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, Table, WriteBuffer, decode, done, invalid,
         tenant::rows::{
-            ADMIN, UserRow, common_names_id, common_names_key, load_role, recovered_key, user_key,
+            ADMIN, UserRow, common_names_id, common_names_key, load_role, recovered_key,
         },
     },
 };
@@ -53,9 +53,13 @@ fn admit_administrator(
     secret: Option<&Secret>,
     token_options: (Duration, &str),
 ) -> Result<Option<Token>, Error> {
-    // Any caller may have chosen these passwords.
+    // Any caller may have chosen these passwords and roles, and turned common names on.
     for user in early_users(buffer)? {
-        buffer.save(user_key(user.id), &UserRow { password: None, ..user });
+        let stripped = UserRow { password: None, roles: Vec::new(), ..user.clone() };
+        store(buffer, Some(&user), Some(&stripped))?;
+    }
+    if buffer.head.auth.version == 0 && common_names_id(buffer)?.is_some() {
+        buffer.delete(common_names_key());
     }
     provide_admin_role(buffer)?;
     buffer.head.auth.mode = buffer.head.auth.mode.max(Mode::Off);
@@ -186,6 +190,10 @@ impl Command for SetModeRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        // Clients with certificates need the switch from the moment of etcd's `auth enable`.
+        if self.mode() == Mode::Unspecified {
+            require(Requirement::UnlessOpen);
+        }
         require_in_any_mode(Requirement::ADMINISTRATOR, require);
     }
 
@@ -216,6 +224,10 @@ impl Command for SetModeRequest {
             Some(false) => buffer.delete(common_names_key()),
             Some(true) | None => {}
         }
-        changed(buffer, SetModeResponse { previous: previous.into() })
+        let response = SetModeResponse { previous: previous.into() };
+        if buffer.head.auth.version == 0 && self.mode() == Mode::Unspecified {
+            return done(response);
+        }
+        changed(buffer, response)
     }
 }

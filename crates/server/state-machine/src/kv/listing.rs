@@ -78,7 +78,7 @@ impl EarlierWrites {
         Self { all: Arc::new(all), revision, position: 0 }
     }
 
-    /// Goes on to the next operation.
+    /// Moves to the next operation.
     pub(super) const fn advance(&mut self) {
         self.position += 1;
     }

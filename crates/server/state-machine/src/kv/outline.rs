@@ -9,14 +9,17 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    core::{Error, WriteBuffer, budget::Budget, catch_refusal},
+    core::{Error, View, WriteBuffer, budget::Budget, catch_refusal},
     kv::{
         self,
         listing::{EarlierWrites, RangeReader, Writes, empty_range},
     },
 };
 use quorate_proto::{
-    command::v1::{Outcome, Outline, Reason, outcome::Result as Answer, outline},
+    command::v1::{
+        LimitedDeletion, Outcome, Outline, Reason, command::Op, limited_deletion,
+        outcome::Result as Answer, outline,
+    },
     kv::v1::{
         DeleteRangeRequest, DeleteRangeResponse, KeyValue, RangeRequest, RangeResponse, RequestOp,
         TxnRequest, TxnResponse, WholeRange, request_op::Request, response_op::Response,
@@ -136,19 +139,12 @@ impl Outlined for TxnRequest {
     }
 }
 
-#[cfg(any(test, feature = "simulated"))]
-impl crate::View {
-    /// The whole result of a command whose outcome is this outline.
+impl View {
+    /// The whole result of a command whose outcome is this outline, in memory. It is for tests and checkers.
     ///
     /// # Errors
     /// If the store cannot be read, or the history is compacted.
-    pub fn complete(
-        &self,
-        op: &quorate_proto::command::v1::command::Op,
-        outline: &Outline,
-    ) -> Result<Answer, Error> {
-        use quorate_proto::command::v1::{LimitedDeletion, command::Op, limited_deletion::Request};
-
+    pub fn complete(&self, op: &Op, outline: &Outline) -> Result<Answer, Error> {
         let range: RangeReader<'_> = &mut |request, writes| {
             let listing = self.list((request, writes), |kv, _| kv.key.len(), &mut |_| Ok(()))?;
             let pages = (0..listing.pages()).map(|page| listing.page(self, page));
@@ -158,7 +154,7 @@ impl crate::View {
         match op {
             Op::DeleteRange(request)
             | Op::LimitedDeletion(LimitedDeletion {
-                request: Some(Request::DeleteRange(request)),
+                request: Some(limited_deletion::Request::DeleteRange(request)),
                 ..
             }) => request.complete(outline, range).map(Answer::DeleteRange),
             _ => op.txn().ok_or_else(mismatch)?.complete(outline, range).map(Answer::Txn),

@@ -234,7 +234,8 @@ impl Machine {
                 apply_entry(&mut buffer, &mut self.callers, entry).inspect_err(fail_if_corrupt)?;
                 rows.check()?;
                 let mut outcomes = buffer.applied.outcomes[known..].iter();
-                if buffer.weight > RUN_BYTES_MAX || outcomes.any(|(_, it)| outline::is_outline(it))
+                if buffer.weight > RUN_BYTES_MAX
+                    || outcomes.any(|(_, done)| outline::is_outline(done))
                 {
                     break;
                 }

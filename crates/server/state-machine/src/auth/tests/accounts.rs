@@ -1,13 +1,18 @@
 //! The changes of etcd's API: before the first administrator, passwords, and common names.
 
 use super::{create_user, secret, tenants::audit_log};
-use crate::testing::{Harness, put};
+use crate::{
+    SessionInfo,
+    testing::{Harness, put},
+};
 use quorate_proto::{
     auth::v1::*,
     command::v1::{
         Actor, ChangeAccount, FoundCluster, PasswordHash, Reason, RecoverAdmin,
         change_account::Change, command::Op,
     },
+    kv::v1::PutRequest,
+    session::v1::OpenSessionRequest,
 };
 
 fn account(change: Change) -> Op {
@@ -30,6 +35,10 @@ fn update(name: &str, roles: &[&str]) -> Change {
 
 fn enable() -> Op {
     account(Change::SetMode(SetModeRequest { mode: Mode::Enforce.into(), ..Default::default() }))
+}
+
+fn common_names(is_on: bool) -> Op {
+    SetModeRequest { common_names: Some(is_on), ..Default::default() }.into()
 }
 
 fn login(h: &Harness, name: &str) -> Option<Actor> {
@@ -69,14 +78,19 @@ fn changes_need_no_credential_only_until_the_first_administrator_and_a_new_passw
 }
 
 #[test]
-fn no_password_of_a_stranger_becomes_that_of_a_native_administrator() {
+fn nothing_that_a_stranger_has_prepared_makes_it_a_native_administrator() {
     let init = || Op::InitAuth(InitRequest { secret: secret("first"), ..Default::default() });
     let recover = || Op::RecoverAdmin(RecoverAdmin { secret: secret("first") });
     assert_eq!(prepared().reason(init()), Some(Reason::AuthObjectExists));
     for op in [init(), recover()] {
         let mut h = prepared();
+        h.ok(common_names(true));
         h.actor = None;
         h.ok(op);
+        assert!(!h.view().rights_of_identities(&["CN=admin".to_owned()]).unwrap().is_known());
+        h.log_in("first").ok(common_names(true));
+        let root = h.view().rights_of_identities(&["CN=root".to_owned()]).unwrap();
+        assert!(root.is_known() && !root.is_administrator());
         assert_eq!([login(&h, "root"), login(&h, "admin")], [None, None]);
     }
     let mut h = prepared();
@@ -92,19 +106,50 @@ fn a_common_name_identifies_a_user_only_if_it_is_bound_or_that_is_turned_on() {
     h.enforce();
     h.log_in("admin").ok(create_user("web", "admin"));
     let rights = |h: &Harness| h.view().rights_of_identities(&["CN=web".to_owned()]).unwrap();
-    let turn = |is_on| Op::from(SetModeRequest { common_names: Some(is_on), ..Default::default() });
     assert!(!rights(&h).is_known());
-    h.ok(turn(true));
+    h.ok(common_names(true));
     h.actor = Some(rights(&h).actor());
-    h.ok(turn(false));
+    h.ok(common_names(false));
     assert_eq!(h.reason(put("a", "")), Some(Reason::Unauthenticated), "a command in flight");
     let (name, identities) = ("other".to_owned(), vec!["CN=web".to_owned()]);
     let bind = Op::from(CreateUserRequest { name, identities, ..Default::default() });
     h.log_in("admin").ok(bind.clone());
     assert_eq!(rights(&h).user(), "other");
-    h.ok(turn(true));
+    h.ok(common_names(true));
     assert_eq!(rights(&h).user(), "other", "a binding comes first");
     let mut old = founded(1);
     old.enforce();
     assert_eq!(old.reason(bind), Some(Reason::InvalidArgument), "as in release 0.1");
+}
+
+#[test]
+fn clients_with_certificates_and_leases_continue_when_permissions_are_enabled() {
+    let mut h = prepared();
+    let leased = |key: &'static str| {
+        Op::Put(PutRequest { key: key.into(), lease_id: 7, ..Default::default() })
+    };
+    h.ok(OpenSessionRequest { lease_id: 7, ..Default::default() }.into());
+    h.ok(leased("app/first"));
+    for name in ["app", "other"] {
+        h.ok(add_user(name));
+        let name = name.to_owned();
+        let add_grants = vec![Grant::on_prefix(Access::Write, Kind::Key, format!("{name}/"))];
+        let role = CreateRoleRequest { name: name.clone(), ..Default::default() };
+        h.ok(account(Change::CreateRole(role)));
+        let grant = UpdateRoleRequest { name: name.clone(), add_grants, ..Default::default() };
+        h.ok(account(Change::UpdateRole(grant)));
+        h.ok(account(update(&name, &[&name])));
+    }
+    h.ok(common_names(true));
+    h.ok(enable());
+    assert_eq!(h.reason(common_names(false)), Some(Reason::Unauthenticated));
+    // Only a user that may write all its keys can use a lease without an owner.
+    for (name, key, may) in [("app", "app/second", true), ("other", "other/key", false)] {
+        let rights = h.view().rights_of_identities(&[format!("CN={name}")]).unwrap();
+        h.actor = Some(rights.actor());
+        assert_eq!(h.reason(leased(key)), (!may).then_some(Reason::SessionNotFound));
+        let view = h.view().for_viewer(rights.into());
+        let renews = |lease: SessionInfo| view.may_renew(lease.session).unwrap().unwrap();
+        assert_eq!(view.lease(7).unwrap().map(renews), may.then_some(true));
+    }
 }

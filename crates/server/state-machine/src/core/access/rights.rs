@@ -290,8 +290,8 @@ impl Rights {
                     .to_owned()
             }
             (AuthStatus::Unbound(name), _) => format!(
-                "no name of the client certificate {name:?} is bound to a user: bind one, or send \
-                 a token"
+                "no name of the client certificate {name:?} is bound to a user: bind one, send a \
+                 token, or add a user with its common name and run `quorate auth common-names on`"
             ),
         };
         let refused = refusal(Reason::Unauthenticated, message);
