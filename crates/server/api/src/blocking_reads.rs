@@ -113,11 +113,15 @@ struct CancellableReader {
 
 impl CancellableReader {
     fn watch<'a>(&'a self, rows: Rows<'a>) -> Rows<'a> {
-        Box::new(rows.take_while(|_| self.caller.strong_count() > 0))
+        Box::new(rows.take_while(|_| !self.is_cancelled()))
     }
 }
 
 impl Reader for CancellableReader {
+    fn is_cancelled(&self) -> bool {
+        self.caller.strong_count() == 0
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.rows.get(key)
     }

@@ -25,6 +25,11 @@ pub type Rows<'a> = Box<dyn Iterator<Item = Result<Row, StoreError>> + 'a>;
 /// A consistent view of rows in ascending byte order of their keys. A scan fails with
 /// [`StoreError::Damaged`] only when it reaches the damaged range, and then ends.
 pub trait Reader: Send + Sync {
+    /// Whether no one waits for the result of the reads any more, so that a long one may end.
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+
     /// The value of a key.
     ///
     /// # Errors

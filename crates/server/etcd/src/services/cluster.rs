@@ -23,6 +23,10 @@ impl Cluster for Translator {
         let stale = !request.linearizable;
         let list = ListMembersRequest { stale };
         let list = self.api.read(list, call.clone()).await.map_err(status)?;
+        // etcdctl's checks with `--cluster` succeed for an empty list.
+        if list.members.is_empty() {
+            return Err(Status::unavailable("the cluster is not founded yet: start all its nodes"));
+        }
         let nodes = ResolveRequest { service: NODE_SERVICE.into(), stale, ..Default::default() };
         let nodes = self.api.read(nodes, call).await.map_err(status)?;
         let members = list.members.iter().filter(|listed| listed.state() != MemberState::Removed);

@@ -3,17 +3,23 @@
 //! A wide transaction has more elements than level 1 allows. Its entry does all their work, so each of
 //! them delays the next large write.
 
+use core::mem;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
 use crate::core::{
     WriteBuffer,
     limits::{KEY_BYTES_MAX, check_bounds, check_key},
-    rows::pending::Pending,
+    rows::{effect::ChangeKind, pending::Pending},
     settings::Limits,
 };
 use quorate_proto::{
     command::v1::Refusal,
-    kv::v1::{TxnRequest, compare::Target, request_op::Request},
+    kv::v1::{RequestOp, TxnRequest, compare::Target, request_op::Request},
 };
 use quorate_store::StoreError;
+use quorate_types::KeyRange;
 
 /// A transaction with more elements is wide.
 const NARROW_ELEMENTS_MAX: usize = 1_024;
@@ -58,15 +64,45 @@ fn nested(txn: &TxnRequest) -> impl Iterator<Item = &TxnRequest> {
     })
 }
 
-/// Gives a wide transaction its budget.
-pub(super) fn widen(buffer: &mut WriteBuffer<'_>, txn: &TxnRequest) -> Result<(), StoreError> {
+/// Gives a wide transaction its budget. Returns `None` for any other.
+pub(super) fn widen(
+    buffer: &mut WriteBuffer<'_>,
+    txn: &TxnRequest,
+) -> Result<Option<DeletedKeys>, StoreError> {
     let elements = Extent::of(txn).elements;
-    if elements > NARROW_ELEMENTS_MAX && buffer.budget.is_large() {
-        let pending = Pending::load(buffer, &buffer.head)?.0.len();
-        buffer.budget.widen(WIDE_DIRECT, elements as u64 / PENDING_PER_KEY);
-        buffer.budget.spend_pending(pending as u64);
+    if elements <= NARROW_ELEMENTS_MAX || !buffer.budget.is_large() {
+        return Ok(None);
     }
-    Ok(())
+    let pending = Pending::load(buffer, &buffer.head)?.0.len();
+    buffer.budget.widen(WIDE_DIRECT, elements as u64 / PENDING_PER_KEY);
+    buffer.budget.spend_pending(pending as u64);
+    Ok(Some(DeletedKeys { keys: BTreeSet::new(), changes: buffer.applied.changes.len() }))
+}
+
+/// The keys that a wide transaction has deleted in its own entry. Its later scans still pass their rows.
+pub(super) struct DeletedKeys {
+    keys: BTreeSet<Bytes>,
+    /// How many changes of the run were looked at.
+    changes: usize,
+}
+
+impl DeletedKeys {
+    /// Counts those in the range of the next operation against the budget.
+    pub(super) fn spend(&mut self, buffer: &mut WriteBuffer<'_>, op: &RequestOp) {
+        let range = match &op.request {
+            Some(Request::Range(read)) => KeyRange::from_wire(&read.key, &read.range_end),
+            Some(Request::DeleteRange(keys)) => KeyRange::from_wire(&keys.key, &keys.range_end),
+            _ => return,
+        };
+        let changes = &buffer.applied.changes;
+        let new = changes[mem::replace(&mut self.changes, changes.len())..].iter();
+        let deletions = new.filter(|change| change.kind == ChangeKind::Delete);
+        self.keys.extend(deletions.map(|change| change.kv.key.clone()));
+        let passed =
+            self.keys.range::<Bytes, _>(&range.start..).take_while(|key| range.contains(key));
+        // The caller checks whether this exceeds the budget.
+        let _ = buffer.budget.spend(passed.count() as u64, 0);
+    }
 }
 
 /// Refuses a transaction with a key that is too long for level 1.

@@ -87,6 +87,15 @@ mod tests {
     }
 
     #[test]
+    fn a_wide_transaction_pays_for_each_scan_over_the_keys_that_it_has_deleted() {
+        let mut h = Harness::new();
+        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+        h.apply(wide(|key| put(key, "")));
+        assert_eq!(h.refused(wide(|_| delete("w/", "w0"))).reason(), Reason::TooLarge);
+        assert_eq!(h.apply(wide(|key| delete(key, &format!("{key}!")))).changes.len(), 12_167);
+    }
+
+    #[test]
     fn the_longest_keys_pass_through_full_and_incremental_snapshots() {
         let mut h = Harness::new();
         h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));

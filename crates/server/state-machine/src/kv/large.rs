@@ -104,6 +104,7 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     if buffer.head.kv.deleting_from.is_zero() {
         return Ok(());
     }
+    buffer.pending = None;
     let released = buffer.config.limits.released;
     let keys = if buffer.timed { released * TIMED_KEYS } else { released / SHARE_OF_WRITERS };
     let mut budget = ReleaseBudget::new(keys.max(1));

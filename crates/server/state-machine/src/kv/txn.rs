@@ -24,7 +24,7 @@ use crate::{
         self,
         audit::range_deletions,
         check_held_lock,
-        extent::{self, Extent},
+        extent::{self, DeletedKeys, Extent},
         large, outline,
     },
     lock,
@@ -39,7 +39,7 @@ use quorate_proto::{
         response_op::Response,
     },
 };
-use quorate_store::StoreError;
+use quorate_store::{Reader as _, StoreError};
 use quorate_types::{KeyRange, Revision, plant};
 
 /// The maximum number of comparisons in a transaction, and of operations in each of its lists.
@@ -233,11 +233,11 @@ fn compare_and_execute(
     buffer: &mut WriteBuffer<'_>,
     request: &TxnRequest,
 ) -> Result<TxnResponse, Error> {
-    extent::widen(buffer, request)?;
+    let deleted = extent::widen(buffer, request)?;
     let mut results = Vec::new();
     choose_branches(buffer, request, &mut results)?;
     let before = buffer.head.kv_revision();
-    execute(buffer, request, &mut BranchChoices { results: results.into_iter(), before })
+    execute(buffer, request, &mut BranchChoices { results: results.into_iter(), before, deleted })
 }
 
 /// What is known before the first operation runs.
@@ -246,6 +246,8 @@ struct BranchChoices {
     results: vec::IntoIter<bool>,
     /// The newest revision.
     before: Revision,
+    /// Only for a wide transaction.
+    deleted: Option<DeletedKeys>,
 }
 
 /// Evaluates the comparisons of a transaction, and of those in its chosen branch.
@@ -256,7 +258,9 @@ pub(crate) fn choose_branches(
 ) -> Result<(), StoreError> {
     let mut succeeded = true;
     for compare in &request.compare {
-        succeeded = succeeded && !buffer.budget.is_exceeded() && passes(buffer, compare)?;
+        // Only a view's reader is ever cancelled.
+        let continues = !buffer.budget.is_exceeded() && !buffer.is_cancelled();
+        succeeded = succeeded && continues && passes(buffer, compare)?;
     }
     results.push(succeeded);
     for op in if succeeded { &request.success } else { &request.failure } {
@@ -276,6 +280,9 @@ fn execute(
     let ops = if succeeded { &request.success } else { &request.failure };
     let mut responses = Vec::with_capacity(ops.len());
     for op in ops {
+        if let Some(deleted) = &mut path.deleted {
+            deleted.spend(buffer, op);
+        }
         if buffer.budget.is_exceeded() {
             break;
         }

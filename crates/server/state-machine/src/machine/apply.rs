@@ -45,6 +45,11 @@ use quorate_types::{LogIndex, LogTime, plant, planted_helper};
 /// A run of entries ends early after about this many bytes of rows and outcomes.
 const RUN_BYTES_MAX: usize = 16 << 20;
 
+/// It also ends before a command above this size in bytes, once it has removed so many keys. The many scans of
+/// such a command would each pass these keys, and no budget may depend on the run.
+const SHORT_BYTES: usize = 8 << 10;
+const PASSED_KEYS_MAX: usize = 256;
+
 /// Why entries were not applied. The stored state is that before the run.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
@@ -229,6 +234,11 @@ impl Machine {
         let mut last = 0;
         let run = failure::catch(|| -> Result<Finished, ApplyError> {
             for (position, entry) in entries.iter().enumerate() {
+                let is_long =
+                    matches!(&entry.payload, Payload::Command(data) if data.len() > SHORT_BYTES);
+                if is_long && buffer.removed_keys > PASSED_KEYS_MAX {
+                    break;
+                }
                 last = position;
                 let known = buffer.applied.outcomes.len();
                 apply_entry(&mut buffer, &mut self.callers, entry).inspect_err(fail_if_corrupt)?;

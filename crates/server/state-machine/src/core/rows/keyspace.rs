@@ -12,7 +12,6 @@ use prost::Message as _;
 use crate::core::access::names::namespace_of;
 use crate::core::rows::{
     effect::{Change, ChangeKind, Keyspace},
-    pending::Pending,
     sizes::{Overhead, Size},
     tables::{Declaration, Fields, Key, Owner, Quota, Table, miscounted},
     write_buffer::{WriteBuffer, decode},
@@ -164,7 +163,7 @@ impl Current {
         (row, if self.lease_id == 0 { 40 } else { 48 })
     }
 
-    /// What a [`Pending`] deletion needs to know of the version.
+    /// What a [pending](super::pending) deletion needs to know of the version.
     pub(crate) const fn origin(&self) -> (Revision, SessionId) {
         (self.id.revision, self.session)
     }
@@ -275,7 +274,7 @@ pub(crate) fn changes<'a>(
 }
 
 /// What is known of a row's newest version; `None` if the row does not exist. Like the functions
-/// below it ignores [`Pending`] deletions, so users' keys are read through `read.rs`.
+/// below it ignores [pending](super::pending) deletions, so users' keys are read through `read.rs`.
 pub(crate) fn current(
     reader: &dyn Reader,
     keyspace: Keyspace,
@@ -418,7 +417,7 @@ impl WriteBuffer<'_> {
         if row_key[1] != Keyspace::User.byte() {
             return Ok(Some(current));
         }
-        let pending = Pending::load(self, &self.head)?;
+        let Some(pending) = self.pending()? else { return Ok(Some(current)) };
         let Some(deletion) = pending.hiding(key, current.origin()) else {
             return Ok(Some(current));
         };
@@ -438,6 +437,7 @@ impl WriteBuffer<'_> {
         self.rebind(keyspace, &row_key[2..], row.binding(), Binding::default())?;
         self.resize(keyspace, row_key, Some(row), None)?;
         self.delete(row_key);
+        self.removed_keys += 1;
         Ok(())
     }
 

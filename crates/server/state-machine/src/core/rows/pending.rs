@@ -4,7 +4,7 @@
 //! So the rows in [`Table::Current`] of users' keys count only if no [`Pending`] deletion hides them.
 //! The history of its revision is incomplete until the deletion is carried out (`kv/large.rs`).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 
@@ -144,6 +144,14 @@ impl Hidden {
 }
 
 impl WriteBuffer<'_> {
+    /// The pending deletions; `None` if there are none. A unit reads them once for all its keys.
+    pub(crate) fn pending(&mut self) -> Result<Option<Arc<Pending>>, StoreError> {
+        if self.pending.is_none() && !self.head.kv.deleting_from.is_zero() {
+            self.pending = Some(Arc::new(Pending::load(self, &self.head)?));
+        }
+        Ok(self.pending.clone())
+    }
+
     /// Deletes the keys of a range in the unit's revision, or only those of a session that is not zero.
     /// Later changes of the revision follow `count` of them.
     pub(crate) fn delete_logically(&mut self, range: &KeyRange, session: SessionId, count: u32) {
@@ -158,6 +166,7 @@ impl WriteBuffer<'_> {
         let deletion =
             Deletion { revision: revision.value(), first, next: first, start, end, session };
         self.save(deletion.key(Table::Deletion), &deletion);
+        self.pending = None;
         self.applied.deletions.push((revision, deletion.range()));
     }
 }

@@ -92,6 +92,10 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) committed_keys: Option<TxnResponse>,
     /// The record of the current command, if it ends something of another user, or starts an erasure.
     pub(crate) intervention: Option<Record>,
+    /// The pending deletions, if the unit has read them since their last change.
+    pub(crate) pending: Option<Arc<super::pending::Pending>>,
+    /// How many keys the run has removed. Each later scan of their range passes them.
+    pub(crate) removed_keys: usize,
     /// How many changes there were before the entry.
     changes_before: usize,
     store: &'a dyn Reader,
@@ -163,6 +167,8 @@ impl<'a> WriteBuffer<'a> {
             counting_error: None,
             committed_keys: None,
             intervention: None,
+            pending: None,
+            removed_keys: 0,
             changes_before: 0,
             now: head.time,
             index: head.index,
@@ -205,7 +211,7 @@ impl<'a> WriteBuffer<'a> {
     /// Starts a unit of work, whose changes are atomic and share a revision.
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
-        (self.committed_keys, self.intervention) = (None, None);
+        (self.committed_keys, self.intervention, self.pending) = (None, None, None);
         self.has_freed = false;
         self.overlay.mark();
         self.unit.effects = self.effects();
@@ -223,6 +229,7 @@ impl<'a> WriteBuffer<'a> {
         let mut effects = self.unit.effects.into_iter().zip(self.effects());
         assert!(effects.all(|(before, now)| before <= now), "earlier effects are never removed");
         self.overlay.undo();
+        self.pending = None;
         for (key, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
             self.requests.set(key, number);
         }
@@ -493,6 +500,10 @@ pub(crate) fn load<M: Message + Default>(
 
 /// Reads of the state work on a run as they do on a view.
 impl Reader for WriteBuffer<'_> {
+    fn is_cancelled(&self) -> bool {
+        self.store.is_cancelled()
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         WriteBuffer::get(self, key)
     }
