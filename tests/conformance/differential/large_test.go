@@ -192,6 +192,11 @@ func (p *pair) judge(what string, c call, etcd, quorate outcome) {
 		return fmt.Sprintf("%v %.300s %.100s, responses of %v bytes", o.code, o.text, o.form, sizes)
 	}
 	expected, got := summary(etcd), summary(quorate)
+	// etcd gives up on a write after 7 s, and still applies it. The later reads compare its effect.
+	if c.writes && quorate.code == codes.OK && etcd.text == "etcdserver: request timed out" {
+		p.t.Logf("%s, %s: etcd has timed out; Quorate: %s", c.name, what, got)
+		return
+	}
 	if etcd.code != codes.OK || expected != got || !slices.EqualFunc(etcd.responses, quorate.responses, proto.Equal) {
 		p.t.Errorf("%s, %s:\netcd: %s\nQuorate: %s", c.name, what, expected, got)
 		if c.writes && etcd.code != quorate.code {

@@ -18,6 +18,7 @@ const SHARDS: usize = 16;
 
 /// The result of a call.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
 pub(crate) enum CallResult {
     /// The outcome of a proposal, applied by this node. An outline has the state after its entry.
     Outcome(Outcome, Option<View>),

@@ -61,8 +61,11 @@ fn admit_administrator(
     if buffer.head.auth.version == 0 && common_names_id(buffer)?.is_some() {
         buffer.delete(common_names_key());
     }
-    provide_admin_role(buffer)?;
-    buffer.head.auth.mode = buffer.head.auth.mode.max(Mode::Off);
+    // etcd's calls may have created the role before the first administrator.
+    if buffer.head.auth.version == 0 || load_role(buffer, ADMIN)?.is_none() {
+        provide_admin_role(buffer)?;
+        buffer.head.auth.mode = Mode::Off;
+    }
     let old = UserRow::named(buffer, ADMIN)?;
     let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
     // A script for etcd may have given this name to an ordinary user.
