@@ -37,6 +37,8 @@ const DELETED_BYTES: usize = 48 << 20;
 const KEPT_BYTES: usize = 3 * (32 << 20);
 /// The same for the put of the longest key, which several rows and their segments repeat.
 const LONGEST_KEY_BYTES: usize = 16 << 20;
+/// The same for the 21,952 ranges of a wide transaction.
+const WIDE_BYTES: usize = 21_952 << 10;
 /// The same for the services of an xDS stream, and for the attributes of a batch of CloudEvents.
 const PARTS_BYTES: usize = 16 << 20;
 /// The most that a response counts if it is sent in parts: one value.
@@ -136,8 +138,13 @@ impl Node {
             "config/Publish" | "flagd/Fetch" | "http/Spring" => DOCUMENT_BYTES,
             "xds/Services" | "http/Attributes" => PARTS_BYTES,
             "etcd/LeaseRevoke" | "kv/DeleteRange" if LONG_KEYS.contains(&what) => DELETED_BYTES,
-            // The deletion is carried out while this watch waits.
-            "etcd/Watch" if what.contains("logical/") => DELETED_BYTES,
+            // The deletion is carried out during these calls.
+            "etcd/DeleteRange" | "json/DeleteRange" | "etcd/Watch" | "json/Watch"
+                if what.contains("logical/") =>
+            {
+                DELETED_BYTES
+            }
+            "etcd/Txn" | "json/Txn" if what.contains(r#""*":28"#) => WIDE_BYTES,
             "etcd/Put" | "json/Put" if what.contains("<k*1500000>") => LONGEST_KEY_BYTES,
             "kv/Txn" if what.contains("keep_value") => KEPT_BYTES,
             _ => 0,
