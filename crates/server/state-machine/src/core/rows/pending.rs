@@ -4,14 +4,14 @@
 //! So the rows in [`Table::Current`] of users' keys count only if no [`Pending`] deletion hides them.
 //! The history of its revision is incomplete until the deletion is carried out (`kv/large.rs`).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use prost::Message as _;
 
 use crate::core::rows::{
     head::Head,
     tables::{Key, Table},
-    write_buffer::{WriteBuffer, decode},
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, Revision, SessionId, plant};
@@ -26,7 +26,7 @@ pub(crate) struct Deletion {
     pub(crate) revision: u64,
     /// The number of its first change within the revision.
     #[prost(uint32, tag = "2")]
-    first: u32,
+    pub(super) first: u32,
     /// The number of its next change.
     #[prost(uint32, tag = "3")]
     pub(crate) next: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Deletion {
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) start: Bytes,
     #[prost(bytes = "bytes", optional, tag = "5")]
-    end: Option<Bytes>,
+    pub(super) end: Option<Bytes>,
     /// The ended lease, if only its keys are deleted; otherwise 0.
     #[prost(uint64, tag = "6")]
     pub(crate) session: u64,
@@ -81,7 +81,8 @@ impl Pending {
             let table = Key::of(Table::Deletion);
             reader.scan(&table.clone().u64(from.value()), table.prefix().end.as_deref())
         });
-        rows.into_iter().flatten().map(|row| decode(row?.1))
+        let malformed = |error| StoreError::Corrupt(format!("a row is malformed: {error}"));
+        rows.into_iter().flatten().map(move |row| Deletion::decode(row?.1).map_err(malformed))
     }
 
     /// Whether a further deletion needs the share of its namespace.
@@ -140,33 +141,5 @@ impl Hidden {
             self.until = bounds.filter(|bound| &bound[..] > key).min().cloned();
         }
         written.value() < self.before || self.leases.contains(&session.value())
-    }
-}
-
-impl WriteBuffer<'_> {
-    /// The pending deletions; `None` if there are none. A unit reads them once for all its keys.
-    pub(crate) fn pending(&mut self) -> Result<Option<Arc<Pending>>, StoreError> {
-        if self.pending.is_none() && !self.head.kv.deleting_from.is_zero() {
-            self.pending = Some(Arc::new(Pending::load(self, &self.head)?));
-        }
-        Ok(self.pending.clone())
-    }
-
-    /// Deletes the keys of a range in the unit's revision, or only those of a session that is not zero.
-    /// Later changes of the revision follow `count` of them.
-    pub(crate) fn delete_logically(&mut self, range: &KeyRange, session: SessionId, count: u32) {
-        let (revision, first) = self.reserve_changes(count);
-        if self.head.kv.deleting_from.is_zero() {
-            self.head.kv.deleting_from = revision;
-        }
-        // The copies keep no command or block in the feed.
-        let copy = |bound: &Bytes| Bytes::copy_from_slice(bound);
-        let (start, end) = (copy(&range.start), range.end.as_ref().map(copy));
-        let session = session.value();
-        let deletion =
-            Deletion { revision: revision.value(), first, next: first, start, end, session };
-        self.save(deletion.key(Table::Deletion), &deletion);
-        self.pending = None;
-        self.applied.deletions.push((revision, deletion.range()));
     }
 }

@@ -4,6 +4,7 @@
 //! atomic, whether it handles timers or a command: a rejected one is rolled back. This file never
 //! writes to the store itself.
 
+mod deletions;
 mod difference;
 mod growth;
 mod overlay;
