@@ -100,8 +100,7 @@ pub(crate) fn put(
     let PutRequest { key, lease_id, keep_value, keep_session, .. } = request;
     let mut binding = Binding { session: SessionId::new(request.session_id), lease_id: *lease_id };
     if *lease_id != 0 {
-        let find = if buffer.has_level(2) { lease::find_usable } else { lease::find };
-        let Some(session) = find(buffer, buffer.rights.as_deref(), *lease_id)? else {
+        let Some(session) = lease::find(buffer, buffer.rights.as_deref(), *lease_id)? else {
             return Err(lease::not_found(*lease_id).into());
         };
         binding.session = session;

@@ -6,15 +6,11 @@
 use bytes::Bytes;
 
 use crate::core::{
-    Error, Fields, Key, Keyspace, Rights, Table, WriteBuffer,
-    rows::{
-        keyspace::{Binding, LeaseSize},
-        view::has_only,
-    },
+    Error, Fields, Key, Rights, Table, WriteBuffer,
+    rows::keyspace::{Binding, LeaseSize},
     settings::WRITE_LIMITS,
 };
 use quorate_proto::{
-    auth::v1::{Access, Kind},
     command::v1::{Reason, Refusal},
     kv::v1::WriteLimits,
     refusal,
@@ -56,22 +52,6 @@ pub(crate) fn find(
         row = first.transpose()?.map(|(_, value)| value);
     }
     row.map(|row| Fields::of_value(&row).u64().map(SessionId::new)).transpose()
-}
-
-/// As [`find`], or else a lease that a caller without a credential has granted, if this caller may write all
-/// its keys. So clients keep their leases when permissions are turned on, as in etcd.
-pub(crate) fn find_usable(
-    reader: &dyn Reader,
-    caller: Option<&Rights>,
-    lease_id: i64,
-) -> Result<Option<SessionId>, StoreError> {
-    let found = find(reader, caller, lease_id)?;
-    let writable = caller.and_then(|rights| rights.set(Access::Write, Kind::Key));
-    let Some(writable) = writable.filter(|_| found.is_none()) else { return Ok(found) };
-    let Some(row) = reader.get(&key(lease_id, 0))? else { return Ok(None) };
-    let session = SessionId::new(Fields::of_value(&row).u64()?);
-    let keys = Key::of(Table::Bound).u64(session.value()).u8(Keyspace::User.byte());
-    Ok(has_only(reader, keys, writable)?.then_some(session))
 }
 
 /// Refuses a put after which a lease has too many keys.

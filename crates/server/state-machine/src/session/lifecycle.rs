@@ -392,7 +392,7 @@ impl View {
     pub fn may_renew(&self, session: SessionId) -> Result<Option<bool>, StoreError> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
         let Some(row) = row else { return Ok(None) };
-        let mut may = !is_hidden(&row, self.viewer()) || row.kind() == Kind::Lease && row.user == 0;
+        let mut may = !is_hidden(&row, self.viewer());
         if let Some(rights) = self.viewer().filter(|rights| rights.is_restricted()) {
             for (keyspace, kind) in [
                 (Keyspace::Locks, auth::Kind::Lock),
@@ -400,12 +400,7 @@ impl View {
                 (Keyspace::User, auth::Kind::Key),
             ] {
                 let names = rights.set(auth::Access::Write, kind).expect("these are valid");
-                may = may
-                    && crate::core::rows::view::has_only(
-                        self.reader().as_ref(),
-                        bound(session, keyspace),
-                        names,
-                    )?;
+                may = may && self.has_only(bound(session, keyspace), names)?;
             }
         }
         Ok(Some(may))

@@ -1,18 +1,13 @@
 //! The changes of etcd's API: before the first administrator, passwords, and common names.
 
 use super::{create_user, secret, tenants::audit_log};
-use crate::{
-    SessionInfo,
-    testing::{Harness, put},
-};
+use crate::testing::{Harness, put};
 use quorate_proto::{
     auth::v1::*,
     command::v1::{
         Actor, ChangeAccount, FoundCluster, PasswordHash, Reason, RecoverAdmin,
         change_account::Change, command::Op,
     },
-    kv::v1::PutRequest,
-    session::v1::OpenSessionRequest,
 };
 
 fn account(change: Change) -> Op {
@@ -123,33 +118,10 @@ fn a_common_name_identifies_a_user_only_if_it_is_bound_or_that_is_turned_on() {
 }
 
 #[test]
-fn clients_with_certificates_and_leases_continue_when_permissions_are_enabled() {
+fn common_names_can_be_turned_on_before_permissions_are_enabled() {
     let mut h = prepared();
-    let leased = |key: &'static str| {
-        Op::Put(PutRequest { key: key.into(), lease_id: 7, ..Default::default() })
-    };
-    h.ok(OpenSessionRequest { lease_id: 7, ..Default::default() }.into());
-    h.ok(leased("app/first"));
-    for name in ["app", "other"] {
-        h.ok(add_user(name));
-        let name = name.to_owned();
-        let add_grants = vec![Grant::on_prefix(Access::Write, Kind::Key, format!("{name}/"))];
-        let role = CreateRoleRequest { name: name.clone(), ..Default::default() };
-        h.ok(account(Change::CreateRole(role)));
-        let grant = UpdateRoleRequest { name: name.clone(), add_grants, ..Default::default() };
-        h.ok(account(Change::UpdateRole(grant)));
-        h.ok(account(update(&name, &[&name])));
-    }
     h.ok(common_names(true));
     h.ok(enable());
     assert_eq!(h.reason(common_names(false)), Some(Reason::Unauthenticated));
-    // Only a user that may write all its keys can use a lease without an owner.
-    for (name, key, may) in [("app", "app/second", true), ("other", "other/key", false)] {
-        let rights = h.view().rights_of_identities(&[format!("CN={name}")]).unwrap();
-        h.actor = Some(rights.actor());
-        assert_eq!(h.reason(leased(key)), (!may).then_some(Reason::SessionNotFound));
-        let view = h.view().for_viewer(rights.into());
-        let renews = |lease: SessionInfo| view.may_renew(lease.session).unwrap().unwrap();
-        assert_eq!(view.lease(7).unwrap().map(renews), may.then_some(true));
-    }
+    assert!(h.view().rights_of_identities(&["CN=root".to_owned()]).unwrap().is_administrator());
 }
