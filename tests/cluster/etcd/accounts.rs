@@ -89,7 +89,8 @@ async fn a_script_enables_permissions_and_a_login_works_at_each_node_until_a_new
     let (name, password) = ("admin".into(), "the next.is.secret".into());
     let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     auth(&root).user_change_password(change).await.unwrap();
-    assert_error(next(&mut watches.responses).await, Code::Unauthenticated, INVALID_TOKEN);
+    let ended = next(&mut watches.responses).await.unwrap_err();
+    assert_eq!(ended.code(), Code::Unavailable, "clients resume after this code");
     assert_error(reader.kv().range(key("/p/a")).await, Code::Unauthenticated, INVALID_TOKEN);
     assert_error(log_in(&other, "admin", "admin.is.secret").await, Code::InvalidArgument, FAILED);
     log_in(&other, "admin", "the next.is.secret").await.unwrap();

@@ -5,15 +5,15 @@ use std::fs;
 use quorate::{
     pb::auth::v1::{
         Access, CreateRoleRequest, CreateTokenRequest, CreateUserRequest, DeleteUserRequest, Grant,
-        Kind, UpdateRoleRequest,
+        Kind, Secret, SetModeRequest, UpdateRoleRequest,
     },
     testing::Cluster,
 };
 use quorate_etcd_proto::etcdserverpb::{
-    AuthenticateRequest, SnapshotRequest, auth_client::AuthClient,
-    maintenance_client::MaintenanceClient,
+    AuthUserAddRequest, AuthenticateRequest, MemberListRequest, SnapshotRequest,
+    auth_client::AuthClient, cluster_client::ClusterClient, maintenance_client::MaintenanceClient,
 };
-use quorate_net::{Dial, Token, client_config};
+use quorate_net::{Dial, Token, client_config, token_sha256};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, SanType,
@@ -49,7 +49,7 @@ impl Secured {
         fs::write(&ca, authority.pem()).expect("it is written");
         let settings = format!(
             "tls_client_ca = '{}'\ntls_client_cert_optional = true\n\
-             streams_max = 64\nbuffer_memory = '64MiB'",
+             etcd_password_iterations = 1000\nstreams_max = 64\nbuffer_memory = '64MiB'",
             ca.display()
         );
         let builder = Cluster::builder(1).program(PROGRAM).etcd().tls().auth();
@@ -101,6 +101,49 @@ pub(super) async fn a_token_is_the_password_of_its_user(secured: &Secured) {
     let ada = anonymous.with("token", &login.token);
     assert_eq!(ada.get("ada-a").await, None);
     assert_error(ada.kv().put(put("ada-a", "")).await, Code::PermissionDenied, DENIED);
+}
+
+pub(super) async fn a_password_works_although_it_is_the_token_of_another_user(secured: &Secured) {
+    const PASSWORD: &str = "chosen-by-both";
+    secured.user("tom").await;
+    let secret = Secret { sha256: token_sha256(PASSWORD.as_bytes()).to_vec().into(), scram: None };
+    let token =
+        CreateTokenRequest { user: "tom".into(), secret: Some(secret), ..Default::default() };
+    secured.cluster.client().auth().create_token(token).await.expect("it is created");
+    let mut auth = AuthClient::new(secured.admin().await.service());
+    let user =
+        AuthUserAddRequest { name: "pia".into(), password: PASSWORD.into(), ..Default::default() };
+    eventually("the user", async || auth.clone().user_add(user.clone()).await.ok()).await;
+    let login = AuthenticateRequest { name: "pia".into(), password: PASSWORD.into() };
+    let login = auth.authenticate(login).await.expect("it is her password").into_inner();
+    let pia = secured.connect(None).await.with("token", &login.token);
+    assert_error(pia.kv().range(key("tom-a")).await, Code::PermissionDenied, DENIED);
+}
+
+pub(super) async fn peer_urls_have_https_if_the_members_use_tls(secured: &Secured) {
+    let mut cluster = ClusterClient::new(secured.admin().await.service());
+    let list = cluster.member_list(MemberListRequest::default()).await.expect("it is listed");
+    let url = format!("https://{}", secured.cluster.peer_address(1));
+    assert_eq!(list.get_ref().members[0].peer_ur_ls, [url]);
+}
+
+pub(super) async fn a_common_name_without_a_user_is_denied_as_in_etcd(secured: &Secured) {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "host.example.com");
+    let own = KeyPair::generate().expect("a key");
+    let certificate = params.signed_by(&own, &secured.authority).expect("it is signed").pem();
+    let host =
+        secured.connect(Some((certificate.as_bytes(), own.serialize_pem().as_bytes()))).await;
+    let no_user = (Code::InvalidArgument, "etcdserver: user name is empty");
+    for (is_on, (code, text)) in [(true, (Code::PermissionDenied, DENIED)), (false, no_user)] {
+        let switch = SetModeRequest { common_names: Some(is_on), ..Default::default() };
+        secured.cluster.client().auth().set_mode(switch).await.expect("it is set");
+        assert_error(host.kv().range(key("health")).await, code, text);
+        assert_error(host.kv().put(put("health", "")).await, code, text);
+        let list =
+            ClusterClient::new(host.service()).member_list(MemberListRequest::default()).await;
+        assert_error(list, code, text);
+    }
 }
 
 pub(super) async fn a_client_certificate_identifies_its_user(secured: &Secured) {
@@ -167,5 +210,5 @@ pub(super) async fn a_revocation_ends_only_the_watches_that_it_concerns(secured:
     let delete = DeleteUserRequest { name: "eve".into(), ..Default::default() };
     auth.delete_user(delete).await.expect("it is deleted");
     let ended = next(&mut watches.responses).await;
-    assert_error(ended, Code::Unauthenticated, "etcdserver: invalid auth token");
+    assert_error(ended, Code::Unavailable, "the credential of this stream has ended: log in again");
 }

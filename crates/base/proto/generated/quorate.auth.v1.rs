@@ -1735,7 +1735,8 @@ pub mod auth_service_client {
                 .insert(GrpcMethod::new("quorate.auth.v1.AuthService", "Init"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sets whether grants are enforced. Needs an administrator.
+        /// Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
+        /// set `common_names`.
         pub async fn set_mode(
             &mut self,
             request: impl tonic::IntoRequest<super::SetModeRequest>,
@@ -2365,7 +2366,8 @@ pub mod auth_service_server {
             &self,
             request: tonic::Request<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
-        /// Sets whether grants are enforced. Needs an administrator.
+        /// Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
+        /// set `common_names`.
         async fn set_mode(
             &self,
             request: tonic::Request<super::SetModeRequest>,

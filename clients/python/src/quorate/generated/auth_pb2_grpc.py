@@ -193,7 +193,8 @@ class AuthServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetMode(self, request, context):
-        """Sets whether grants are enforced. Needs an administrator.
+        """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
+        set `common_names`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -43,7 +43,9 @@ class AuthServiceStub:
         quorate.generated.auth_pb2.SetModeRequest,
         quorate.generated.auth_pb2.SetModeResponse,
     ]
-    """Sets whether grants are enforced. Needs an administrator."""
+    """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
+    set `common_names`.
+    """
 
     Status: grpc.UnaryUnaryMultiCallable[
         quorate.generated.auth_pb2.StatusRequest,
@@ -221,7 +223,9 @@ class AuthServiceAsyncStub:
         quorate.generated.auth_pb2.SetModeRequest,
         quorate.generated.auth_pb2.SetModeResponse,
     ]
-    """Sets whether grants are enforced. Needs an administrator."""
+    """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
+    set `common_names`.
+    """
 
     Status: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.auth_pb2.StatusRequest,
@@ -403,7 +407,9 @@ class AuthServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.auth_pb2.SetModeRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.auth_pb2.SetModeResponse, collections.abc.Awaitable[quorate.generated.auth_pb2.SetModeResponse]]:
-        """Sets whether grants are enforced. Needs an administrator."""
+        """Sets whether grants are enforced. Needs an administrator. Before the first one, any caller may
+        set `common_names`.
+        """
 
     @abc.abstractmethod
     def Status(

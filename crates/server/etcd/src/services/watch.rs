@@ -32,7 +32,7 @@ use self::{
 };
 use crate::{
     protocol::requires_leader,
-    status::status,
+    status::{INVALID_TOKEN, NO_USER, PERMISSION_DENIED, status},
     translator::{Responses, Translator, parts},
 };
 use quorate_api::{Call, Memory, Refusal, Updates};
@@ -63,7 +63,8 @@ impl Watch for Translator {
         let (call, requests) = parts(request);
         let watches = Box::new(Watches::new(self.clone(), call, requests, leaderless));
         let responses = stream::try_unfold(watches, |mut watches| async move {
-            watches.respond().await.map(|response| Some((response, watches)))
+            let response = watches.respond().await.map_err(|status| watches.resumable(status))?;
+            Ok(Some((response, watches)))
         });
         Ok(streamed_parts(responses))
     }
@@ -145,6 +146,18 @@ impl Watches {
             hold: None,
             gathered: None,
         }
+    }
+
+    /// The status that ends the stream. If the credential of open watches has ended, their client must
+    /// log in again and resume them, which it does only after `UNAVAILABLE`.
+    fn resumable(&self, status: Status) -> Status {
+        // A whole stream is denied only if the common name of its certificate names no user.
+        let errors = [INVALID_TOKEN, NO_USER, PERMISSION_DENIED];
+        let is_of_credential = errors.iter().any(|error| error.text() == status.message());
+        if is_of_credential && !self.multiplexer.is_empty() {
+            return Status::unavailable("the credential of this stream has ended: log in again");
+        }
+        status
     }
 
     /// Waits for the next response, or for the next part of a large one.

@@ -100,7 +100,7 @@ pub(crate) fn put(
     let PutRequest { key, lease_id, keep_value, keep_session, .. } = request;
     let mut binding = Binding { session: SessionId::new(request.session_id), lease_id: *lease_id };
     if *lease_id != 0 {
-        let Some(session) = lease::find(buffer, buffer.rights.as_deref(), *lease_id)? else {
+        let Some(session) = lease::named(buffer, *lease_id)? else {
             return Err(lease::not_found(*lease_id).into());
         };
         binding.session = session;

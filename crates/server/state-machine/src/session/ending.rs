@@ -84,9 +84,10 @@ impl Command for CloseSessionRequest {
         let Some(session) = closed_by(buffer, self)? else {
             return Err(lease::not_found(self.lease_id).into());
         };
-        if session::load(buffer, session)?
-            .is_none_or(|row| session::is_hidden(&row, buffer.rights.as_deref()))
-        {
+        // A lease was found for this caller.
+        let is_hidden =
+            |row| self.lease_id == 0 && session::is_hidden(&row, buffer.rights.as_deref());
+        if session::load(buffer, session)?.is_none_or(is_hidden) {
             return Err(session_not_found(session).into());
         }
         if session::is_intervention(buffer, session)? {
@@ -108,7 +109,7 @@ fn closed_by(
 ) -> Result<Option<SessionId>, StoreError> {
     match request.lease_id {
         0 => Ok(Some(SessionId::new(request.session_id))),
-        lease_id => lease::find(buffer, buffer.rights.as_deref(), lease_id),
+        lease_id => lease::named(buffer, lease_id),
     }
 }
 

@@ -6,11 +6,15 @@
 use bytes::Bytes;
 
 use crate::core::{
-    Error, Fields, Key, Rights, Table, WriteBuffer,
-    rows::keyspace::{Binding, LeaseSize},
+    Error, Fields, Key, Keyspace, Rights, Table, WriteBuffer,
+    rows::{
+        keyspace::{Binding, LeaseSize},
+        view::has_only,
+    },
     settings::WRITE_LIMITS,
 };
 use quorate_proto::{
+    auth::v1::{Access, Kind},
     command::v1::{Reason, Refusal},
     kv::v1::WriteLimits,
     refusal,
@@ -52,6 +56,45 @@ pub(crate) fn find(
         row = first.transpose()?.map(|(_, value)| value);
     }
     row.map(|row| Fields::of_value(&row).u64().map(SessionId::new)).transpose()
+}
+
+/// As [`find`], or else a lease that the caller shares.
+pub(crate) fn find_usable(
+    reader: &dyn Reader,
+    caller: Option<&Rights>,
+    lease_id: i64,
+) -> Result<Option<SessionId>, StoreError> {
+    match find(reader, caller, lease_id)? {
+        None => find_shared(reader, caller, lease_id),
+        own => Ok(own),
+    }
+}
+
+/// The lease that a command names. Level 1 shares none.
+pub(crate) fn named(
+    buffer: &WriteBuffer<'_>,
+    lease_id: i64,
+) -> Result<Option<SessionId>, StoreError> {
+    let find = if buffer.has_level(2) { find_usable } else { find };
+    find(buffer, buffer.rights.as_deref(), lease_id)
+}
+
+/// The lease that a caller without a credential has granted, if this caller may write all its keys and
+/// belongs to no namespace. So clients keep their leases when permissions are turned on, as in etcd, and
+/// tenants detect none.
+pub(crate) fn find_shared(
+    reader: &dyn Reader,
+    caller: Option<&Rights>,
+    lease_id: i64,
+) -> Result<Option<SessionId>, StoreError> {
+    let caller = caller.filter(|rights| rights.home().is_none());
+    let Some(writable) = caller.and_then(|rights| rights.set(Access::Write, Kind::Key)) else {
+        return Ok(None);
+    };
+    let Some(row) = reader.get(&key(lease_id, 0))? else { return Ok(None) };
+    let session = SessionId::new(Fields::of_value(&row).u64()?);
+    let keys = Key::of(Table::Bound).u64(session.value()).u8(Keyspace::User.byte());
+    Ok(has_only(reader, keys, writable)?.then_some(session))
 }
 
 /// Refuses a put after which a lease has too many keys.

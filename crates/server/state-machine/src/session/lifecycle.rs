@@ -20,7 +20,7 @@ use crate::{
             effect::SessionEffect,
             page::{page_size, page_start},
             tables::last_number,
-            view::SessionInfo,
+            view::{SessionInfo, has_only},
             write_buffer,
         },
         tenant::{payers, rows::UserRow},
@@ -392,7 +392,9 @@ impl View {
     pub fn may_renew(&self, session: SessionId) -> Result<Option<bool>, StoreError> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
         let Some(row) = row else { return Ok(None) };
-        let mut may = !is_hidden(&row, self.viewer());
+        let reader = self.reader().as_ref();
+        let mut may = !is_hidden(&row, self.viewer())
+            || lease::find_shared(reader, self.viewer(), row.lease_id)? == Some(session);
         if let Some(rights) = self.viewer().filter(|rights| rights.is_restricted()) {
             for (keyspace, kind) in [
                 (Keyspace::Locks, auth::Kind::Lock),
@@ -400,7 +402,7 @@ impl View {
                 (Keyspace::User, auth::Kind::Key),
             ] {
                 let names = rights.set(auth::Access::Write, kind).expect("these are valid");
-                may = may && self.has_only(bound(session, keyspace), names)?;
+                may = may && has_only(reader, bound(session, keyspace), names)?;
             }
         }
         Ok(Some(may))

@@ -19,7 +19,7 @@ const LISTED_ID_BYTES: usize = 40;
 impl View {
     /// The session of the viewer's lease; `None` if it has no such lease.
     pub fn lease(&self, lease_id: i64) -> Result<Option<SessionInfo>, StoreError> {
-        let session = lease::find(self.reader().as_ref(), self.viewer(), lease_id)?;
+        let session = lease::find_usable(self.reader().as_ref(), self.viewer(), lease_id)?;
         session.map_or(Ok(None), |session| self.session(session))
     }
 

@@ -32,7 +32,7 @@ use quorate_state_machine::{
     Applied, Authorization, Head, MachineConfig, SessionEffect, View, policy, validate,
 };
 use quorate_store::{Batch, MemoryStore, Reader, Rows, Store, StoreError};
-use quorate_types::{Duration, LogIndex, LogTime};
+use quorate_types::{Duration, LogIndex, LogTime, SessionId};
 
 /// Leftover work, which runs in every entry, always has a timer within this time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);
@@ -108,6 +108,8 @@ struct Case {
     intervenes: bool,
     /// Whether no timer and no leftover work runs in its entry.
     is_alone: bool,
+    /// The session of the lease without an owner that it names and may use.
+    shared: Option<u64>,
     /// What it may set to the same value, as it was before.
     setting: Option<String>,
 }
@@ -239,6 +241,7 @@ impl Tenants {
             denial: None,
             is_retry: false,
             intervenes: false,
+            shared: None,
             setting: None,
             is_alone: next_timer.is_none_or(|due| due > now.after(WORK_INTERVAL)),
         };
@@ -261,6 +264,7 @@ impl Tenants {
         case.require(uncovered.is_none(), "needs-cover-rows", || {
             format!("does not declare that it uses {uncovered:?}")
         })?;
+        case.shared = self.shared_lease(&case, &view);
         let model = (&self.permissions, &self.objects);
         case.denial = policy::denial(model, &view, (actor, &case.op), now);
         let owner = match &case.op {
@@ -331,6 +335,19 @@ impl Tenants {
         self.objects.lease(policy::lease_id(&case.op), case.user(), self.restricted(case).is_some())
     }
 
+    /// The lease without an owner that a command names, if its caller has none with that id, belongs to
+    /// no namespace, and may write all its keys.
+    fn shared_lease(&self, case: &Case, view: &View) -> Option<u64> {
+        let actor = self.restricted(case).filter(|_| self.lease(case).is_none())?;
+        let session = self.objects.lease(policy::lease_id(&case.op), 0, true)?;
+        let mut keys = view.lease_keys(SessionId::new(session), b"").expect(READABLE);
+        let may_write = keys.all(|key| {
+            let write = Grant::exact(Access::Write, Kind::Key, key.expect(READABLE));
+            self.permissions.allows(actor, &write)
+        });
+        (may_write && self.permissions.home(actor).is_none()).then_some(session)
+    }
+
     /// Checks that a tenant can use its own sessions and leases, and can detect no others.
     fn check_sessions(&self, case: &Case, done: Option<&Done>) -> Result<(), Broken> {
         let mut named = policy::sessions(&case.op, case.is_retry);
@@ -342,16 +359,21 @@ impl Tenants {
             return case.require(holds, "session-of-its-user", || format!("led to {done:?}"));
         }
         if policy::lease_id(&case.op) != 0 && !case.is_retry {
-            named.push(self.lease(case).unwrap_or(u64::MAX));
+            named.push(self.lease(case).or(case.shared).unwrap_or(u64::MAX));
         }
         if case.actor.is_none() || named.is_empty() {
             return Ok(());
         }
         let owns =
             |session: &Session| self.restricted(case).is_none_or(|me| session.user == me.user_id);
-        let is_usable = named.iter().all(|id| self.objects.sessions.get(id).is_some_and(owns));
+        let is_usable = named.iter().all(|id| {
+            let session = self.objects.sessions.get(id);
+            session.is_some_and(|session| owns(session) || case.shared == Some(*id))
+        });
         let holds = match reason(done) {
             None => is_usable,
+            // A key whose deletion is pending still counts as one of a shared lease.
+            Some(Reason::SessionNotFound) if case.shared.is_some() && !case.is_alone => true,
             Some(Reason::SessionNotFound | Reason::SessionExpired) => !is_usable,
             Some(_) => true,
         };

@@ -58,6 +58,25 @@ pub struct View {
     viewer: Option<Arc<Rights>>,
 }
 
+/// Whether the names of all rows below a key are in a set. It reads one row for each of the set's
+/// ranges that has any.
+pub(crate) fn has_only(
+    reader: &dyn Reader,
+    table: Key,
+    names: &NameSet,
+) -> Result<bool, StoreError> {
+    let KeyRange { mut start, end } = table.clone().prefix();
+    while let Some(row) = reader.scan(&start, end.as_deref()).next() {
+        let name = row?.0.slice(table.len()..);
+        match names.from(&name).first().filter(|range| range.contains(&name)) {
+            None => return Ok(false),
+            Some(KeyRange { end: None, .. }) => break,
+            Some(KeyRange { end: Some(next), .. }) => start = table.clone().raw(next).bytes(),
+        }
+    }
+    Ok(true)
+}
+
 impl core::fmt::Debug for View {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_struct("View").finish_non_exhaustive()
@@ -125,21 +144,6 @@ impl View {
         });
         let rows = rows.take_while(|range| !range.is_empty());
         Box::new(rows.flat_map(|range| self.reader.scan(&range.start, range.end.as_deref())))
-    }
-
-    /// Whether the names of all rows below a key are in a set. It reads one row for each of the set's
-    /// ranges that has any.
-    pub(crate) fn has_only(&self, table: Key, names: &NameSet) -> Result<bool, StoreError> {
-        let KeyRange { mut start, end } = table.clone().prefix();
-        while let Some(row) = self.reader.scan(&start, end.as_deref()).next() {
-            let name = row?.0.slice(table.len()..);
-            match names.from(&name).first().filter(|range| range.contains(&name)) {
-                None => return Ok(false),
-                Some(KeyRange { end: None, .. }) => break,
-                Some(KeyRange { end: Some(next), .. }) => start = table.clone().raw(next).bytes(),
-            }
-        }
-        Ok(true)
     }
 
     /// As [`View::scan_visible`], for the newest versions in a part of the keyspace.
