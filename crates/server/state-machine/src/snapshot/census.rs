@@ -6,18 +6,21 @@ use crate::{
         Key, Table,
         rows::{
             head::{self, Counts},
-            write_buffer,
+            read, write_buffer,
         },
     },
     event::stream::StreamRow,
 };
 use quorate_store::StoreError;
+use quorate_types::KeyRange;
 
 /// The number of rows of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Keys of users.
+    /// Keys of users, with those that a pending deletion has yet to remove.
     pub keys: u64,
+    /// Those of them that can be read.
+    pub live_keys: u64,
     /// Sessions.
     pub sessions: u64,
     /// Grants of locks.
@@ -49,8 +52,15 @@ impl View {
             streams += u64::from(stream.exists());
             events = events.saturating_add(stream.count());
         }
+        let (mut keys, mut live_keys) = (0, 0);
+        for key in read::existing_in(self.reader().as_ref(), &self.head()?, &KeyRange::prefix(b""))?
+        {
+            keys += 1;
+            live_keys += u64::from(key?.is_some());
+        }
         Ok(Census {
-            keys: self.count(current(Keyspace::User))?,
+            keys,
+            live_keys,
             sessions: self.count(Key::of(Table::Session))?,
             locks: self.count(current(Keyspace::Locks))?,
             instances: self.count(current(Keyspace::Instances))?,

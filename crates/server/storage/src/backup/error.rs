@@ -34,6 +34,16 @@ pub enum BackupError {
         /// What is wrong there.
         what: String,
     },
+    /// etcd wrote the file.
+    #[error(
+        "{} is a snapshot of etcd, not a backup of quorate: restore it with `etcdutl snapshot \
+         restore`, start etcd on the result, and run `quorate kv import --from-etcd`",
+        path.display()
+    )]
+    EtcdSnapshot {
+        /// The file.
+        path: PathBuf,
+    },
     /// A newer program wrote the file, or one from before the first release.
     #[error(
         "{} has backup format {version}, this program reads only format {VERSION}: use the \

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{BufReader, BufWriter, Read as _, Seek as _, SeekFrom},
-    os::unix::fs::OpenOptionsExt as _,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -24,6 +24,10 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// The file's permissions. It contains every key and value, so only its owner may read it.
 const MODE: u32 = 0o600;
+
+/// A snapshot of etcd is a file of bbolt, which has this number after the header of its first page.
+const BBOLT_MAGIC: u32 = 0xED0C_DAED;
+const BBOLT_MAGIC_OFFSET: u64 = 16;
 
 /// A backup that is being written. It has a temporary name until [`BackupFile::finish`], and is
 /// deleted if that is not reached.
@@ -151,7 +155,7 @@ pub struct Loaded {
 /// # Errors
 /// If the file cannot be read, any byte is damaged, the format is unknown, or the store fails.
 pub fn load(path: &Path, store: &dyn Store) -> Result<Loaded, BackupError> {
-    let file = File::open(path).map_err(|error| io("read", path, error))?;
+    let file = open(path)?;
     let format_error = |error: FormatError| named(path, error);
     let (mut reader, header) =
         BackupReader::open(BufReader::with_capacity(BUFFER_BYTES, file)).map_err(format_error)?;
@@ -200,7 +204,7 @@ pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
         header: Some(loaded.header),
         digest: loaded.digest.to_string(),
         file_bytes: loaded.file_bytes,
-        keys: census.keys,
+        keys: census.live_keys,
         sessions: census.sessions,
         locks: census.locks,
         instances: census.instances,
@@ -214,7 +218,7 @@ pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
 /// # Errors
 /// If the file cannot be read or does not end like a backup.
 pub fn digest_of(path: &Path) -> Result<Digest, BackupError> {
-    let mut file = File::open(path).map_err(|error| io("read", path, error))?;
+    let mut file = open(path)?;
     let mut trailer = [0; TRAILER_BYTES];
     let size = file.seek(SeekFrom::End(0)).map_err(|error| io("read", path, error))?;
     let at = size.checked_sub(TRAILER_BYTES as u64);
@@ -231,6 +235,18 @@ pub fn digest_of(path: &Path) -> Result<Digest, BackupError> {
         offset: at.unwrap_or_default(),
         what: "it does not end like a backup of quorate".to_owned(),
     })
+}
+
+/// Opens a file for reading, unless it is a snapshot of etcd.
+fn open(path: &Path) -> Result<File, BackupError> {
+    let file = File::open(path).map_err(|error| io("read", path, error))?;
+    let mut magic = [0; 4];
+    // The caller reports a file that is too short or unreadable.
+    let is_read = file.read_exact_at(&mut magic, BBOLT_MAGIC_OFFSET).is_ok();
+    if is_read && u32::from_le_bytes(magic) == BBOLT_MAGIC {
+        return Err(BackupError::EtcdSnapshot { path: path.into() });
+    }
+    Ok(file)
 }
 
 fn directory_of(path: &Path) -> &Path {

@@ -166,6 +166,17 @@ fn an_unknown_format_is_refused_by_its_number() {
 }
 
 #[test]
+fn a_snapshot_of_etcd_is_refused_with_the_way_to_import_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("etcd.db");
+    // The start of a file from `etcdctl snapshot save`.
+    fs::write(&path, b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed\x02\0\0\0").unwrap();
+    for error in [verify(&path).unwrap_err(), digest_of(&path).unwrap_err()] {
+        assert!(error.to_string().contains("quorate kv import"), "{error}");
+    }
+}
+
+#[test]
 fn a_header_that_lies_is_refused_and_nothing_is_left_in_its_place() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("backup");
