@@ -1,4 +1,4 @@
-//! `quorate kv limits`: how much one deletion, transaction or lease may cover. The server validates them.
+//! `quorate kv limits`: how much one deletion, transaction or lease may cover.
 
 use clap::Args;
 
@@ -9,17 +9,17 @@ use quorate_types::parse_bytes;
 /// Flags of `kv limits`.
 #[derive(Debug, Args)]
 pub struct LimitsArgs {
-    /// Allow this many keys; a new cluster allows 1048576
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Allow this many keys, from 1024 to 16777216; a new cluster allows 1048576
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1 << 10..=1 << 24))]
     keys: Option<u64>,
-    /// Allow this size of keys and of values that are read; a new cluster allows 256MiB
+    /// Allow this size of keys and of values that are read, from 4MiB to 4GiB; a new cluster allows 256MiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     bytes: Option<u64>,
 }
 
-/// The request would take 0 for no change.
 fn parse_size(text: &str) -> Result<u64, String> {
-    Some(parse_bytes(text)?).filter(|bytes| *bytes > 0).ok_or_else(|| "it is 0".to_owned())
+    let bytes = Some(parse_bytes(text)?).filter(|bytes| (4 << 20..=4 << 30).contains(bytes));
+    bytes.ok_or_else(|| "it must be from 4MiB to 4GiB".to_owned())
 }
 
 pub(super) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {

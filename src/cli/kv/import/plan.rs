@@ -126,7 +126,7 @@ impl Plan {
                 1 => format!("cannot import {first}"),
                 all => format!("cannot import {all} keys or leases; the first is {first}"),
             };
-            let hint = "nothing was written; change that in etcd, or leave it out with --prefix";
+            let hint = "nothing was written; change or delete that in etcd, or import the other prefixes one by one with --prefix";
             return Err(Error::with_hint(what, hint).with_status(Code::InvalidArgument));
         }
         self.leased.sort_unstable();
