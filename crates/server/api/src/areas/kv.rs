@@ -110,7 +110,8 @@ impl Api {
         self.scan_as(&call, &*request, read).await
     }
 
-    /// Executes a read-only transaction, which needs no log entry, and does not delay writes.
+    /// Executes a read-only transaction, which needs no log entry, and does not delay writes. Its
+    /// response is whole and bounded, for callers that embed it, unlike that of [`Api::read_ranges`].
     pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
         call.admit_list()?;
         self.barrier(call.deadline).await?;

@@ -8,6 +8,10 @@ use quorate_proto::raft::v1::{
     RepairRequest,
     repair_request::{self as wire, Condition, Content, Page, Part, Row, page::Outcome},
 };
+use quorate_proto::{
+    command::v1::{RaiseStateFormat, command::Op},
+    kv::v1::{DeleteRangeRequest, PutRequest},
+};
 use quorate_store::Batch;
 use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
 
@@ -80,6 +84,26 @@ fn a_range_comes_in_pieces_from_the_members_that_can_read_them() {
     group.member(3).restart_damaged((45..60).map(value));
     group.heals();
     assert!(group.members.values().all(|member| member.completed == ["rows"]));
+}
+
+#[test]
+fn the_rows_of_a_pending_deletion_of_long_keys_are_repaired() {
+    let mut group = Group::of(2);
+    let mark = |index: u64| format!("LONG-{index}");
+    group.replace(101, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+    // Together they exceed what one entry deletes itself.
+    for index in 102..107 {
+        let key = format!("long-{index}{}{}", "k".repeat(1_000_000), mark(index)).into();
+        group.replace(index, Op::Put(PutRequest { key, ..PutRequest::default() }));
+    }
+    let (key, range_end) = ("long".into(), "m".into());
+    group.replace(107, Op::DeleteRange(DeleteRangeRequest { key, range_end, ..Default::default() }));
+    group.persist_at(&[107, 110]);
+    assert!(!group.member(1).machine.head().kv.deleting_from.is_zero());
+    // Only in its row is the key followed by its revision, 104. The list of segments has it too.
+    group.member(1).restart_damaged([mark(106) + "\0\0\0\0\0\0\0\x68"]);
+    group.heals();
+    assert_eq!(group.member(1).completed, ["rows"]);
 }
 
 #[test]

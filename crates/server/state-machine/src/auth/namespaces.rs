@@ -13,6 +13,7 @@ use crate::{
     core::{
         Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, Table, WriteBuffer, decode,
+        rows::pending::Pending,
         tenant::{
             rows::{NamespaceRow, namespace_key, role_key},
             usage::save_namespace,
@@ -30,6 +31,7 @@ use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     refusal,
 };
+use quorate_types::{KeyRange, Revision};
 
 /// The maximum number of namespaces of a cluster.
 const NAMESPACES_MAX: usize = 1_000;
@@ -175,6 +177,16 @@ impl Command for DeleteNamespaceRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (name, prefix) = (&self.name, format!("{}/", self.name));
         let row = find(buffer, name)?;
+        let keys = KeyRange::prefix(prefix.as_bytes());
+        // The usage counts deleted keys until their rows are removed.
+        if row.usage.keys > 0
+            && Pending::load(buffer, &buffer.head)?.incomplete(&keys, Revision::ZERO).is_some()
+        {
+            let message = format!(
+                "namespace {name:?} has keys, and a large deletion is still being carried out: try again"
+            );
+            return Err(refusal(Reason::Overloaded, message).with("namespace", name).into());
+        }
         let has = |table| {
             let first = buffer.scan_prefix(Key::of(table).raw(prefix.as_bytes())).next();
             first.transpose().map(|row| row.is_some())

@@ -303,4 +303,6 @@ impl View {
 }
 
 #[cfg(test)]
+mod pending_tests;
+#[cfg(test)]
 mod tests;

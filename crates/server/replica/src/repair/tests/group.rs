@@ -222,7 +222,12 @@ impl Group {
 
     /// Replaces an entry that no member has applied with the request for an anchor.
     pub(super) fn request_anchor(&mut self, index: u64) {
-        self.log[index as usize - 1] = entry(index, anchor_request(NodeId::new(1)));
+        self.replace(index, anchor_request(NodeId::new(1)));
+    }
+
+    /// Replaces an entry that no member has applied.
+    pub(super) fn replace(&mut self, index: u64, op: Op) {
+        self.log[index as usize - 1] = entry(index, op);
     }
 
     /// Delays the entries after one that is not older than any member's state.
@@ -286,7 +291,7 @@ impl Group {
         self.until("all are repaired", |group| group.members.values().all(is_done));
         let mut sound =
             Machine::open(Arc::new(MemoryStore::new()), MachineConfig::default()).unwrap();
-        sound.apply(&self.log).unwrap();
+        while sound.apply(&self.log).unwrap().head.index.value() < LAST {}
         let rows = |machine: &Machine| -> Vec<Row> {
             machine.store().scan(&[], None).map(Result::unwrap).collect()
         };

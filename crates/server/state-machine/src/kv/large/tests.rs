@@ -17,18 +17,18 @@ use quorate_proto::{
 use quorate_raft::Payload;
 use quorate_types::Rng;
 
-fn at_level_2(limits: Limits) -> Harness {
+pub(super) fn at_level_2(limits: Limits) -> Harness {
     let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
     h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     h
 }
 
 /// One entry deletes two keys itself, and carries out one or eight.
-fn slow() -> Harness {
+pub(super) fn slow() -> Harness {
     at_level_2(Limits { keys: 4, released: 1, ..Limits::default() })
 }
 
-fn txn(compare: Vec<Compare>, requests: impl IntoIterator<Item = Request>) -> Op {
+pub(super) fn txn(compare: Vec<Compare>, requests: impl IntoIterator<Item = Request>) -> Op {
     let success =
         requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
     Op::Txn(TxnRequest { compare, success, ..TxnRequest::default() })
@@ -109,7 +109,7 @@ fn compare(model: &View, view: &View, rng: &mut Rng) -> bool {
     waits[0]
 }
 
-fn finish(h: &mut Harness) {
+pub(super) fn finish(h: &mut Harness) {
     while let Some(due) = h.machine.next_timer() {
         h.now_ms = due.as_millis();
         h.apply_payload(Payload::Noop);
