@@ -72,7 +72,7 @@ pub enum AuthCommand {
         #[command(flatten)]
         names: Names,
     },
-    /// On a node's machine: print a new token of the user `admin`, valid for one day
+    /// On a node's machine: print a new token of an administrator, valid for one day
     #[command(
         after_help = "Example:\n  quorate auth recover --data-dir /var/lib/quorate > admin.token"
     )]

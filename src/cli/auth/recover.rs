@@ -34,8 +34,7 @@ pub(super) async fn recover(data_dir: &Path) -> Result<(), Error> {
         }
         sleep_until(Instant::now() + LOOK_INTERVAL).await;
     }
-    say(
-        "the token of user admin is valid for one day: create a lasting one with `quorate token create admin`",
-    );
+    say("the token is valid for one day: see its user with `quorate auth whoami`, and create a \
+         lasting one with `quorate token create USER`");
     Ok(())
 }

@@ -2,12 +2,13 @@
 
 use std::{
     io::{self, Write as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use tonic::Code;
 
 use quorate_client::{self as client, Reason};
+use quorate_connect::{ENDPOINTS_FILE, TOKEN_FILE};
 use quorate_net::Fault;
 use quorate_state_machine::ApplyFailure;
 
@@ -220,8 +221,13 @@ fn hint_of(error: &client::Error) -> Option<String> {
             "an administrator sees the accepted issuers and audiences with `quorate issuer list`"
         }
         (Some(Reason::Unauthenticated), _) if error.fact("token") == Some("absent") => {
-            "pass a token with --token-file FILE or in QUORATE_TOKEN; ./quorate-data/admin.token is \
-             the default only without --endpoints and QUORATE_ENDPOINTS"
+            if Path::new(ENDPOINTS_FILE).with_file_name(TOKEN_FILE).exists() {
+                "pass a token with --token-file FILE or in QUORATE_TOKEN; ./quorate-data/admin.token \
+                 is the default only without --endpoints and QUORATE_ENDPOINTS"
+            } else {
+                "pass a token with --token-file FILE or in QUORATE_TOKEN; if no one has one, as after \
+                 `etcdctl auth enable`, run `quorate auth recover --data-dir DIR` on a node"
+            }
         }
         (Some(Reason::Unauthenticated), _) => {
             "pass a valid token with --token-file FILE or in QUORATE_TOKEN"

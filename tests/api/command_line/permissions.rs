@@ -98,6 +98,7 @@ async fn an_open_cluster_gets_users_and_each_object_can_be_changed_and_deleted()
     shell.ok("QUORATE_TOKEN_FILE=admin.token quorate auth init > admin.token").await;
     shell.expect("quorate auth init", 70, "has an administrator").await;
     shell.expect("quorate auth mode enforce", 80, "no credential").await;
+    shell.expect("quorate auth mode enforce", 80, "quorate auth recover").await;
     for (command, code, text) in [
         ("auth mode enforce", 0, "it was off"),
         ("namespace create shop --bytes 1536MiB --sessions 0", 0, "shop/writer"),

@@ -71,6 +71,9 @@ async fn permissions_and_limits_apply_to_etcds_clients() {
     let (first, second) = (secured.admin().await, secured.admin().await);
     cases! {
         a_token_is_the_password_of_its_user(&secured);
+        a_password_works_although_it_is_the_token_of_another_user(&secured);
+        peer_urls_have_https_if_the_members_use_tls(&secured);
+        a_common_name_without_a_user_is_denied_as_in_etcd(&secured);
         a_client_certificate_identifies_its_user(&secured);
         a_refused_certificate_is_logged_with_its_flaw_and_the_remedy(&secured);
         a_snapshot_needs_an_administrator_and_is_audited(&secured);

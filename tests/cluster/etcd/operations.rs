@@ -7,6 +7,7 @@ use quorate_etcd_proto::etcdserverpb::{
     MemberListRequest, SnapshotRequest, cluster_client::ClusterClient,
     maintenance_client::MaintenanceClient,
 };
+use tonic::Code;
 
 use super::client::{Etcd, put};
 use crate::{PROGRAM, eventually, page};
@@ -75,4 +76,19 @@ async fn the_member_list_and_the_metrics_show_an_outage_and_a_snapshot_restores(
     drop(cluster);
     let restored = Cluster::builder(1).program(PROGRAM).etcd().restore(file).start().await;
     assert_eq!(Etcd::at(&restored, 1).get("saved").await.expect("it is back").value.len(), 600_000);
+}
+
+#[tokio::test]
+async fn the_member_list_of_an_unfounded_cluster_is_unavailable_and_not_empty() {
+    let mut cluster = Cluster::builder(2).program(PROGRAM).etcd().start().await;
+    for id in cluster.ids() {
+        cluster.kill(id).await;
+    }
+    fs::remove_dir_all(cluster.data_dir(1)).expect("it is deleted");
+    cluster.restart_as(1, PROGRAM, &["--bootstrap"]).await;
+    eventually("the node", async || reports(&cluster, 1, "etcd_server_has_leader 0")).await;
+    let mut client = ClusterClient::new(Etcd::at(&cluster, 1).service());
+    let refused = client.member_list(MemberListRequest::default()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    assert!(refused.message().contains("not founded"), "{refused}");
 }

@@ -129,6 +129,8 @@ pub(crate) fn status(refusal: Refusal) -> Status {
         }
         Reason::Overloaded | Reason::RateLimited => TOO_MANY_REQUESTS,
         Reason::NoSpace | Reason::QuotaExceeded => NO_SPACE,
+        // etcd takes any common name as a user, and `etcdctl endpoint health` accepts this error.
+        Reason::Unauthenticated if fact("common_name").is_some() => PERMISSION_DENIED,
         Reason::Unauthenticated if fact("token") == Some("absent") => NO_USER,
         Reason::Unauthenticated => INVALID_TOKEN,
         Reason::PermissionDenied => PERMISSION_DENIED,

@@ -32,7 +32,7 @@ const PREFIX: &str = "recover-admin.";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Asks the node of a data directory, which may be stopped, to give the user `admin` a token for one
+/// Asks the node of a data directory, which may be stopped, to give an administrator a token for one
 /// day. Returns a file that exists until the token is valid.
 ///
 /// # Errors
@@ -97,7 +97,7 @@ async fn recover(node: &Handle, file: &Path) -> io::Result<()> {
     {
         Ok(Some(outcome::Result::Refusal(refused))) => Err(io::Error::other(refused.message)),
         Ok(_) => {
-            tracing::warn!(file = %file.display(), "the user admin got a new token from a file");
+            tracing::warn!(file = %file.display(), "an administrator got a new token from a file");
             let path = file.to_owned();
             blocking(move || fs::remove_file(path)).await?
         }

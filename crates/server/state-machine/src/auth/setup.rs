@@ -11,8 +11,10 @@ use crate::{
     core::{
         CHECKED, Command, Disk, Error, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, Table, WriteBuffer, decode, done, invalid,
+        rows::{tables::last_number, write_buffer::load},
         tenant::rows::{
-            ADMIN, UserRow, common_names_id, common_names_key, load_role, recovered_key,
+            ADMIN, UserRow, common_names_id, common_names_key, load_role, members_key,
+            recovered_key, token_key,
         },
     },
 };
@@ -47,12 +49,8 @@ pub(super) fn early_users(buffer: &WriteBuffer<'_>) -> Result<Vec<UserRow>, Stor
     buffer.scan_prefix(Key::of(Table::User)).map(|row| decode(row?.1)).collect()
 }
 
-/// Gives the user `admin` a token, and creates what is missing for that.
-fn admit_administrator(
-    buffer: &mut WriteBuffer<'_>,
-    secret: Option<&Secret>,
-    token_options: (Duration, &str),
-) -> Result<Option<Token>, Error> {
+/// Creates what an administrator needs, and voids what was prepared before the first one.
+fn prepare_administration(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
     // Any caller may have chosen these passwords and roles, and turned common names on.
     for user in early_users(buffer)? {
         let stripped = UserRow { password: None, roles: Vec::new(), ..user.clone() };
@@ -66,14 +64,57 @@ fn admit_administrator(
         provide_admin_role(buffer)?;
         buffer.head.auth.mode = Mode::Off;
     }
-    let old = UserRow::named(buffer, ADMIN)?;
-    let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
-    // A script for etcd may have given this name to an ordinary user.
-    if !user.roles.iter().any(|role| role == ADMIN) {
-        user.password = None;
+    Ok(())
+}
+
+/// The user that gets the token of a recovery. From level 2 on, no existing user and no usual common
+/// name gains a right by it: in etcd, `admin` is an ordinary name (decision 64).
+fn recovered_user(buffer: &WriteBuffer<'_>) -> Result<String, StoreError> {
+    let admin = UserRow::named(buffer, ADMIN)?;
+    if !buffer.has_level(2) || admin.as_ref().is_some_and(has_admin_role) {
+        return Ok(ADMIN.to_owned());
     }
-    // The limits of the user `admin` must not block a recovery of access.
-    user.roles = vec![ADMIN.to_owned()];
+    if let Some(row) = buffer.scan_prefix(members_key(ADMIN)).next()
+        && let Some(oldest) = UserRow::load(buffer, last_number(&row?.0)?)?
+    {
+        return Ok(oldest.name);
+    }
+    if admin.is_none() && common_names_id(buffer)?.is_none() {
+        return Ok(ADMIN.to_owned());
+    }
+    let mut number = buffer.entry_number();
+    loop {
+        let name = format!("recovery-{number}");
+        if UserRow::named(buffer, &name)?.is_none() {
+            return Ok(name);
+        }
+        number += 1;
+    }
+}
+
+fn has_admin_role(user: &UserRow) -> bool {
+    user.roles.iter().any(|role| role == ADMIN)
+}
+
+/// The user of a token that is stored.
+fn user_of(buffer: &WriteBuffer<'_>, secret: &Secret) -> Result<Option<UserRow>, StoreError> {
+    let actor: Option<Actor> = load(buffer, &token_key(&secret.sha256))?;
+    actor.map_or(Ok(None), |actor| UserRow::load(buffer, actor.user_id))
+}
+
+/// Gives a user the role `admin` and a token, and creates it if it is missing.
+fn admit_administrator(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    secret: Option<&Secret>,
+    token_options: (Duration, &str),
+) -> Result<Option<Token>, Error> {
+    let old = UserRow::named(buffer, name)?;
+    let mut user = old.clone().unwrap_or_else(|| new_user(buffer, name));
+    // The limits of the user must not block a recovery of access.
+    if name == ADMIN || !has_admin_role(&user) {
+        user.roles = vec![ADMIN.to_owned()];
+    }
     let tokens = user.credentials.iter().filter(|credential| credential.secret.is_some()).count();
     let oldest = user.credentials.iter().position(|credential| credential.secret.is_some());
     if let Some(oldest) = oldest.filter(|_| tokens == TOKENS_MAX) {
@@ -140,7 +181,8 @@ impl Command for InitRequest {
             return Err(refusal(Reason::AuthObjectExists, message).into());
         }
         let token_options = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
-        let token = admit_administrator(buffer, self.secret.as_ref(), token_options)?;
+        prepare_administration(buffer)?;
+        let token = admit_administrator(buffer, ADMIN, self.secret.as_ref(), token_options)?;
         buffer.head.auth.mode = self.mode().max(Mode::Off);
         changed(buffer, InitResponse { token })
     }
@@ -160,7 +202,8 @@ impl Command for RecoverAdmin {
         if buffer.head.auth.version != buffer.entry_number() {
             return Vec::new();
         }
-        vec![Record::new("RecoverAdmin", "admin", "")]
+        let user = user_of(buffer, self.secret.as_ref().expect(CHECKED)).ok().flatten();
+        vec![Record::new("RecoverAdmin", user.as_ref().map_or(ADMIN, |user| &user.name), "")]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -174,7 +217,9 @@ impl Command for RecoverAdmin {
             return done(Done {});
         }
         buffer.put(used, Bytes::new());
-        admit_administrator(buffer, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?;
+        prepare_administration(buffer)?;
+        let name = recovered_user(buffer)?;
+        admit_administrator(buffer, &name, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?;
         changed(buffer, Done {})
     }
 }

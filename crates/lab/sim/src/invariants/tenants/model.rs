@@ -128,7 +128,7 @@ impl Permissions {
     }
 
     /// Follows a command that took effect. Returns whether it concerns permissions. Of `view`, it
-    /// takes only the ids of a new token.
+    /// takes only the ids of a new token, and the user of a recovery.
     pub(super) fn follow(&mut self, op: &Op, now: LogTime, view: &View) -> bool {
         match op {
             Op::InitAuth(request) => {
@@ -200,13 +200,23 @@ impl Permissions {
     ) {
         self.mode.get_or_insert(Mode::Off);
         self.roles.insert("admin".to_owned(), vec![everything()]);
-        self.users.insert("admin".to_owned(), ["admin".to_owned()].into());
-        let own: Vec<_> = self.tokens.iter().filter(|token| token.user == "admin").collect();
+        let hash = &secret.expect("the command was valid").sha256;
+        let user = view.rights_of_token(hash).expect(READABLE).user().to_owned();
+        let is_ordinary = self.users.get(&user).is_some_and(|roles| !roles.contains("admin"));
+        if view.has_level(2).expect(READABLE) {
+            assert!(!is_ordinary, "a recovery raises the rights of no user");
+        } else {
+            assert_eq!(user, "admin", "level 1 recovers only this user");
+        }
+        if user == "admin" || !self.users.contains_key(&user) {
+            self.users.insert(user.clone(), ["admin".to_owned()].into());
+        }
+        let own: Vec<_> = self.tokens.iter().filter(|token| token.user == user).collect();
         if own.len() == TOKENS_MAX {
             let oldest = own[0].actor;
             self.tokens.retain(|token| token.actor != oldest);
         }
-        self.issue("admin", secret, terms, view);
+        self.issue(&user, secret, terms, view);
     }
 
     fn issue(

@@ -38,8 +38,9 @@ pub(crate) enum AuthStatus {
     Anonymous,
     /// The caller's token is unknown or revoked, or its user was deleted.
     Unknown,
-    /// No name in the caller's certificate is bound to a user; the field is the first name.
-    Unbound(String),
+    /// No name in the caller's certificate is bound to a user. `name` is the first one, and
+    /// `is_by_common_name` is whether a user of its common name would have been accepted.
+    Unbound { name: String, is_by_common_name: bool },
     /// The caller's JWT is not accepted. `token` is the value of that key in the refusal's metadata,
     /// and `caller` is whom the JWT names.
     Refused { reason: Reason, message: String, token: Option<String>, caller: String },
@@ -289,13 +290,22 @@ impl Rights {
                 "the credential is unknown or was revoked: ask an administrator for a token"
                     .to_owned()
             }
-            (AuthStatus::Unbound(name), _) => format!(
+            (AuthStatus::Unbound { name, is_by_common_name: true }, _) => {
+                let message = format!(
+                    "the client certificate {name:?} names no user: add a user with its common \
+                     name, bind one of its names, or send a token"
+                );
+                let refused = refusal(Reason::Unauthenticated, message).with("token", "absent");
+                return Err(refused.with("common_name", "unknown"));
+            }
+            (AuthStatus::Unbound { name, .. }, _) => format!(
                 "no name of the client certificate {name:?} is bound to a user: bind one, send a \
                  token, or add a user with its common name and run `quorate auth common-names on`"
             ),
         };
         let refused = refusal(Reason::Unauthenticated, message);
-        let has_no_token = matches!(self.status, AuthStatus::Anonymous | AuthStatus::Unbound(_));
+        let has_no_token =
+            matches!(self.status, AuthStatus::Anonymous | AuthStatus::Unbound { .. });
         Err(if has_no_token { refused.with("token", "absent") } else { refused })
     }
 

@@ -116,6 +116,7 @@ impl View {
     pub fn rights_of_identities(&self, identities: &[String]) -> Result<Rights, StoreError> {
         let find = |name: &String| load(self.reader().as_ref(), &identity_key(name)).transpose();
         let mut actor = identities.iter().find_map(find).transpose()?;
+        let mut is_by_common_name = false;
         if actor.is_none()
             && let Some(name) =
                 identities.last().and_then(|last| last.strip_prefix(COMMON_NAME_PREFIX))
@@ -123,9 +124,10 @@ impl View {
         {
             let user = UserRow::named(self.reader().as_ref(), name)?;
             actor = user.map(|user| Actor { user_id: user.id, credential_id });
+            is_by_common_name = true;
         }
         let name = identities.first().cloned().unwrap_or_default();
-        self.rights_or(actor, AuthStatus::Unbound(name))
+        self.rights_or(actor, AuthStatus::Unbound { name, is_by_common_name })
     }
 
     /// The rights of a user as which a node acts, without a credential.
