@@ -103,10 +103,10 @@ python_test() {
     done
 }
 
-# Copies the dependencies of a Maven project to $WORK/jars. Usage: install_jars POM
+# Copies the dependencies of a Maven project to $WORK/jars, or to another folder there. Usage: install_jars POM [FOLDER]
 install_jars() {
     install_packages javac:default-jdk-headless mvn:maven
-    mvn --batch-mode --quiet -f "$1" dependency:copy-dependencies -DoutputDirectory="$WORK/jars"
+    mvn --batch-mode --quiet -f "$1" dependency:copy-dependencies -DoutputDirectory="$WORK/${2:-jars}"
 }
 
 # Repeats a command until it succeeds.
