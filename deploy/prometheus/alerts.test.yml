@@ -537,6 +537,21 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateGroupLagging", cluster="a", group="mail"}' }
 
+  - name: a Kafka group lags, unlike one that only a node without a leader sees behind
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_kafka_group_lag{job="quorate", cluster="a", instance="n1", group="bar"}', values: 9000x19 20000x20 }
+      - { series: 'quorate_kafka_group_lag{job="quorate", cluster="a", instance="n2", group="bar"}', values: 9000x19 20000x20 }
+      - { series: 'quorate_kafka_group_lag{job="quorate", cluster="a", instance="n1", group="well"}', values: 0x40 }
+      - { series: 'quorate_kafka_group_lag{job="quorate", cluster="a", instance="n2", group="well"}', values: 20000x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 34m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateKafkaGroupLagging", cluster="a", group="bar"}' }
+
   - name: a group with a small lag is stalled, unlike a slow one and an idle one
     interval: 1m
     input_series:
@@ -603,6 +618,23 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateErasureStuck", cluster="a"}' }
       - { expr: *firing, eval_time: 71m, exp_samples: [] }
+
+  - name: a disk and a namespace reject events
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_disk_rejects_events{job="quorate", cluster="a", instance="n1"}', values: 0x4 1x4 0x9 }
+      - { series: 'quorate_namespace_rejects_events{job="quorate", cluster="a", instance="n1", namespace="shop"}', values: 0x9 1x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateDiskRejectsEvents", cluster="a", instance="n1"}' }
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNamespaceRejectsEvents", cluster="a", namespace="shop"}' }
 
   - name: a namespace nears its quota
     interval: 1m

@@ -134,17 +134,26 @@ groups:
           summary: '{{ $labels.instance }} has too little disk space; the cluster rejects writes that need space.'
           runbook_url: docs/operations/runbook.md#quoratediskfull
 
+      - alert: QuorateDiskRejectsEvents
+        expr: quorate_disk_rejects_events == 1 unless quorate_disk_short == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is too full for events; the cluster rejects appends.'
+          runbook_url: docs/operations/runbook.md#quoratediskrejectsevents
+
       # A trend needs an hour of samples.
       - alert: QuorateDiskFillingUp
         expr: |
           (
-            quorate_disk_free_bytes < 2 * quorate_disk_min_free_bytes
+            quorate_disk_free_bytes < quorate_disk_events_min_free_bytes + quorate_disk_min_free_bytes
+            or quorate_disk_free_bytes < 2 * quorate_disk_min_free_bytes
             or (
               predict_linear(quorate_disk_free_bytes[6h], 24 * 3600) < quorate_disk_min_free_bytes
               and quorate_disk_free_bytes offset 1h
             )
           )
-          unless quorate_disk_short == 1
+          unless (quorate_disk_short == 1 or quorate_disk_rejects_events == 1)
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -332,6 +341,14 @@ groups:
           summary: 'The lag of consumer group {{ $labels.group }} has not fallen for an hour.'
           runbook_url: docs/operations/runbook.md#quorategroupstalled
 
+      - alert: QuorateKafkaGroupLagging
+        expr: min by (job, cluster, group) (quorate_kafka_group_lag) > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Kafka group {{ $labels.group }} is {{ $value | humanize }} records behind.'
+          runbook_url: docs/operations/runbook.md#quoratekafkagrouplagging
+
       - alert: QuorateGroupParkedEvents
         expr: min by (job, cluster, group) (quorate_group_parked) > 0
         for: 15m
@@ -372,6 +389,14 @@ groups:
         annotations:
           summary: 'Namespace {{ or $labels.exported_namespace $labels.namespace }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.'
           runbook_url: docs/operations/runbook.md#quoratenamespacenearquota
+
+      - alert: QuorateNamespaceRejectsEvents
+        expr: max by (job, cluster, namespace, exported_namespace) (quorate_namespace_rejects_events) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Namespace {{ or $labels.exported_namespace $labels.namespace }} is too full for events, and rejects appends.'
+          runbook_url: docs/operations/runbook.md#quoratenamespacerejectsevents
 
       # A resolver ends the branch of a crashed or hanging client within a minute.
       - alert: QuorateBranchInDoubt

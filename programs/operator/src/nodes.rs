@@ -122,9 +122,13 @@ fn label(token: &Token) -> String {
 }
 
 fn node(names: &Names, status: &pb::NodeStatus) -> Node {
-    // A rollout is the cure for a full index, and log time does not affect it.
-    let matters =
-        |alarm: &pb::Alarm| !matches!(alarm, pb::Alarm::IndexFull | pb::Alarm::LogTimeAhead);
+    // A rollout is the cure for a full index, and neither log time nor rejected appends affect it.
+    let matters = |alarm: &pb::Alarm| {
+        !matches!(
+            alarm,
+            pb::Alarm::IndexFull | pb::Alarm::LogTimeAhead | pb::Alarm::NoSpaceForEvents
+        )
+    };
     let problem = if status.draining { "it is stopping" } else { &status.problem };
     Node {
         id: status.node_id,

@@ -20,7 +20,7 @@ use quorate_types::parse_bytes;
 pub enum NamespaceCommand {
     /// Create the prefix NAME/ with quotas and the roles NAME/reader, NAME/writer and NAME/admin
     #[command(
-        after_help = "Examples:\n  quorate namespace create shop\n  quorate namespace create shop --bytes 1GiB --keys 100000 --sessions 1000 --writes-per-second 2000\n\nThe second example has the default quotas."
+        after_help = "Examples:\n  quorate namespace create shop\n  quorate namespace create shop --bytes 1TiB --keys 100000 --sessions 1000 --writes-per-second 100000\n\nThe second example has the default quotas."
     )]
     Create(QuotaArgs),
     /// Change the given quotas of a namespace
@@ -126,9 +126,11 @@ fn table(namespaces: &[Namespace]) -> Shown {
         let usage = namespace.usage.unwrap_or_default();
         let quotas = namespace.quotas.unwrap_or_default();
         let at_least = if namespace.counting { "at least " } else { "" };
+        let full = if namespace.rejects_events { ", rejects appends" } else { "" };
         table.row([
             optional(&namespace.name).into(),
-            format!("{at_least}{} of {}", size(usage.bytes), limit(quotas.bytes(), size)).into(),
+            format!("{at_least}{} of {}{full}", size(usage.bytes), limit(quotas.bytes(), size))
+                .into(),
             format!("{at_least}{} of {}", usage.keys, limit(quotas.keys(), count)).into(),
             format!("{} of {}", usage.sessions, limit(quotas.sessions(), count)).into(),
             limit(quotas.writes_per_second(), count).into(),

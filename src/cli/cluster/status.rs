@@ -52,7 +52,7 @@ impl StatusArgs {
             let answer = context.client.cluster().status(StatusRequest::default()).await?;
             let roster = Roster::read(context).await;
             let shown = context.show.answer(&answer, |answer| table(answer, &roster).into());
-            shown.or_else(Error::unless_closed)?;
+            shown.and_then(|()| show_listeners(context, &answer)).or_else(Error::unless_closed)?;
             warn(&answer);
             return match trouble(&answer) {
                 None => Ok(()),
@@ -78,12 +78,30 @@ impl StatusArgs {
             match answer {
                 Ok(answer) => {
                     context.show.message(&answer, |answer| table(answer, &roster).into())?;
+                    show_listeners(context, &answer)?;
                     warn(&answer);
                 }
                 Err(error) => say(&format!("error: {error}")),
             }
         }
     }
+}
+
+/// Prints the other listeners of the nodes that answer. A row is a list of endpoints for a client.
+fn show_listeners(context: &Context, answer: &StatusResponse) -> Result<(), Error> {
+    let mut addresses: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for listener in answer.nodes.iter().flat_map(|node| &node.listeners) {
+        addresses.entry(&listener.name).or_default().push(&listener.address);
+    }
+    if addresses.is_empty() || context.show.format != OutputFormat::Table {
+        return Ok(());
+    }
+    let mut table = Table::new(&["LISTENER", "ADDRESSES"]);
+    for (name, addresses) in addresses {
+        table.row([optional(name).into(), optional(&addresses.join(",")).into()]);
+    }
+    context.show.line("")?;
+    context.show.shown(&table.into())
 }
 
 /// What the tables show beside the status. A part that cannot be read is empty.
@@ -138,6 +156,9 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
         ("peer address", node.peer_address.clone()),
         ("etcd", roster.etcd_url(node).to_owned()),
     ];
+    facts.extend(
+        node.listeners.iter().map(|own| ("listener", format!("{} {}", own.name, own.address))),
+    );
     if node.reachable {
         let own = Some(node.problem.clone()).filter(|problem| !problem.is_empty());
         let alarms = node.alarms().filter_map(|alarm| urgent(node, alarm));
@@ -174,6 +195,9 @@ fn urgent(node: &NodeStatus, alarm: Alarm) -> Option<String> {
             "node {id} was outvoted, and has saved the rows that differed: examine and remove the files in saved-rows/ of its data directory"
         ),
         Alarm::NoSpace => format!("node {id} has too little disk space"),
+        Alarm::NoSpaceForEvents => format!(
+            "appends are rejected because the disk of node {id} is nearly full: trim or delete streams, or free space there"
+        ),
         Alarm::CannotStore => format!("node {id} cannot store: {}", node.storage_problem),
         Alarm::ClockJump => format!(
             "the clocks have jumped ahead by {}: correct them, or run `quorate cluster repair-time --accept-jump`",
@@ -253,6 +277,11 @@ fn warn(answer: &StatusResponse) {
     });
     let sizes = answer.nodes.iter().filter_map(size_warning);
     sizes.chain(links).chain(clock_warnings(&answer.nodes)).for_each(|warning| say(&warning));
+    if let count @ 1.. = answer.namespaces_rejecting_events {
+        say(&format!(
+            "warning: appends are rejected in {count} full namespace(s): see `quorate namespace list`"
+        ));
+    }
     answer.nodes.iter().filter_map(repair_note).for_each(|note| say(&note));
 }
 
@@ -380,6 +409,7 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
     let short = (short > 0).then(|| format!("needs {short} MiB free to catch up"));
     let alarms = node.alarms().filter_map(|alarm| match alarm {
         Alarm::NoSpace => short.is_none().then_some("no space"),
+        Alarm::NoSpaceForEvents => Some("no space for events"),
         Alarm::IndexFull => Some("index full"),
         Alarm::LogTimeAhead => Some("log time ahead"),
         Alarm::StateDiffers => Some("state differs"),

@@ -13,8 +13,8 @@ use tokio_rustls::TlsConnector;
 use super::{
     client::{
         DELETE_GROUPS, DELETE_TOPICS, FETCH, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP,
-        LIST_GROUPS, METADATA, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, fetch,
-        fetched, produce,
+        LIST_GROUPS, METADATA, OFFSET_DELETE, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE,
+        SASL_HANDSHAKE, fetch, fetched, produce,
     },
     groups::{join, lone_member},
     wire::{Batch, items},
@@ -62,6 +62,34 @@ async fn topics(kafka: &mut Kafka) -> Value {
 }
 
 #[tokio::test]
+async fn records_that_fill_a_namespace_leave_space_for_its_groups_and_keys_and_are_reported() {
+    let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
+    admin(&cluster, "namespace create shop --bytes 100KiB").await;
+    let mut shop = new_user(&cluster, "shop/web", "shop/writer").await;
+    assert_eq!(shop.create("t", 1, json!([])).await[1], 0);
+    for count in [100, 1] {
+        let mut code = json!(0);
+        for _ in 0..1_000 {
+            code = shop.produce("t", &Batch::plain(count)).await[0].take();
+            if code != 0 {
+                break;
+            }
+        }
+        assert_eq!(code, 44, "POLICY_VIOLATION");
+        assert!(admin(&cluster, "namespace list").await.contains("rejects appends"));
+    }
+    let status = cluster.client().cluster().status(Default::default()).await.expect("a status");
+    assert_eq!(status.namespaces_rejecting_events, 1);
+    let member = lone_member(&mut shop, 60_000).await;
+    assert_eq!(shop.commit(&member, "t", 1).await, 0);
+    admin(&cluster, "kv put shop/key value").await;
+
+    admin(&cluster, "namespace update shop --bytes 1MiB").await;
+    assert!(!admin(&cluster, "namespace list").await.contains("rejects appends"));
+    assert_eq!(shop.produce("t", &Batch::plain(100)).await[0], 0);
+}
+
+#[tokio::test]
 async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces() {
     let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
     admin(&cluster, "namespace create shop").await;
@@ -83,13 +111,22 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
     assert!(admin(&cluster, "events read shop/t").await.contains("Record"));
     assert_eq!(topics(&mut shop).await, json!(["t", "u"]));
     assert_eq!((topics(&mut peek).await, topics(&mut bank).await), (json!(["t"]), json!([])));
+    let (visible, hidden) = (shop.topic_id("t").await, shop.topic_id("u").await);
+    assert_eq!(peek.topic_name(&visible).await, json!([0, "t"]));
+    assert_eq!(peek.topic_name(&hidden).await, json!([100, null]), "UNKNOWN_TOPIC_ID");
+    assert_eq!(bank.topic_name(&visible).await, json!([100, null]));
     assert_eq!(bank.fetch("t", 0).await[0], 3, "UNKNOWN_TOPIC_OR_PARTITION");
     assert_eq!(peek.fetch("t", 0).await[1][0][3], "v");
     // 29 is TOPIC_AUTHORIZATION_FAILED.
     assert_eq!(peek.produce("t", &Batch::plain(1)).await[0], 29);
     let corrupt = Batch { attributes: 4, ..Batch::plain(1) };
     assert_eq!(peek.produce("t", &corrupt).await[0], 29, "it is not even decompressed");
-    assert_eq!(shop.create("v", 1, json!([["retention.ms", "60000"]])).await[1], 29);
+    assert_eq!(shop.create("v", 1, json!([["retention.ms", "60000"]])).await[1], 0);
+    // It changes neither an existing topic nor the cluster; 31 is CLUSTER_AUTHORIZATION_FAILED.
+    let edits =
+        json!([[2, "v", [["retention.ms", 0, "1"]]], [4, "", [["num.partitions", 0, "2"]]]]);
+    let altered = shop.call(super::client::ALTER_CONFIGS, json!([edits, 0])).await;
+    assert_eq!(json!([altered[1][0][0], altered[1][1][0]]), json!([29, 31]));
     assert_eq!(shop.call(DELETE_TOPICS, json!([["t"], 30_000])).await[1][0][1], 29);
     assert_eq!(bank.create("t", 1, json!([["retention.ms", "60000"]])).await[1], 0);
 
@@ -108,6 +145,29 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
     assert_eq!(peek.call(DELETE_GROUPS, json!(["g"])).await[1][0][1], 30);
     assert_eq!(peek.commit(&member, "t", 0).await, 30);
     assert_eq!(shop.call(HEARTBEAT, member).await[1], 0);
+
+    assert_eq!(shop.call(OFFSET_DELETE, json!(["g", [["u", [0]]]])).await[0], 30, "it is no admin");
+
+    // The native API shows a group only with its grant, and only the lag of readable partitions.
+    assert_eq!(shop.produce("u", &Batch::plain(3)).await[0], 0);
+    assert_eq!(shop.commit(&json!(["h", -1, "", null]), "u", 1).await, 0);
+    let token = admin(&cluster, "token create shop/guest --expires 1d").await;
+    let file = tempfile::NamedTempFile::new().expect("it is created");
+    fs::write(&file, token).expect("it is written");
+    let (ca, file) = (cluster.ca_file(), file.path().display());
+    let guest = async |command: &str| {
+        let line = format!("--tls-ca {} --token-file {file} -o csv events {command}", ca.display());
+        let ended = Cli::of(&cluster).run(&Vec::from_iter(line.split(' '))).await;
+        Vec::from_iter(ended.stdout.lines().skip(1).map(str::to_owned))
+    };
+    assert_eq!(guest("groups list --kafka").await, [""; 0]);
+    assert_eq!(guest("groups describe shop/g --kafka").await, [""; 0]);
+    admin(&cluster, "role grant shop/peek read group shop/h").await;
+    assert_eq!(guest("groups list --kafka").await, ["shop/h,empty,0,0,"]);
+    let all = admin(&cluster, "-o csv events groups list --kafka").await;
+    assert!(all.contains("shop/h,empty,0,2,shop/u"), "{all}");
+    let topics = guest("list --topics").await;
+    assert!(topics.len() == 1 && topics[0].starts_with("shop/t,1,"), "{topics:?}");
 
     let anonymous = connect(&cluster).await.fetch("t", 0).await;
     assert!(anonymous[0] != 0 && anonymous[1][0].is_null(), "{anonymous}");

@@ -57,10 +57,14 @@ fn namespace(test: &str) -> Option<PathBuf> {
 
 /// Mounts an empty file system.
 fn disk(root: &Path, name: &str) -> PathBuf {
+    disk_of(DISK_MIB, root, name)
+}
+
+fn disk_of(mib: usize, root: &Path, name: &str) -> PathBuf {
     let dir = root.join(name);
     fs::create_dir(&dir).expect("it is writable");
     let mut mount = process::Command::new("mount");
-    mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_MIB}M"), "none"]).arg(&dir);
+    mount.args(["-t", "tmpfs", "-o", &format!("size={mib}M"), "none"]).arg(&dir);
     assert!(mount.status().expect("it runs").success());
     dir
 }
@@ -204,7 +208,7 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
     let Some(root) = namespace("deleting_a_stream_that_is_mostly_index_ends_a_shortage") else {
         return;
     };
-    let dir = disk(&root, "1");
+    let dir = disk_of(DISK_MIB + 64, &root, "1");
     let node = Node::found(&dir).await;
     let event = |number: usize| {
         let tags = (0..32).map(|tag| format!("{:0250}", (number * 32 + tag) * 7_919 % 100_003));
@@ -216,6 +220,10 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
         is_accepted(node.client.events().append(request).await)
     };
     write_until_refused(&dir, append).await;
+    // Events leave 64 MiB for coordination, so another program must take them.
+    let taken = quorate_storage::free_bytes(&dir).expect("it is mounted") as usize - 14 * MIB;
+    fs::write(dir.join("fill"), vec![1; taken]).expect("it fits");
+    node.wait_for_space(false).await;
     let delete = DeleteStreamRequest { stream: "s".into(), ..Default::default() };
     node.client.events().delete_stream(delete).await.expect("deletions still work");
     // On a busy machine the sweep takes longer than the limit for one condition.
@@ -225,6 +233,63 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
         ticks.tick().await;
     }
     node.wait_for_space(true).await;
+}
+
+#[tokio::test]
+async fn a_flood_of_events_leaves_the_disk_of_a_follower_the_space_for_coordination() {
+    use std::io::Read as _;
+
+    use quorate::pb::{cluster::v1::MemberState, lock::v1::AcquireRequest};
+
+    let test = "a_flood_of_events_leaves_the_disk_of_a_follower_the_space_for_coordination";
+    let Some(root) = namespace(test) else { return };
+    let (leader, dir) = (Node::found(&root.join("1")).await, disk(&root, "2"));
+    let follower = Node::start(&dir, &["--join", &leader.endpoint]).await;
+    eventually("the follower to vote", async || {
+        let members = leader.client.cluster().members(Default::default()).await.ok()?.members;
+        members.iter().all(|member| member.state() == MemberState::Voter).then_some(())
+    })
+    .await;
+    let mut data = vec![0; MIB / 2];
+    fs::File::open("/dev/urandom")
+        .and_then(|mut file| file.read_exact(&mut data))
+        .expect("it reads");
+    let event = Event { r#type: "T".into(), data: Some(data.into()), ..Default::default() };
+    let request =
+        AppendRequest { stream: "s".into(), events: vec![event; 4], ..Default::default() };
+    let append = async || match leader.client.events().append(request.clone()).await {
+        // On a busy machine, the client may give up while the cluster slows it down.
+        Err(error) if error.reason() == Some(Reason::NoSpace) => Some(error),
+        Ok(_) | Err(_) => None,
+    };
+    let give_up = Instant::now() + 5 * LIMIT;
+    let flood = async || loop {
+        assert!(Instant::now() < give_up, "events are never refused");
+        if let Some(error) = append().await {
+            assert_eq!(error.fact("node_id"), Some("2"), "{error}");
+            assert!(error.fact("reserved_bytes").is_some(), "{error}");
+            break;
+        }
+    };
+    eventually("the status to report it", async || {
+        tokio::join!(flood(), flood(), flood(), flood());
+        leader
+            .warnings()
+            .await
+            .contains("appends are rejected because the disk of node 2")
+            .then_some(())
+    })
+    .await;
+
+    let lock = AcquireRequest { name: "l".into(), ..Default::default() };
+    follower.client.locks().acquire(lock).await.expect("locks and sessions continue");
+    assert!(follower.has_space().await, "keys continue");
+    let delete = DeleteStreamRequest { stream: "s".into(), ..Default::default() };
+    leader.client.events().delete_stream(delete).await.expect("deletions continue");
+    let accepted = async || leader.client.events().append(request.clone()).await.ok();
+    eventually("appends to continue", accepted).await;
+    let log = fs::read_to_string(root.join("log")).expect("it is there");
+    assert!(log.contains("appends are rejected") && !log.contains("too little disk space:"));
 }
 
 #[tokio::test]

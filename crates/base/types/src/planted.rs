@@ -231,6 +231,8 @@ pub enum Planted {
     KeyKeepsItsRow,
     /// Keys are deleted beyond the limit for a disk that is nearly full.
     DeletionLimitIgnored,
+    /// Events may use the part of a quota that is reserved for coordination.
+    EventsTakeWholeQuota,
     /// The leader raises the feature level without the members that do not respond.
     LevelRaisedTooEarly,
     /// A command is proposed although the cluster's feature level is too low for it.
@@ -361,8 +363,16 @@ pub enum Planted {
     OffsetCommitNotFenced,
     /// A former coordinator overwrites a Kafka group.
     GroupSaveNotFenced,
+    /// Offsets are deleted although the group has changed since its subscriptions were checked.
+    OffsetDeletionNotFenced,
     /// The committed offsets of a deleted topic apply to its successor.
     RecreatedTopicKeepsOffsets,
+    /// A topic that gets a second partition loses the stream of its first.
+    GrownTopicLosesFirstStream,
+    /// A topic that is created again has the id of its predecessor.
+    RecreatedTopicKeepsId,
+    /// A batch above its topic's `max.message.bytes` is appended.
+    BatchSizeNotChecked,
     /// Compaction removes the later event of a key instead of the earlier one.
     CompactionRemovesLatest,
     /// Compaction removes a tombstone at once.

@@ -75,6 +75,7 @@ export const queries = {
 
 const ALARMS = {
   ALARM_NO_SPACE: () => 'Its disk is nearly full, so requests that need space are rejected. Free some space.',
+  ALARM_NO_SPACE_FOR_EVENTS: () => 'Its disk is nearly full, so appends are rejected. Trim or delete streams, or free some space.',
   ALARM_LOG_TIME_AHEAD: () => 'Log time is ahead of the clocks, and runs at half speed. Check the clocks of the nodes.',
   ALARM_STATE_DIFFERS: (node) => node.stateDifference,
   ALARM_CLOCK_JUMP: () => 'The clocks have jumped ahead, and log time does not follow. Correct them, or accept the jump.',

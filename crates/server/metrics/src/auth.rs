@@ -84,21 +84,37 @@ pub struct Named {
     lag: Family<Labels, Gauge>,
     parked: Family<Labels, Gauge>,
     missed: Family<Labels, Counter>,
+    kafka_lag: Family<Labels, Gauge>,
+    kafka_members: Family<Labels, Gauge>,
+    kafka_truncated: Family<Labels, Gauge>,
     unowned: Family<Labels, Gauge>,
     moves: Family<Labels, Counter>,
     broken: Family<Labels, Counter>,
     usage: Family<Labels, Gauge>,
     quota: Family<Labels, Gauge>,
+    rejects_events: Family<Labels, Gauge>,
     failed_index: Family<Labels, Gauge>,
 }
 
 impl Named {
     /// Adds a consumer group.
     pub fn add_group(&self, name: &str, counts: GroupCounts) {
-        let labels = vec![("group", name.to_owned())];
+        let labels = vec![("group", escaped(name))];
         set(&self.lag, &labels, counts.lag);
         set(&self.parked, &labels, counts.parked);
         self.missed.get_or_create(&labels).inc_by(counts.missed);
+    }
+
+    /// Adds a group of Kafka's clients.
+    pub fn add_kafka_group(&self, name: &str, lag: u64, members: u32) {
+        let labels = vec![("group", escaped(name))];
+        set(&self.kafka_lag, &labels, lag);
+        set(&self.kafka_members, &labels, members.into());
+    }
+
+    /// Adds whether some of Kafka's groups, or some of their partitions, are not measured.
+    pub fn add_kafka_truncation(&self, is_truncated: bool) {
+        set(&self.kafka_truncated, &Vec::new(), is_truncated.into());
     }
 
     /// Adds a shard set: its shards without an owner, its moves, and those that broke a lock.
@@ -120,6 +136,11 @@ impl Named {
         }
     }
 
+    /// Adds whether a namespace is too full for events.
+    pub fn add_rejects_events(&self, namespace: &str, rejects: bool) {
+        set(&self.rejects_events, &vec![("namespace", namespace.to_owned())], rejects.into());
+    }
+
     /// Adds the entry that the node cannot apply, and the work that failed; 0 is none.
     pub fn add_apply_failure(&self, index: u64, work: &str) {
         // The encoder does not escape values.
@@ -133,9 +154,17 @@ impl Named {
         for (name, help, gauges) in [
             ("group_lag", "Events that a consumer group has not settled", self.lag),
             ("group_parked", "Parked events of a consumer group", self.parked),
+            ("kafka_group_lag", "Records after a Kafka group's committed offsets", self.kafka_lag),
+            ("kafka_group_members", "Members of a Kafka group", self.kafka_members),
+            (
+                "kafka_groups_truncated",
+                "1 if some Kafka groups or their partitions are not measured",
+                self.kafka_truncated,
+            ),
             ("shards_unowned", "Shards of a set that have no owner", self.unowned),
             ("namespace_usage", "What a namespace uses of a resource", self.usage),
             ("namespace_quota", "What a namespace may use of a resource", self.quota),
+            ("namespace_rejects_events", "1 while its quota rejects appends", self.rejects_events),
             (
                 "apply_failed_index",
                 "The entry that this node cannot apply; 0 if none",
@@ -155,6 +184,11 @@ impl Named {
         encode_registry(&mut text, &registry).expect("writing to a string does not fail");
         text
     }
+}
+
+/// A name as the value of a label. The encoder does not escape it, and clients choose it.
+fn escaped(name: &str) -> String {
+    name.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 fn set(gauges: &Family<Labels, Gauge>, labels: &Labels, value: u64) {

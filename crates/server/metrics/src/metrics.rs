@@ -86,7 +86,7 @@ pub(super) struct Inner {
     pub(super) links: Links,
     pub(super) index: Index,
     /// The free space, the required space, and whether there is a shortage.
-    pub(super) disk: [Gauge; 3],
+    pub(super) disk: [Gauge; 5],
     pub(super) levels: Levels,
     pub(super) clocks: Clocks,
     pub(super) cluster: Cluster,
@@ -322,6 +322,8 @@ impl Inner {
                 "disk_short",
                 "1 while free space is below the minimum and commands that need space are rejected",
             ),
+            ("disk_events_min_free_bytes", "Free space that events must leave"),
+            ("disk_rejects_events", "1 while this disk makes the cluster reject appends of events"),
         ];
         for ((name, help), gauge) in names.into_iter().zip(self.disk.clone()) {
             self.registry.register(name, help, gauge);

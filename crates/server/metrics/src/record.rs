@@ -196,6 +196,13 @@ impl Metrics {
         }
     }
 
+    /// Sets the free space that events must leave, and whether this node's disk stops them.
+    pub fn set_event_space(&self, needed: u64, rejects: bool) {
+        let [.., min_free, rejected] = &self.inner.disk;
+        min_free.set(clamp(needed));
+        rejected.set(rejects.into());
+    }
+
     /// Counts a change of the leader as seen by this node.
     pub fn record_leader_change(&self) {
         self.inner.leader_changes.inc();

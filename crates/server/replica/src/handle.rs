@@ -257,6 +257,11 @@ impl Handle {
         Ok((leader, Term::new(term)))
     }
 
+    /// Marks the namespaces whose quota has lately refused events that would still not fit.
+    pub fn mark_full(&self, namespaces: &mut [quorate_proto::auth::v1::Namespace]) {
+        self.shared.full_namespaces.mark(self.shared.clock.now(), namespaces);
+    }
+
     /// Checks that a command may use the reserve of the disks.
     ///
     /// # Errors

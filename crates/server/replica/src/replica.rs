@@ -248,6 +248,7 @@ impl Replica {
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),
             Event::Damaged(damaged) => self.on_alarm(now, damaged, jobs),
             Event::DeletionLimit(limit) => self.shortages.own_deletion_limit = limit,
+            Event::EventLimit(limit) => self.on_event_limit(now, limit),
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::AcceptClockJump => self.accept_clock_jump(now, jobs),
             Event::Suspended(span) => self.cluster_clock.add_suspension(span),
@@ -302,6 +303,10 @@ impl Replica {
         jobs.role_changed = true;
         let leads = self.status.role == RoleKind::Leader;
         self.shortages.is_caught_up |= leads;
+        if self.shortages.events.of(self.config.raft.id).is_some() {
+            // A new leader would otherwise accept any number of events until the next check.
+            self.report_space(jobs);
+        }
         if !leads || before.term != self.status.term {
             self.lessor.follow();
             self.lead_from = None;

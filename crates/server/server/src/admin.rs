@@ -38,8 +38,9 @@ use quorate_proto::{
     auth::v1::ListNamespacesRequest,
     cluster::v1::{NodeStatus, Role},
     command::v1::{Actor, Reason, Refusal},
-    group::v1::ListRequest,
+    group::v1::{ListKafkaRequest, ListRequest},
 };
+use quorate_replica::Handle;
 use quorate_runtime::tcp::TcpListener;
 use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
@@ -208,6 +209,7 @@ async fn metrics(
     health.handle.metrics().set_log_lines_dropped(crate::telemetry::dropped_lines());
     let failure = health.handle.apply_failure();
     let public = failure_series(failure.as_deref(), true);
+    let node = health.handle.clone();
     let measure = move || {
         let _scrape = scrape;
         // A state that cannot be read also fails below, which is logged.
@@ -225,7 +227,8 @@ async fn metrics(
         }
         let what = ("metrics", caller.address());
         let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), what);
-        Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?, failure.as_deref()))
+        let rights = principal.map(check).transpose()?;
+        Ok::<_, Refusal>(named((&node, &view), rights, failure.as_deref()))
     };
     // Measuring counts the newest events, which takes too long for the thread of the connections.
     let named = match quorate_runtime::blocking(measure).await {
@@ -250,7 +253,7 @@ async fn metrics(
 
 /// The series with names that a caller may read; `None` is a caller without a credential.
 fn named(
-    view: &View,
+    (node, view): (&Handle, &View),
     rights: Option<Arc<Rights>>,
     failure: Option<&ApplyFailure>,
 ) -> Result<String, StoreError> {
@@ -266,10 +269,14 @@ fn named(
             GroupCounts { lag: group.lag, parked: group.parked_count, missed: group.missed_count };
         named.add_group(&group.group.unwrap_or_default().name, counts);
     }
+    add_kafka_groups(&view, &named)?;
     for set in view.shard_counts()? {
         named.add_shard_set(&set.name, set.unowned, set.moves, set.broken);
     }
-    for row in view.namespaces(&ListNamespacesRequest::default())?.namespaces {
+    let mut namespaces = view.namespaces(&ListNamespacesRequest::default())?.namespaces;
+    node.mark_full(&mut namespaces);
+    for row in namespaces {
+        named.add_rejects_events(&row.name, row.rejects_events);
         let (usage, quotas) = (row.usage.unwrap_or_default(), row.quotas.unwrap_or_default());
         named.add_quota(&row.name, "bytes", Some(usage.bytes), quotas.bytes());
         named.add_quota(&row.name, "keys", Some(usage.keys), quotas.keys());
@@ -277,6 +284,25 @@ fn named(
         named.add_quota(&row.name, "writes_per_second", None, quotas.writes_per_second());
     }
     Ok(named.encode())
+}
+
+/// Adds the first pages of Kafka's groups, whose number has no limit.
+fn add_kafka_groups(view: &View, named: &Named) -> Result<(), StoreError> {
+    const PAGES_MAX: usize = 5;
+    let (mut request, mut is_truncated) = (ListKafkaRequest::default(), false);
+    for _ in 0..PAGES_MAX {
+        let page = view.list_kafka_groups(&request)?;
+        for group in page.groups {
+            named.add_kafka_group(&group.name, group.lag, group.member_count);
+            is_truncated |= group.truncated;
+        }
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    named.add_kafka_truncation(is_truncated || !request.page_token.is_empty());
+    Ok(())
 }
 
 /// The series of the entry that this node cannot apply.

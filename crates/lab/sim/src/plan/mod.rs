@@ -24,7 +24,7 @@ pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER, Rot};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
 pub(crate) use seeds::{
-    DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, LEASES_FROM, TRANSACTIONS_FROM,
+    DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, EVENT_LIMITS_FROM, LEASES_FROM, TRANSACTIONS_FROM,
 };
 #[cfg(test)]
 pub(crate) use seeds::{

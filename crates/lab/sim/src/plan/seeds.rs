@@ -36,6 +36,9 @@ pub(crate) const DELETION_LIMITS_FROM: u64 = 4_500;
 
 pub(crate) const DELETION_LIMITS_PERIOD: u64 = 5_000;
 
+/// From this seed on, the shortages of disk space in every other plan stop only events.
+pub(crate) const EVENT_LIMITS_FROM: u64 = 500_000;
+
 /// From this seed on, every eleventh plan has tenants, except among the seeds that older tests use.
 pub(crate) const TENANTS_FROM: u64 = 1_100;
 

@@ -529,6 +529,14 @@ fn limited_deletions_hold_if_nothing_is_planted() {
 }
 
 #[test]
+#[ignore = "a long sweep: .ci/conformance sweeps runs it"]
+fn shortages_that_stop_only_events_hold() {
+    let seeds = (crate::plan::EVENT_LIMITS_FROM + 1..).step_by(2);
+    let found = sweep(seeds.filter(|&seed| is_short(seed)).take(8));
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
 fn a_batch_that_drops_a_report() {
     finds_among(Planted::BatchDropsSpace, HOVERING_FROM, 80, &["forwards-are-whole"], is_short);
 }

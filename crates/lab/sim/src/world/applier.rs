@@ -343,7 +343,8 @@ impl World {
 
     /// Whether this node would refuse a command because of too little disk space.
     pub(super) fn refuses_for_space(&self, node: usize, op: &command::Op) -> bool {
-        self.now < self.nodes[node].short_until && quorate_state_machine::policy(op).needs_space()
+        let is_short = self.now < self.nodes[node].short_until && !self.stops_only_events();
+        is_short && quorate_state_machine::policy(op).needs_space()
     }
 }
 

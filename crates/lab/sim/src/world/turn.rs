@@ -3,13 +3,13 @@
 
 use crate::{
     invariants::Broken,
-    plan::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD},
+    plan::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, EVENT_LIMITS_FROM},
 };
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, forward_response::answer};
 use quorate_raft::{Append, RoleKind};
 use quorate_replica::{
     calls::Reply,
-    limits::disk_space::Shortage,
+    limits::{disk_space::Shortage, event_space::EventLimit},
     replica::{Event, Jobs, WalJob},
 };
 use quorate_types::{Duration, Instant, NodeId, Term};
@@ -172,13 +172,21 @@ impl World {
         }
     }
 
+    /// Whether the plan's shortages of disk space leave the space for coordination.
+    pub(super) fn stops_only_events(&self) -> bool {
+        self.plan.settings.seed >= EVENT_LIMITS_FROM && self.plan.settings.seed % 2 == 1
+    }
+
     /// Checks a node's free disk space, every second as long as there is too little.
     pub(super) fn check_disk_space(&mut self, node: usize) {
         if let Some(until) = self.nodes[node].paused_until {
             return self.at(until, WorldEvent::DiskCheck { node });
         }
         let short = self.now < self.nodes[node].short_until;
-        let shortage = short.then(|| Shortage {
+        if self.stops_only_events() {
+            self.give(node, Event::EventLimit(short.then_some(EventLimit { needed: 2, spare: 0 })));
+        }
+        let shortage = (short && !self.stops_only_events()).then(|| Shortage {
             node: NodeId::new(node as u64 + 1),
             free: 1,
             reusable: 0,

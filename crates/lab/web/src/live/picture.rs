@@ -326,6 +326,7 @@ impl Card {
 const fn alarm_text(alarm: Alarm) -> &'static str {
     match alarm {
         Alarm::NoSpace => "the disk is nearly full",
+        Alarm::NoSpaceForEvents => "the disk is too full for events",
         Alarm::IndexFull => "the index of keys is full",
         Alarm::LogTimeAhead => "log time is ahead of the clocks",
         Alarm::StateDiffers => "the state differs from that of other members",

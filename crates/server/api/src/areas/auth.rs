@@ -119,6 +119,10 @@ impl Read for ListNamespacesRequest {
     fn run(&self, view: &View) -> Result<ListNamespacesResponse, Refusal> {
         view.namespaces(self).map_err(to_refusal)
     }
+
+    fn complete(response: &mut ListNamespacesResponse, api: &Api) {
+        api.node.mark_full(&mut response.namespaces);
+    }
 }
 
 impl Read for ListIssuersRequest {

@@ -97,12 +97,26 @@ impl Api {
         let local = self.node.status();
         let (node_id, leader_id, term) = (local.node_id, local.leader_id, local.term);
         let mut nodes = if request.local { vec![local] } else { self.nodes(call.deadline).await };
-        if self.rights(&call)?.is_restricted() {
+        let (rights, mut view) = (self.rights(&call)?, self.node.view());
+        if rights.is_restricted() {
             nodes.iter_mut().for_each(hide_names);
+            view = view.for_viewer(rights);
         }
+        // A node with damaged rows must still report its status.
+        let mut namespaces = view.namespaces(&Default::default()).unwrap_or_default().namespaces;
+        self.node.mark_full(&mut namespaces);
+        let namespaces_rejecting_events =
+            namespaces.iter().filter(|namespace| namespace.rejects_events).count() as u32;
         let cluster_id = self.node.directory().cluster_id();
         let cluster_id = cluster_id.map(|id| id.to_string()).unwrap_or_default();
-        Ok(StatusResponse { cluster_id, node_id, leader_id, term, nodes })
+        Ok(StatusResponse {
+            cluster_id,
+            node_id,
+            leader_id,
+            term,
+            nodes,
+            namespaces_rejecting_events,
+        })
     }
 
     /// Reports what the web page shows of this node, and starts the sampling of requests and

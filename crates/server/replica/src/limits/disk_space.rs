@@ -17,6 +17,7 @@ use prost::Message as _;
 
 use arc_swap::ArcSwapOption;
 
+use crate::limits::event_space::{EventLimit, EventLimits, REPORT_TTL};
 use quorate_proto::{
     command::v1::{Command, Reason, Refusal, command},
     refusal,
@@ -27,16 +28,20 @@ use quorate_types::{Duration, Instant, NodeId};
 /// The interval for measuring the free space in the state's file while that matters. Measuring
 /// persists the state, and merges what frees space.
 const REUSABLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Deletions of keys are limited while less than this is free beyond the required space. A burst of
-/// them can take that much between two checks.
-const DELETION_MARGIN_BYTES: u64 = 512 << 20;
+/// Events and deletions of keys are limited while less than this is free beyond what they require. A
+/// burst of them can take that much between two checks.
+const BURST_BYTES: u64 = 512 << 20;
 /// Deletions may always take this many bytes, which the state's file has reserved.
 const DELETION_BYTES_MIN: u64 = 2 << 20;
 /// The most additional free space that is required before writes are accepted again.
 const CLEAR_BYTES_MAX: u64 = 16 << 20;
 
-/// A larger reserve counts as this one for commands that may use it.
+/// A larger reserve counts as this one for commands that may use it. Events leave at most as much again.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
+/// Events leave at least this much beyond the required space, because files grow in steps of 16 MiB.
+const COORDINATION_BYTES_MIN: u64 = 64 << 20;
+/// Until events are rejected they may take this much between two checks, or they would only slow down.
+const EVENT_SPARE_BYTES_MIN: u64 = 4 << 20;
 
 /// A disk with too little free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +61,7 @@ impl Shortage {
     /// consumers can drain the streams that are to be trimmed.
     fn rejects(&self, op: &command::Op) -> bool {
         match policy(op).disk {
-            Disk::NeedsSpace => true,
+            Disk::AddsEvents | Disk::NeedsSpace => true,
             Disk::UsesReserve => self.is_severe(),
             Disk::AuditedRemoval | Disk::Unrestricted => false,
         }
@@ -86,9 +91,6 @@ impl Shortage {
     }
 }
 
-/// How long a report is valid; nodes repeat it every second.
-const REPORT_TTL: Duration = Duration::from_secs(5);
-
 /// The nodes with too little disk space.
 #[derive(Debug, Default)]
 pub(crate) struct Shortages {
@@ -99,6 +101,7 @@ pub(crate) struct Shortages {
     pub(crate) own_deletion_limit: Option<u64>,
     /// The deletion limits of other nodes, and when they were reported.
     pub(crate) deletion_limits: BTreeMap<NodeId, (u64, Instant)>,
+    pub(crate) events: EventLimits,
     /// Whether this node had all committed entries after the leader's last append.
     pub(crate) is_caught_up: bool,
     /// The bytes of entries that this node has accepted while it lacked disk space and lagged.
@@ -114,11 +117,18 @@ impl Shortages {
         self.own.iter().chain(self.reports.values().map(|(shortage, _)| shortage))
     }
 
-    /// The refusal for a command that needs space while any node has too little.
-    pub(crate) fn refuse(&self, command: &Bytes) -> Option<Refusal> {
-        self.all().next()?;
+    /// The refusal for a command that needs space while any node has too little. Otherwise its events
+    /// count as proposed.
+    pub(crate) fn refuse(&mut self, command: &Bytes) -> Option<Refusal> {
+        if self.all().next().is_none() && self.events.is_empty() {
+            return None;
+        }
         let op = Command::decode(command.clone()).ok()?.op?;
-        self.all().find(|shortage| shortage.rejects(&op)).map(Shortage::refusal)
+        let short = self.all().find(|shortage| shortage.rejects(&op)).map(Shortage::refusal);
+        if short.is_none() && policy(&op).adds_events() {
+            return self.events.take(command.len()).err();
+        }
+        short
     }
 
     /// The command to propose: with the lowest limit of all nodes, if it deletes keys.
@@ -147,6 +157,8 @@ impl Shortages {
 pub(crate) struct SpaceStatus {
     free: AtomicU64,
     shortage: ArcSwapOption<Shortage>,
+    /// Whether this node votes, and its disk is too full for events.
+    pub(crate) rejects_events: AtomicBool,
     /// Whether the node is catching up or has no vote.
     catching_up: AtomicBool,
     /// The free space that a refused snapshot needs, in bytes; 0 if there is none.
@@ -223,13 +235,24 @@ pub(crate) struct SpaceGuard {
     /// The required free space; 0 disables the guard.
     pub(crate) needed: u64,
     short: bool,
+    rejects_events: bool,
     /// The free space within the state's file, and when it was measured.
     reusable: Option<(Instant, u64)>,
 }
 
 impl SpaceGuard {
     pub(crate) const fn new(node: NodeId, needed: u64) -> Self {
-        Self { node, needed, short: false, reusable: None }
+        Self { node, needed, short: false, rejects_events: false, reusable: None }
+    }
+
+    /// The free space that events must leave, in bytes.
+    pub(crate) fn events_need(&self) -> u64 {
+        match self.needed {
+            0 => 0,
+            needed => {
+                needed.saturating_add(needed.clamp(COORDINATION_BYTES_MIN, RESERVE_BYTES_MAX))
+            }
+        }
     }
 
     /// Evaluates the current free space. `measure_reusable` measures the free space in the state's
@@ -240,27 +263,58 @@ impl SpaceGuard {
         free: u64,
         measure_reusable: impl FnOnce() -> u64,
     ) -> Option<Shortage> {
-        let needed = self.needed;
-        let clear_margin = if self.short { clear_margin(needed) } else { 0 };
-        let wanted = needed.saturating_add(clear_margin);
-        if needed == 0 || free >= wanted {
-            (self.short, self.reusable) = (false, None);
-            return None;
+        let (node, needed) = (self.node, self.needed);
+        self.short = self.spare(now, free, (needed, self.short), measure_reusable).is_none();
+        self.short.then(|| Shortage { node, free, reusable: self.known_reusable(), needed })
+    }
+
+    /// The same for events. `None` while much is free.
+    pub(crate) fn check_events(
+        &mut self,
+        now: Instant,
+        free: u64,
+        measure_reusable: impl FnOnce() -> u64,
+    ) -> Option<EventLimit> {
+        let needed = self.events_need();
+        let spare = self.spare(now, free, (needed, self.rejects_events), measure_reusable);
+        self.rejects_events = spare.is_none();
+        if free >= needed && spare.is_some() {
+            self.reusable = None;
         }
-        let known = self.reusable.filter(|(at, _)| now.since(*at) < REUSABLE_CHECK_INTERVAL);
-        let reusable = known.map_or_else(measure_reusable, |(_, bytes)| bytes);
-        self.reusable = Some((known.map_or(now, |(at, _)| at), reusable));
+        let spare = spare.map_or(0, |spare| spare.max(EVENT_SPARE_BYTES_MIN));
+        let is_near = needed > 0 && free < needed.saturating_add(BURST_BYTES);
+        is_near.then_some(EventLimit { needed, spare })
+    }
+
+    /// The space beyond `needed`, in bytes; `None` if there is too little.
+    fn spare(
+        &mut self,
+        now: Instant,
+        free: u64,
+        (needed, was_short): (u64, bool),
+        measure_reusable: impl FnOnce() -> u64,
+    ) -> Option<u64> {
+        let wanted = needed.saturating_add(if was_short { clear_margin(needed) } else { 0 });
+        if free >= wanted {
+            return Some(free - wanted);
+        }
+        if self.reusable.is_none_or(|(at, _)| now.since(at) >= REUSABLE_CHECK_INTERVAL) {
+            self.reusable = Some((now, measure_reusable()));
+        }
         // The log grows in its own files, however much space the state's file has.
-        let log = (needed / 4).saturating_add(clear_margin / 4);
-        self.short = free < log || free.saturating_add(reusable) < wanted;
-        self.short.then_some(Shortage { node: self.node, free, reusable, needed })
+        let for_log = free.checked_sub(wanted / 4)?;
+        Some(free.saturating_add(self.known_reusable()).checked_sub(wanted)?.min(for_log))
+    }
+
+    fn known_reusable(&self) -> u64 {
+        self.reusable.map_or(0, |(_, bytes)| bytes)
     }
 
     /// The space that deletions of keys may take until they are compacted, in bytes, given this free
     /// space: all but half of the required space. `None` while much is free.
     pub(crate) fn deletion_limit(&self, free: u64) -> Option<u64> {
-        let available = free.saturating_add(self.reusable.map_or(0, |(_, bytes)| bytes));
-        let is_near = self.needed > 0 && free < self.needed.saturating_add(DELETION_MARGIN_BYTES);
+        let available = free.saturating_add(self.known_reusable());
+        let is_near = self.needed > 0 && free < self.needed.saturating_add(BURST_BYTES);
         is_near.then(|| available.saturating_sub(self.needed / 2).max(DELETION_BYTES_MIN))
     }
 }
@@ -318,10 +372,29 @@ mod tests {
     fn deletions_are_limited_before_a_shortage_and_small_ones_are_always_possible() {
         let needed = 256 << 20;
         let guard = SpaceGuard::new(NodeId::new(1), needed);
-        assert_eq!(guard.deletion_limit(needed + DELETION_MARGIN_BYTES), None);
+        assert_eq!(guard.deletion_limit(needed + BURST_BYTES), None);
         assert_eq!(guard.deletion_limit(2 * needed), Some(needed * 3 / 2));
         assert_eq!(guard.deletion_limit(0), Some(DELETION_BYTES_MIN));
         assert_eq!(SpaceGuard::new(NodeId::new(1), 0).deletion_limit(0), None);
+    }
+
+    #[test]
+    fn events_stop_well_before_a_shortage_and_continue_once_the_state_has_free_space() {
+        let mut guard = SpaceGuard::new(NodeId::new(1), 256 << 20);
+        let mut spare_mib = |seconds, free_mib: u64, reusable_mib: u64| {
+            let (now, free, reusable) = (at(seconds), free_mib << 20, || reusable_mib << 20);
+            let limit = guard.check_events(now, free, reusable);
+            assert_eq!(guard.check(now, free, reusable), None);
+            limit.map(|limit| limit.spare >> 20)
+        };
+        assert_eq!(spare_mib(0, 1_024, 0), None);
+        assert_eq!(spare_mib(10, 612, 0), Some(100));
+        assert_eq!(spare_mib(20, 512, 0), Some(4));
+        assert_eq!(spare_mib(30, 511, 0), Some(0));
+        assert_eq!(spare_mib(40, 511, 16), Some(0), "the limit does not flap");
+        assert_eq!(spare_mib(50, 511, 37), Some(20));
+        assert_eq!(spare_mib(60, 127, 999), Some(0), "the log has too little");
+        assert_eq!(SpaceGuard::new(NodeId::new(1), 0).check_events(at(1), 0, || 0), None);
     }
 
     #[test]

@@ -2,5 +2,7 @@
 
 pub mod disk;
 pub mod disk_space;
+pub mod event_space;
+pub(crate) mod full_namespaces;
 pub(crate) mod lag;
 pub(crate) mod snapshot_space;

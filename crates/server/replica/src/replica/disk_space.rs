@@ -5,7 +5,8 @@
 //! too little, the leader proposes no command that needs space. The report of a node that stops
 //! responding expires: such a node stores nothing either, and reports again when it returns. Rejected
 //! commands were not proposed. Well before that, nodes report in the same way how much space
-//! deletions of keys may take, and the leader adds the lowest limit to each of them.
+//! deletions of keys may take, and the leader adds the lowest limit to each of them. Events
+//! are limited too, also by a voter that lags (`limits/event_space.rs`).
 //!
 //! A learner, or a member that is catching up, does not stop the cluster. It protects its disk by
 //! accepting no entries until it has space. A voter first uses three quarters of its reserve, because
@@ -15,7 +16,10 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    limits::disk_space::Shortage,
+    limits::{
+        disk_space::Shortage,
+        event_space::{EventLimit, SPACE_FACTOR},
+    },
     replica::{Jobs, Replica},
 };
 use quorate_proto::{
@@ -30,9 +34,6 @@ use quorate_types::{Instant, NodeId};
 /// How many bytes of entries a voter accepts while it lacks disk space and lags, so that it rejoins
 /// after a restart in a cluster whose disks are all nearly full.
 const SHORT_CATCH_UP_BYTES: usize = 1 << 20;
-
-/// The disk space that a byte of an entry may take: in the log, and in the state with its garbage.
-const SPACE_FACTOR: u64 = 4;
 
 impl Replica {
     fn votes(&self) -> bool {
@@ -99,6 +100,28 @@ impl Replica {
         self.shortages.own = own;
         self.shortages.uses_reserve &= own.is_some();
         self.shortages.reserve_bytes = own.map_or(0, |own| own.free.saturating_sub(own.needed / 4));
+        self.report_space(jobs);
+    }
+
+    /// The disk guard has checked what events may take of this node's disk.
+    pub(super) fn on_event_limit(&mut self, now: Instant, limit: Option<EventLimit>) {
+        let indexes = (self.applied, self.raft.last_index());
+        self.shortages.events.report((self.config.raft.id, now), limit, indexes);
+    }
+
+    /// Removes the reports that were not repeated in time.
+    pub(super) fn expire_space_reports(&mut self, now: Instant) {
+        self.shortages.expire_reports(now);
+        if !self.shortages.events.is_empty() {
+            let peers = self.raft.peers();
+            let responds = |node| peers.iter().any(|peer| peer.id == node && peer.recent);
+            self.shortages.events.expire(now, self.config.raft.id, responds);
+        }
+    }
+
+    /// Reports the last check of this node's disk to the leader.
+    pub(super) fn report_space(&self, jobs: &mut Jobs) {
+        let own = self.shortages.own;
         let Some(leader) = self.status.leader else { return };
         if self.status.role == RoleKind::Leader {
             return;
@@ -112,6 +135,12 @@ impl Replica {
                 space.needed_bytes = own.needed;
             }
         }
+        // A member that waits for space must not stop the cluster.
+        if let Some(limit) = self.shortages.events.of(self.config.raft.id)
+            && (own.is_none() || !self.is_catching_up())
+        {
+            (space.event_needed_bytes, space.event_spare_bytes) = (limit.needed, limit.spare);
+        }
         let request = ForwardRequest { space: Some(space), ..ForwardRequest::default() };
         jobs.forwards.push((leader, request));
     }
@@ -120,6 +149,11 @@ impl Replica {
     pub(super) fn on_space_report(&mut self, now: Instant, node: NodeId, space: &Space) {
         // A member does not know that it needs a snapshot, because it receives no appends.
         let counts = self.status.membership.is_voter(node) && !self.raft.needs_snapshot(node);
+        let limit = EventLimit { needed: space.event_needed_bytes, spare: space.event_spare_bytes };
+        let (limit, last) = ((counts && limit.needed > 0).then_some(limit), self.raft.last_index());
+        let peer = self.raft.peers().into_iter().find(|peer| peer.id == node);
+        let stored = peer.map_or(last, |peer| peer.matched);
+        self.shortages.events.report((node, now), limit, (stored, last));
         if counts && space.deletion_bytes_max > 0 {
             self.shortages.deletion_limits.insert(node, (space.deletion_bytes_max, now));
         } else {

@@ -9,7 +9,7 @@ use std::{
 use crate::{
     Support,
     calls::{Call, Cancellation, Reply, stamps::Sent},
-    limits::disk_space::Shortage,
+    limits::{disk_space::Shortage, event_space::EventLimit},
     repair::{RepairEvent, RepairJobs, RepairLimits},
 };
 use quorate_proto::{
@@ -182,8 +182,10 @@ pub enum Event {
     /// The bytes that deletions of keys may take on this node's disk; `None` is no limit. The next
     /// [`Event::Space`] reports it to the leader.
     DeletionLimit(Option<u64>),
+    /// The same for events.
+    EventLimit(Option<EventLimit>),
     /// Whether this node's disk has too little free space; repeated every second while it has, or
-    /// while deletions are limited.
+    /// while deletions or events are limited.
     Space(Option<Shortage>),
     /// This node will stop soon: its waiting calls continue on another node.
     Leaving,

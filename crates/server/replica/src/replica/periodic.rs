@@ -58,7 +58,7 @@ impl Replica {
             self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
         }
         self.follow_roster(now, time, jobs);
-        self.shortages.expire_reports(now);
+        self.expire_space_reports(now);
         if self.lessor.leading() {
             self.raise_level(now, time, jobs);
             self.advance_time(now, time, jobs);

@@ -6,6 +6,7 @@ mod script;
 mod clocks;
 mod deletions;
 mod disk;
+mod event_space;
 mod lag;
 mod levels;
 mod links;

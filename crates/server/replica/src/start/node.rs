@@ -200,6 +200,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         feature_level: AtomicU32::new(machine.feature_level()),
         feature_level_max: AtomicU32::new(tuning.feature_level_max),
         space: disk_space::SpaceStatus::default(),
+        full_namespaces: Default::default(),
         min_free_disk: AtomicU64::new(tuning.min_free_disk),
         index: IndexLimit { max: tuning.index_memory.into(), ..IndexLimit::default() },
         faults: Arc::default(),

@@ -184,6 +184,9 @@ impl Applier {
         let settled = self.shared.clock.now();
         self.shared.scrub.applied(settled, entries, &self.machine);
         self.shared.metrics.record_applied(entries.len(), settled.since(committed));
+        for (_, outcome) in &applied.outcomes {
+            self.shared.full_namespaces.observe(settled, outcome);
+        }
         let marks = StageTimes { committed, settled, ..StageTimes::default() };
         let members = applied.members_changed || applied.head.membership != before.membership;
         let (own_id, boot) = (self.shared.directory.node_id, self.shared.boot);

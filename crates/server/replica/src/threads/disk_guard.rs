@@ -13,6 +13,7 @@ use std::sync::{
 use crate::{
     limits::{
         disk_space::{Shortage, SpaceGuard},
+        event_space::{EventLimit, RESPONDING_TTL},
         snapshot_space::Installation,
     },
     replica::Event,
@@ -24,7 +25,7 @@ use quorate_types::{Duration, lock};
 /// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Old entries are removed from the disk when less than this is free beyond the required space.
+/// Old entries are removed from the disk when less than this is free beyond what events must leave.
 const LOG_MARGIN_BYTES: u64 = 256 << 20;
 
 /// While the index is full, the store is merged once in this many checks, so that deletions reduce
@@ -42,7 +43,7 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
     let mut storage = StorageMonitor::new(shared, log);
     let releases_blocks = shared.data.can_release_blocks();
     shared.space.releases_blocks.store(releases_blocks, Relaxed);
-    let mut was_limited = false;
+    let mut limited_at = None;
     let mut guard = SpaceGuard::new(shared.directory.node_id, 0);
     let mut needs = 0;
     for check_number in 0.. {
@@ -58,16 +59,22 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
         match free_bytes(shared.data.path()) {
             Ok(free) => {
                 let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
-                let reserved = guard.needed.saturating_add(LOG_MARGIN_BYTES);
+                let reserved = guard.events_need().saturating_add(LOG_MARGIN_BYTES);
                 shared.try_send(Event::LogHeadroom(signed(free) - signed(reserved)));
-                let measure_reusable = || reusable(shared);
-                let shortage = guard.check(shared.clock.now(), free, measure_reusable);
-                let limit = guard.deletion_limit(free);
-                let reports_limit = limit.is_some() || was_limited;
-                was_limited = limit.is_some();
+                let (now, measure_reusable) = (shared.clock.now(), || reusable(shared));
+                let events = guard.check_events(now, free, measure_reusable);
+                let shortage = guard.check(now, free, measure_reusable);
+                // Events are limited before deletions are. A leader that misses the end of a limit
+                // keeps it for long, so the end is repeated.
+                let now = shared.clock.now();
+                let reports_limit = events.is_some() || limited_at.is_some();
+                let is_recent = |at: &_| now.since(*at) < RESPONDING_TTL;
+                limited_at = events.map(|_| now).or(limited_at.filter(is_recent));
                 if reports_limit {
-                    shared.send(Event::DeletionLimit(limit));
+                    shared.send(Event::DeletionLimit(guard.deletion_limit(free)));
+                    shared.send(Event::EventLimit(events));
                 }
+                publish_events(shared, (free, guard.events_need()), events);
                 // The end of a shortage is reported only once, so the event must not be lost.
                 if publish(shared, free, shortage) || reports_limit {
                     shared.send(Event::Space(shortage));
@@ -112,6 +119,20 @@ fn reusable(shared: &NodeShared) -> u64 {
     })
 }
 
+/// Stores whether this node's disk stops events, and logs a change. That of a learner never does.
+fn publish_events(shared: &NodeShared, (free, needed): (u64, u64), limit: Option<EventLimit>) {
+    let rejects = limit.is_some_and(|limit| limit.spare == 0)
+        && lock(&shared.status).membership.is_voter(shared.directory.node_id);
+    shared.metrics.set_event_space(needed, rejects);
+    match (shared.space.rejects_events.swap(rejects, Relaxed), rejects) {
+        (false, true) => {
+            tracing::warn!(free, needed, "too little disk space for events: appends are rejected");
+        }
+        (true, false) => tracing::info!(free, "enough disk space for events: appends are accepted"),
+        (false, false) | (true, true) => {}
+    }
+}
+
 /// Stores the result of a check, and logs a change. Returns whether there is or was a shortage.
 fn publish(shared: &NodeShared, free: u64, shortage: Option<Shortage>) -> bool {
     let before = shared.space.set(free, shortage);
@@ -126,7 +147,7 @@ fn publish(shared: &NodeShared, free: u64, shortage: Option<Shortage>) -> bool {
             );
         }
         (Some(_), None) => {
-            tracing::info!(free, "enough disk space again: all commands are accepted")
+            tracing::info!(free, "enough disk space again: commands that need space are accepted")
         }
         (None, None) | (Some(_), Some(_)) => {}
     }

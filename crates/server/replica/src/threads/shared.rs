@@ -16,7 +16,9 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     Directory, Feed, NodeFaults, Support, Tuning,
     calls::{Call, capacity::Capacity, confirm::Confirmations, pending::Pending, stamps::Stamps},
-    limits::{disk_space::SpaceStatus, snapshot_space::SnapshotSpace},
+    limits::{
+        disk_space::SpaceStatus, full_namespaces::FullNamespaces, snapshot_space::SnapshotSpace,
+    },
     outages::OutageNotice,
     repair::{HoldJob, RepairStatus},
     replica::Event,
@@ -148,6 +150,7 @@ pub(crate) struct NodeShared {
     /// The cluster's feature level is not raised above this. A reload can change it.
     pub(crate) feature_level_max: AtomicU32,
     pub(crate) space: SpaceStatus,
+    pub(crate) full_namespaces: FullNamespaces,
     pub(crate) index: IndexLimit,
     /// The required free disk space in bytes. A reload can change it.
     pub(crate) min_free_disk: AtomicU64,
@@ -260,7 +263,9 @@ impl NodeShared {
 
     /// Conditions that an operator should handle.
     fn alarms(&self) -> impl Iterator<Item = Alarm> {
-        let short = self.space.shortage().map(|_| Alarm::NoSpace);
+        let events = self.space.rejects_events.load(Ordering::Relaxed);
+        let events = events.then_some(Alarm::NoSpaceForEvents);
+        let short = self.space.shortage().map(|_| Alarm::NoSpace).or(events);
         let ahead = self.log_time_ahead.load(Ordering::Relaxed).then_some(Alarm::LogTimeAhead);
         let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
         let saved = self.scrub.has_saved_rows.load(Ordering::Relaxed).then_some(Alarm::RowsSaved);
@@ -329,6 +334,7 @@ impl NodeShared {
             alarms: self.alarms().map(i32::from).collect(),
             leader_unreachable: status.leader_unreachable,
             failing_links: self.directory.failing_links(),
+            listeners: self.directory.listeners.get().cloned().unwrap_or_default(),
             repair: self.repair.borrow().text.clone(),
             problem: self.problem().unwrap_or_default(),
             clock: Some(self.faults.wall().to_timestamp()),

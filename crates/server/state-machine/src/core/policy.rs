@@ -56,7 +56,13 @@ impl<'a> Policy<'a> {
     /// Whether the command may make the state larger.
     #[must_use]
     pub fn needs_space(&self) -> bool {
-        self.disk == Disk::NeedsSpace
+        matches!(self.disk, Disk::AddsEvents | Disk::NeedsSpace)
+    }
+
+    /// Whether the command must leave the space that disks and quotas reserve for coordination.
+    #[must_use]
+    pub fn adds_events(&self) -> bool {
+        self.disk == Disk::AddsEvents
     }
 }
 
@@ -74,6 +80,9 @@ pub enum Retry<'a> {
 /// Whether a command runs while a disk is nearly full (decision 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disk {
+    /// No, and it is refused before all others, also near a quota of bytes: it may append events of its
+    /// own (decision 67).
+    AddsEvents,
     /// No: it may make the state larger.
     NeedsSpace,
     /// Until a quarter of the reserve is used, because each repetition adds rows or history.

@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     core::{
-        Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Requires, Retry, WriteBuffer, done, invalid,
+        Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Requires, Retry, Table, WriteBuffer, done, invalid,
         limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
         miscounted,
     },
@@ -36,6 +36,7 @@ use quorate_proto::{
         AppendRequest, AppendResponse, AppendedStream, Event, Header, RecordedEvent,
         append_request, stream_check,
     },
+    kafka::v1::Topic,
     refusal,
 };
 use quorate_store::StoreError;
@@ -46,7 +47,7 @@ const TYPE_BYTES_MAX: usize = 256;
 /// The most data of one event, in bytes.
 pub const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// The longest key of an event, in bytes.
-const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of labels of one event.
 const TAGS_MAX: usize = 32;
 /// The maximum number of headers of one event.
@@ -72,7 +73,7 @@ impl Command for AppendRequest {
         Policy {
             subject: self.stream.as_bytes(),
             retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
+            disk: Disk::AddsEvents,
             rate: Rate::Counted,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
@@ -183,6 +184,9 @@ pub(crate) fn append(
     for name in streams(request) {
         let row = load_stream(buffer, name)?;
         row.check_not_erasing(name)?;
+        if !row.exists() && buffer.has_level(2) {
+            check_not_beside_topic(buffer, name)?;
+        }
         targets.push(Target { name, first: row.version + 1, row });
     }
     if let Some(answer) = deduplicate(buffer, request, &targets)? {
@@ -211,6 +215,25 @@ pub(crate) fn append(
     Ok(response)
 }
 
+/// Refuses a new stream whose name suggests that Kafka's consumers read it, although they never would:
+/// that of a topic with several partitions, or `TOPIC:0` if the first partition has another name.
+fn check_not_beside_topic(buffer: &WriteBuffer<'_>, stream: &str) -> Result<(), Error> {
+    let name = stream.strip_suffix(":0").unwrap_or(stream);
+    let key = Key::of(Table::KafkaTopic).raw(name.as_bytes());
+    let Some(topic) = buffer.load::<Topic>(&key)? else { return Ok(()) };
+    let last = topic.bases.len().saturating_sub(1);
+    let names = match (topic.grown, name == stream) {
+        (false, true) if last > 0 => format!("\"{name}:0\" to \"{name}:{last}\""),
+        (true, false) => format!("{name:?}, or \"{name}:1\" to \"{name}:{last}\""),
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "{name:?} is a topic with {} partitions, and the stream {stream:?} is none of them: append to {names}",
+        last + 1
+    );
+    Err(refusal(Reason::TopicExists, message).with("topic", name).into())
+}
+
 /// Appends an event of the state machine itself, which no command contains, and returns its size. If
 /// it `is_exempt`, the stream's limits of count and bytes ignore it.
 pub(crate) fn append_own(
@@ -230,7 +253,7 @@ pub(crate) fn append_own(
     Ok(bytes)
 }
 
-/// Appends events without ids that have passed [`check_content`] to one stream, and returns its row. An
+/// Appends events without ids that were checked to one stream, and returns its row. An
 /// event without a type has `default_type`.
 pub(crate) fn append_batch(
     buffer: &mut WriteBuffer<'_>,
@@ -301,11 +324,17 @@ fn respond<'a>(
     }
 }
 
-/// Checks one event, except for its id, its stream and that it has a type.
-pub(crate) fn check_content(event: &Event) -> Result<(), Refusal> {
+/// Checks the types, the metadata and the time of one event.
+pub(crate) fn check_description(event: &Event) -> Result<(), Refusal> {
     check_text("type", &event.r#type, 0, TYPE_BYTES_MAX)?;
     check_text("content_type", &event.content_type, 0, TYPE_BYTES_MAX)?;
     check_metadata(&event.metadata)?;
+    check_time("event_time", event.event_time)
+}
+
+/// Checks one event, except for its id, its stream and that it has a type.
+pub(crate) fn check_content(event: &Event) -> Result<(), Refusal> {
+    check_description(event)?;
     check_size("`data`", event.data.as_ref().map_or(0, Bytes::len), DATA_BYTES_MAX)?;
     check_size("`key`", event.key.as_ref().map_or(0, Bytes::len), EVENT_KEY_BYTES_MAX)?;
     if event.tags.len() > TAGS_MAX {
@@ -321,8 +350,7 @@ pub(crate) fn check_content(event: &Event) -> Result<(), Refusal> {
         check_text("headers.name", &header.name, 0, TAG_BYTES_MAX)?;
     }
     let size = |Header { name, value }: &Header| name.len() + value.as_ref().map_or(0, Bytes::len);
-    check_size("`headers`", event.headers.iter().map(size).sum(), HEADERS_BYTES_MAX)?;
-    check_time("event_time", event.event_time)
+    check_size("`headers`", event.headers.iter().map(size).sum(), HEADERS_BYTES_MAX)
 }
 
 /// Checks one event and parses its id, if it has one.

@@ -52,7 +52,7 @@ impl Group {
         let mut row = if let Some(row) = buffer.load::<ConsumerRow>(&key)? {
             buffer.delete(order.clone().u64(row.last_entry));
             row
-        } else if buffer.free_bytes(&self.row.settings.name)? == 0 {
+        } else if buffer.free_group_bytes(&self.row.settings.name)? == 0 {
             return Ok(0);
         } else {
             if self.row.consumer_count < CONSUMERS_MAX {

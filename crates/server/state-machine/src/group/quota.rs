@@ -84,7 +84,7 @@ impl GroupRow {
 
     /// How many bytes of events a fetch may admit. Records where the overdraft begins.
     pub(super) fn credit(&mut self, buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
-        let free = buffer.free_bytes(&self.settings.name)?;
+        let free = buffer.free_group_bytes(&self.settings.name)?;
         if free >= OVERDRAFT_BYTES {
             self.overdraft_after = None;
             return Ok(free);
@@ -118,7 +118,8 @@ impl GroupRow {
     /// The refusal if no settlement can come, because all its events are parked.
     pub(super) fn has_credit(&self, reader: &dyn Reader) -> Result<bool, Error> {
         let name = &self.settings.name;
-        let full = NamespaceRow::containing(reader, name)?.filter(|(_, row)| row.free_bytes() == 0);
+        let full =
+            NamespaceRow::containing(reader, name)?.filter(|(_, row)| row.free_group_bytes() == 0);
         let Some((namespace, row)) = full else { return Ok(true) };
         if self.overdraft_left(reader)? > 0 {
             return Ok(true);
@@ -128,8 +129,8 @@ impl GroupRow {
         }
         let quota = row.quotas.bytes();
         let message = format!(
-            "namespace {namespace:?} has used its quota of {quota} bytes, and group {name:?} has {} parked \
-             events: replay or drop them, free other bytes, or raise the quota",
+            "namespace {namespace:?} has used what events may take of its quota of {quota} bytes, and group \
+             {name:?} has {} parked events: replay or drop them, free other bytes, or raise the quota",
             self.parked_count
         );
         Err(quota_exceeded(namespace, "bytes", quota, message).into())

@@ -164,7 +164,7 @@ impl Command for SettleRequest {
         };
         let mut expired = Vec::new();
         let has_reason = self.settlements.iter().any(|settlement| !settlement.reason.is_empty());
-        let mut free = if has_reason { buffer.free_bytes(&self.group)? } else { 0 };
+        let mut free = if has_reason { buffer.free_group_bytes(&self.group)? } else { 0 };
         for settlement in &self.settlements {
             let position = settlement.position;
             let Some(entry) = group.unsettled(buffer, position, settlement.delivery_id)? else {

@@ -1,20 +1,25 @@
 //! Appends the batch of a producer to a partition, all of it or nothing.
 
+use prost::Message as _;
+
 use crate::{
     core::{
         Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Retry,
-        WriteBuffer, done, invalid, limits::too_many,
+        WriteBuffer, done, invalid,
+        limits::{COMMAND_BYTES_MAX, check_size, too_many},
     },
-    event::append::{append_batch, check_content},
+    event::append::{check_content, check_description},
     kafka::{
+        codecs::{self, CODECS},
         producers::{self, SequenceCheck},
         rows::{check_topic, load_partition, partitions_requirement},
+        settings,
     },
 };
 use quorate_proto::{
-    RECORD_TYPE,
     auth::v1::Access,
-    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
+    command::v1::{Origin, Outcome, Refusal, command::Op, outcome::Result as Answer},
+    event::v1::Event,
     kafka::v1::{ProduceRequest, ProduceResponse},
 };
 
@@ -24,12 +29,28 @@ pub const RECORDS_MAX: usize = 1 << 17;
 /// How often the type may change within a batch. Each change may cost a row of the index.
 const TYPE_CHANGES_MAX: usize = 1 << 14;
 
+/// The largest encoded size of a record, in bytes. An event is alone in a response if it is large, so
+/// this keeps each response below the 4 MiB that gRPC's clients accept by default.
+const RECORD_BYTES_MAX: usize = 3 << 20;
+
+/// Checks a record. Unlike a native event, it has one limit for its key, value and headers together.
+fn check_record(event: &Event) -> Result<(), Refusal> {
+    check_description(event)?;
+    check_size("a record, with its key and headers,", event.encoded_len(), RECORD_BYTES_MAX)
+}
+
+/// Checks a batch against the limits of level 1, which are those of native appends.
+pub(crate) fn check_first_level_batch(op: &Op, batch: &ProduceRequest) -> Result<(), Refusal> {
+    check_size("the request", op.encoded_len(), COMMAND_BYTES_MAX)?;
+    batch.events.iter().try_for_each(check_content)
+}
+
 impl Command for ProduceRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
             subject: self.topic.as_bytes(),
             retry: Retry::WithoutId,
-            disk: Disk::NeedsSpace,
+            disk: Disk::AddsEvents,
             rate: Rate::CountedEarlier,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
@@ -56,6 +77,9 @@ impl Command for ProduceRequest {
     fn check(&self) -> Result<(), Refusal> {
         check_topic(&self.topic)?;
         self.sequence.as_ref().map_or(Ok(()), producers::check)?;
+        if self.codec as usize >= CODECS.len() {
+            return Err(invalid(format!("`codec` is {}; use 0 to 4", self.codec)));
+        }
         match self.events.len() {
             0 => return Err(invalid("the batch is empty; send at least one record")),
             count if count > RECORDS_MAX => return Err(too_many("the batch", count, RECORDS_MAX)),
@@ -70,12 +94,13 @@ impl Command for ProduceRequest {
             if !(event.id.is_empty() && event.stream.is_empty() && event.tags.is_empty()) {
                 return Err(invalid("a record has no `id`, `stream` or `tags`"));
             }
-            check_content(event)
+            check_record(event)
         })
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (partition, row) = load_partition(buffer, &self.topic, self.partition)?;
+        let (mut partition, row) = load_partition(buffer, &self.topic, self.partition)?;
+        partition.has_append_time &= buffer.has_level(2);
         row.check_not_erasing(&partition.stream)?;
         let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
         let mut producer = None;
@@ -84,12 +109,20 @@ impl Command for ProduceRequest {
             match producers::check_sequence(buffer, &partition.stream, place, batch, count)? {
                 SequenceCheck::Append(state) => producer = Some((batch, state)),
                 SequenceCheck::Duplicate { base_offset } => {
-                    let start_offset = partition.start;
-                    return done(ProduceResponse { base_offset, start_offset, duplicate: true });
+                    let at = (&partition, &row);
+                    return done(ProduceResponse {
+                        base_offset,
+                        start_offset: partition.start,
+                        duplicate: true,
+                        append_time_ms: settings::earlier_append_time(buffer, at, base_offset)?,
+                    });
                 }
             }
         }
-        let row = append_batch(buffer, &partition.stream, &self.events, RECORD_TYPE)?;
+        // A batch that was appended is never refused when it is repeated, so this comes second.
+        settings::check_batch(buffer, self, &partition)?;
+        let row = settings::append(buffer, &partition, &self.events)?;
+        codecs::remember(buffer, &partition.stream, &row, self.codec);
         let base_offset = partition.end;
         if let Some((batch, state)) = producer {
             producers::record(
@@ -100,6 +133,8 @@ impl Command for ProduceRequest {
             )?;
         }
         let start_offset = partition.start_in(&row);
-        done(ProduceResponse { base_offset, start_offset, duplicate: false })
+        let now = buffer.time_of_day().as_millis().cast_signed();
+        let append_time_ms = partition.has_append_time.then_some(now);
+        done(ProduceResponse { base_offset, start_offset, duplicate: false, append_time_ms })
     }
 }

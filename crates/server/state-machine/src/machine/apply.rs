@@ -30,6 +30,7 @@ use crate::{
     machine::{
         caller::{self, Callers},
         failure::{self, ApplyFailure, Panic, Work},
+        first_level::check_first_level,
         reports::Areas,
         restore, timers,
         watched::Watched,
@@ -103,6 +104,7 @@ impl Machine {
                 config.supported_level,
             )));
         }
+        level::allow_compression(store.as_ref(), counters.format);
         let mut machine = Self {
             store,
             config,
@@ -204,6 +206,7 @@ impl Machine {
                 }
             };
         assert!(applied.head.time >= self.head.time, "log time never goes back");
+        level::allow_compression(self.store.as_ref(), counters.format);
         self.store.commit_changes(batch)?;
         self.is_loaded = true;
         if timers_moved {
@@ -405,7 +408,7 @@ fn decide(
 ) -> Result<Option<Outcome>, Error> {
     validate(op)?;
     if !buffer.has_level(2) {
-        kv::first_level::check_first_level(op)?;
+        check_first_level(op)?;
     }
     if let Op::CommitQuery(commit) = op {
         // No client waits for a commit, so a query that may not continue is paused instead.
@@ -460,9 +463,10 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Result<Optio
     };
     let outcome = buffer.budget.check(bytes).and(decision)?;
     let is_outline = buffer.budget.is_outline();
+    let policy = command.policy();
     // A deletion may pass a lock to a waiter, but is never refused for that.
-    if let Some(exceeded) = usage::settle(buffer)?
-        && command.policy().quota == QuotaCheck::Enforced
+    if let Some(exceeded) = usage::settle_command(buffer, policy.adds_events())?
+        && policy.quota == QuotaCheck::Enforced
     {
         return Err(exceeded.into());
     }

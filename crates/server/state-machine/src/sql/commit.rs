@@ -149,7 +149,7 @@ impl Command for CommitQuery {
         Policy {
             subject: &[],
             retry: Retry::WithoutId,
-            disk: Disk::NeedsSpace,
+            disk: Disk::AddsEvents,
             rate: Rate::CountedEarlier,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,

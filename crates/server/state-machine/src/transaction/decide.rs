@@ -51,7 +51,7 @@ impl Command for CommitRequest {
         Policy {
             subject: self.transaction_id.as_bytes(),
             retry: Retry::WithoutId,
-            disk: Disk::NeedsSpace,
+            disk: if self.events.is_some() { Disk::AddsEvents } else { Disk::NeedsSpace },
             rate: if self.branches.is_empty() {
                 Rate::Counted
             } else {

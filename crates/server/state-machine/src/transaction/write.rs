@@ -26,15 +26,16 @@ impl Command for WriteRequest {
             response.events.as_ref().is_some_and(|events| append_names(events, name))
         }
         let disk = match self.events {
-            Some(_) => Disk::NeedsSpace,
+            Some(_) => Disk::AddsEvents,
             None => self.keys.as_deref().map_or(Disk::Unrestricted, disk_of),
         };
+        let adds = matches!(disk, Disk::AddsEvents | Disk::NeedsSpace);
         Policy {
             subject: self.events.as_ref().map_or(&[], |events| events.stream.as_bytes()),
             retry: Retry::ByClient(&self.request_id),
             disk,
-            rate: if disk == Disk::NeedsSpace { Rate::Counted } else { Rate::Freeing },
-            quota: if disk == Disk::NeedsSpace { QuotaCheck::Enforced } else { QuotaCheck::Exempt },
+            rate: if adds { Rate::Counted } else { Rate::Freeing },
+            quota: if adds { QuotaCheck::Enforced } else { QuotaCheck::Exempt },
             precheck: self
                 .keys
                 .as_deref()

@@ -6,6 +6,7 @@
 mod audit;
 mod model;
 mod policy;
+mod reserve;
 mod rows;
 mod shadow;
 

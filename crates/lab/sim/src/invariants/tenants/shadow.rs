@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{
     audit,
     model::{Objects, Permissions, READABLE, Session, Token, transaction},
-    policy, rows,
+    policy, reserve, rows,
 };
 use crate::invariants::{
     Broken,
@@ -212,6 +212,9 @@ impl Tenants {
                 self.check_verdict(case, done, &before, &applied)?;
                 self.check_sessions(case, done)?;
                 self.check_transaction(case, done)?;
+                if case.is_alone {
+                    reserve::check((&case.op, done), &applied, (&self.usage, &self.view()))?;
+                }
                 lines.extend(describe(case, done));
             }
             self.follow_effects(case.as_ref().and_then(|case| case.actor), &applied);

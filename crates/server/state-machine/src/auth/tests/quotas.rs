@@ -9,16 +9,17 @@ use super::{
     features::{FEATURES, Shop, name_of, with},
 };
 use crate::{
-    Availability, Quota, SearchCursor, Table,
+    Availability, Quota, SearchCursor, Table, reserved_bytes,
     testing::{Decided as _, delete, put},
 };
 use quorate_proto::{
     command::v1::{PauseQuery, Reason, command::Op, outcome::Result as Answer},
-    event::v1::{EraseStreamRequest, Event, ListStreamsRequest},
+    event::v1::{AppendRequest, EraseStreamRequest, Event, ListStreamsRequest},
     group::v1::{Action, ListParkedRequest, ParkedAction, SettleParkedRequest},
     kv::v1::PutRequest,
     lock::v1::AcquireRequest,
     sql::v1::{ListQueriesRequest, QueryState, QueryStatus},
+    transaction::v1::WriteRequest,
 };
 
 const QUOTA: u64 = 64 << 10;
@@ -68,7 +69,8 @@ fn no_feature_stores_much_more_than_its_usage_or_its_quota_and_a_tenant_frees_it
         shop.h.view().recount().unwrap();
         let (usage, stored) = (shop.usage().bytes, shop.stored(is_measured) - before);
         println!("{feature:<12} usage {usage:>7} stored {stored:>7}");
-        assert!((QUOTA * 9 / 10..4 * QUOTA).contains(&usage), "{feature} counts {usage}");
+        let limit = if feature == &"checkpoints" { QUOTA - reserved_bytes(QUOTA) } else { QUOTA };
+        assert!((limit * 9 / 10..4 * QUOTA).contains(&usage), "{feature} counts {usage}");
         assert!(stored <= 4 * usage, "{feature} counts {usage} and stores {stored}");
         filled.extend(shop.h.state().keys().map(|key| key[0]));
 
@@ -84,6 +86,32 @@ fn no_feature_stores_much_more_than_its_usage_or_its_quota_and_a_tenant_frees_it
     };
     let missing = Table::all().filter(is_counted).filter(|table| !filled.contains(&(*table as u8)));
     assert_eq!(Vec::from_iter(missing), [], "add a feature that fills them to `features.rs`");
+}
+
+#[test]
+fn events_leave_a_tenth_of_the_quota_to_coordination_from_level_2_on() {
+    let append = || {
+        let events = vec![with!(Event { r#type: "T".into(), data: Some(vec![0; 500].into()) })];
+        with!(AppendRequest { stream: "shop/s".into(), events })
+    };
+    let fill = |shop: &mut Shop| {
+        assert!((0..200).any(|_| shop.h.reason(Op::Append(append())).is_some()));
+        shop.usage().bytes * 100 / QUOTA
+    };
+    assert_eq!(fill(&mut Shop::at_level_1(QUOTA)), 99);
+    let mut shop = Shop::new(QUOTA);
+    assert_eq!(fill(&mut shop), 89);
+    let outbox = Op::Write(with!(WriteRequest { events: Some(append().into()) }));
+    assert_eq!(shop.h.refused(outbox).metadata["reserved"], (QUOTA / 10).to_string());
+
+    let session_id = shop.session("holder");
+    shop.h.ok(Op::Acquire(with!(AcquireRequest { name: "shop/l".into(), session_id })));
+    shop.h.ok(put("shop/k", &"x".repeat(4_000)));
+    assert!(shop.h.namespace().rejects_events);
+    shop.delete_stream("shop/s");
+    shop.wait(5_000);
+    assert!(!shop.h.namespace().rejects_events);
+    shop.h.ok(Op::Append(append()));
 }
 
 #[test]

@@ -19,6 +19,9 @@ use quorate_types::{Duration, LogTime};
 /// The name of the first user, and of the role that allows everything.
 pub(crate) const ADMIN: &str = "admin";
 
+/// The default of a namespace's quota of bytes, from level 2 on.
+pub(crate) const QUOTA_BYTES_DEFAULT: u64 = 1 << 40;
+
 /// A user with its credentials.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct UserRow {
@@ -185,11 +188,35 @@ impl NamespaceRow {
         Usage { bytes: self.usage.bytes + overhead_bytes, overhead_bytes, ..self.usage }
     }
 
+    /// The quota from which its shares of history, audit events, outcomes and decisions follow; 0 is
+    /// unlimited. The default is large for the sake of events, and raises none of these.
+    pub(crate) fn share_bytes(&self) -> u64 {
+        match self.quotas.bytes() {
+            QUOTA_BYTES_DEFAULT => 1 << 30,
+            quota => quota,
+        }
+    }
+
     /// How many more bytes the quota allows.
     pub(crate) fn free_bytes(&self) -> u64 {
+        self.free_bytes_leaving(0)
+    }
+
+    /// How many more bytes events may take, from level 2 on.
+    pub(crate) fn free_event_bytes(&self) -> u64 {
+        self.free_bytes_leaving(reserved_bytes(self.quotas.bytes()))
+    }
+
+    /// How many more bytes the open and parked events of groups may take. They get half of the reserve, so
+    /// that consumers keep their speed while appends are refused.
+    pub(crate) fn free_group_bytes(&self) -> u64 {
+        self.free_bytes_leaving(reserved_bytes(self.quotas.bytes()) / 2)
+    }
+
+    fn free_bytes_leaving(&self, reserved: u64) -> u64 {
         match self.quotas.bytes() {
             0 => u64::MAX,
-            quota => quota.saturating_sub(self.total().bytes),
+            quota => (quota - reserved).saturating_sub(self.total().bytes),
         }
     }
 
@@ -199,8 +226,15 @@ impl NamespaceRow {
             quotas: Some(self.quotas),
             usage: Some(self.total()),
             counting: self.counted_to.is_some(),
+            rejects_events: false,
         }
     }
+}
+
+/// The part of a quota of bytes that events cannot take, from level 2 on (decision 67).
+#[must_use]
+pub const fn reserved_bytes(quota: u64) -> u64 {
+    quota / 10
 }
 
 pub(crate) fn load_role(reader: &dyn Reader, name: &str) -> Result<Option<Role>, StoreError> {

@@ -16,7 +16,7 @@ use crate::core::{
     },
     tenant::{
         audit, history,
-        rows::{NamespaceRow, namespace_key},
+        rows::{NamespaceRow, namespace_key, reserved_bytes},
     },
     timers::TimerKind,
 };
@@ -26,7 +26,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::Duration;
+use quorate_types::{Duration, plant};
 
 /// How long after bytes are freed the paused queries resume, in log time. More may be freed meanwhile.
 const RESUME_DELAY: Duration = Duration::from_secs(1);
@@ -90,11 +90,11 @@ impl WriteBuffer<'_> {
         Ok(found.filter(|found| found.counted_to.as_ref().is_some_and(|key| *row >= **key)))
     }
 
-    /// How many more bytes the quota of a name's namespace allows. Level 1 never asks.
-    pub(crate) fn free_bytes(&self, name: &str) -> Result<u64, StoreError> {
+    /// How many more bytes the group with this name may take of its namespace's quota. Level 1 never asks.
+    pub(crate) fn free_group_bytes(&self, name: &str) -> Result<u64, StoreError> {
         let found =
             if self.counts_overhead() { NamespaceRow::containing(self, name)? } else { None };
-        Ok(found.map_or(u64::MAX, |(_, row)| row.free_bytes()))
+        Ok(found.map_or(u64::MAX, |(_, row)| row.free_group_bytes()))
     }
 
     /// Reports that a version of a row has been overwritten or deleted, and stays in the history.
@@ -127,6 +127,15 @@ impl WriteBuffer<'_> {
 
 /// Writes the reported changes. Returns the refusal for the first that has grown beyond a quota.
 pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, StoreError> {
+    settle_command(buffer, false)
+}
+
+/// Like [`settle`]. A command that `adds_events` must also leave the reserved part of each quota.
+pub(crate) fn settle_command(
+    buffer: &mut WriteBuffer<'_>,
+    adds_events: bool,
+) -> Result<Option<Refusal>, StoreError> {
+    plant!(EventsTakeWholeQuota => let adds_events = false);
     buffer.counting_error.take().map_or(Ok(()), Err)?;
     let mut exceeded = None;
     while let Some((name, growth)) = buffer.growth.pop_first() {
@@ -143,6 +152,9 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
         }
         if added != removed {
             row.overhead = Some(row.overhead.unwrap_or_default().plus(added).minus(removed));
+        }
+        if exceeded.is_none() && adds_events && buffer.has_level(2) {
+            exceeded = check_reserve((&name, &row), before.bytes)?;
         }
         if exceeded.is_none() {
             exceeded = check_growth(buffer, (&name, &row), before)?;
@@ -184,6 +196,39 @@ fn history_exceeded(name: &str, limit: u64) -> Refusal {
     quota_exceeded(name, "history", limit, message)
 }
 
+/// The refusal for events that have grown into the reserved part of a quota.
+fn check_reserve(
+    (name, row): (&[u8], &NamespaceRow),
+    before: u64,
+) -> Result<Option<Refusal>, StoreError> {
+    let (after, quota) = (row.total(), row.quotas.bytes());
+    let (used, reserved) = (after.bytes, reserved_bytes(quota));
+    if quota == 0 || used <= before.max(quota - reserved) {
+        return Ok(None);
+    }
+    let name = text(name)?;
+    let message = format!(
+        "namespace {name:?} would have {used} bytes{}, its quota is {quota}, and events must leave \
+         {reserved} of that for locks and keys: give topics and streams a retention, trim or delete them, \
+         or ask an administrator to raise the quota with `quorate namespace update`",
+        describe_overhead(after)
+    );
+    let refusal = quota_exceeded(&name, "bytes", quota, message);
+    Ok(Some(refusal.with("needed", used - before).with("reserved", reserved)))
+}
+
+/// Explains the overhead if it is a large part of the bytes.
+fn describe_overhead(usage: Usage) -> String {
+    if usage.overhead_bytes <= usage.bytes / 4 {
+        return String::new();
+    }
+    format!(
+        " ({} are overhead, such as indexes, parked events, checkpoints and deleted streams that are not \
+         erased)",
+        usage.overhead_bytes
+    )
+}
+
 /// The refusal for the first usage that has grown and is beyond its quota.
 fn check_growth(
     buffer: &WriteBuffer<'_>,
@@ -205,14 +250,7 @@ fn check_growth(
     };
     // A paused query stores the message, so that of level 1 must stay.
     let (name, is_detailed) = (text(name)?, what == "bytes" && buffer.has_level(2));
-    let mut detail = String::new();
-    if is_detailed && after.overhead_bytes > used / 4 {
-        detail = format!(
-            " ({} are overhead, such as indexes, parked events, checkpoints and deleted streams that \
-             are not erased)",
-            after.overhead_bytes
-        );
-    }
+    let detail = if is_detailed { describe_overhead(after) } else { String::new() };
     let ask = if buffer.has_level(2) { "ask an administrator to " } else { "" };
     let message = format!(
         "namespace {name:?} would have {used} {what}{detail}, and its quota is {quota}: free some, or \
@@ -224,7 +262,7 @@ fn check_growth(
 
 /// Stores a namespace whose usage or quotas have changed.
 pub(crate) fn save_namespace(buffer: &mut WriteBuffer<'_>, name: &[u8], row: &mut NamespaceRow) {
-    if row.awaited_bytes > 0 && row.awaited_bytes <= row.free_bytes() {
+    if row.awaited_bytes > 0 && row.awaited_bytes <= row.free_event_bytes() {
         row.awaited_bytes = 0;
         buffer.set_timer(buffer.now.after(RESUME_DELAY), TimerKind::QueryResume, name);
     }

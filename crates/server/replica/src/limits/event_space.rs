@@ -1,0 +1,137 @@
+//! How much of the voters' disks events may still take, so that they leave space for coordination.
+//!
+//! A voter whose disk nears that point reports its spare bytes every second. Between two reports the leader
+//! subtracts what it proposes, so no burst can pass the point by more than a few commands. It ignores more
+//! spare bytes while the voter lacks entries that the report should have counted (decision 67).
+
+use std::collections::BTreeMap;
+
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_types::{Duration, Instant, LogIndex, NodeId};
+
+/// The disk space that a byte of an entry may take: in the log, and in the state with its garbage.
+pub(crate) const SPACE_FACTOR: u64 = 4;
+
+/// How long a report is valid; nodes repeat it every second.
+pub(crate) const REPORT_TTL: Duration = Duration::from_secs(5);
+
+/// The same for a voter that still responds. Measuring a nearly full disk can take long.
+pub(crate) const RESPONDING_TTL: Duration = Duration::from_secs(30);
+
+/// What events may take of a disk that is nearly full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventLimit {
+    /// The free space that events must leave, in bytes.
+    pub needed: u64,
+    /// The space that they may still take, in bytes; 0 if they are rejected.
+    pub spare: u64,
+}
+
+/// The last report of a node.
+#[derive(Debug)]
+struct Report {
+    limit: EventLimit,
+    at: Instant,
+    /// The spare bytes that no proposal has taken.
+    left: u64,
+    /// The last index of the log when `left` was last renewed.
+    renewed_at: LogIndex,
+}
+
+/// The limits of this node and, on a leader, of the other voters.
+#[derive(Debug, Default)]
+pub(crate) struct EventLimits(BTreeMap<NodeId, Report>);
+
+impl EventLimits {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> Option<EventLimit> {
+        self.0.get(&node).map(|report| report.limit)
+    }
+
+    /// Stores the report of a node that has the log through `stored`, of a log that ends at `last`.
+    pub(crate) fn report(
+        &mut self,
+        (node, at): (NodeId, Instant),
+        limit: Option<EventLimit>,
+        (stored, last): (LogIndex, LogIndex),
+    ) {
+        let before = self.0.remove(&node);
+        let Some(limit) = limit else { return };
+        let (left, renewed_at) = match before {
+            Some(before) if stored < before.renewed_at.min(last) => {
+                (before.left.min(limit.spare), before.renewed_at)
+            }
+            _ => (limit.spare, last),
+        };
+        self.0.insert(node, Report { limit, at, left, renewed_at });
+    }
+
+    /// Removes the reports of other nodes that were not repeated in time.
+    pub(crate) fn expire(&mut self, now: Instant, own: NodeId, responds: impl Fn(NodeId) -> bool) {
+        self.0.retain(|&node, report| {
+            let ttl = if responds(node) { RESPONDING_TTL } else { REPORT_TTL };
+            node == own || now < report.at.after(ttl)
+        });
+    }
+
+    /// Takes the space for a command of this many bytes that adds events. It may be more than is left, so
+    /// that no command is too large.
+    ///
+    /// # Errors
+    /// `NO_SPACE`; `OVERLOADED` if only the next report can show whether there is space.
+    pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Refusal> {
+        let fullest = self.0.iter().min_by_key(|(_, report)| (report.left, report.limit.spare));
+        if let Some((&node, report)) = fullest.filter(|(_, report)| report.left == 0) {
+            return Err(report.limit.refusal(node));
+        }
+        for report in self.0.values_mut() {
+            report.left = report.left.saturating_sub(bytes as u64 * SPACE_FACTOR);
+        }
+        Ok(())
+    }
+}
+
+impl EventLimit {
+    fn refusal(self, node: NodeId) -> Refusal {
+        if self.spare > 0 {
+            let message = format!(
+                "the disk of node {node} is nearly full, so events are slowed down: try again in a second"
+            );
+            return refusal(Reason::Overloaded, message).with("node_id", node);
+        }
+        let message = format!(
+            "the disk of node {node} is full for events, which must leave {} bytes for locks, sessions and \
+             keys: give topics and streams a retention, trim or delete them, or free disk space there",
+            self.needed
+        );
+        refusal(Reason::NoSpace, message).with("node_id", node).with("reserved_bytes", self.needed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_takes_no_more_than_the_spare_bytes_until_the_node_has_stored_it() {
+        let (mut limits, node) = (EventLimits::default(), NodeId::new(2));
+        let mut accepted = |spare, stored, last| {
+            let (limit, indexes) =
+                (EventLimit { needed: 1, spare }, [stored, last].map(LogIndex::new));
+            limits.report((node, Instant::ZERO), Some(limit), indexes.into());
+            let count = (0..100).take_while(|_| limits.take(100).is_ok()).count();
+            (count, limits.take(0).expect_err("nothing is left").reason())
+        };
+        assert_eq!(accepted(4_000, 5, 5), (10, Reason::Overloaded));
+        assert_eq!(accepted(2_000, 5, 15), (5, Reason::Overloaded));
+        assert_eq!(accepted(2_000, 14, 20), (0, Reason::Overloaded), "the node lags");
+        assert_eq!(accepted(1, 15, 20), (1, Reason::Overloaded));
+        assert_eq!(accepted(0, 15, 21), (0, Reason::NoSpace));
+    }
+}
