@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use quorate::testing::Cluster;
+use quorate::{pb::group::v1::ListKafkaRequest, testing::Cluster};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::client::{
     DELETE_GROUPS, DESCRIBE_GROUPS, FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP,
-    LIST_GROUPS, OFFSET_FETCH, SYNC_GROUP,
+    LIST_GROUPS, OFFSET_DELETE, OFFSET_FETCH, SYNC_GROUP,
 };
-use crate::{PROGRAM, eventually};
+use super::wire::Batch;
+use crate::{PROGRAM, cli::Cli, eventually, tls::metrics};
 
 pub(super) fn join(id: &Value, instance: Option<&str>, session_ms: u32) -> Value {
     json!(["g", session_ms, 60_000, id, instance, "consumer", [["range", "wanted"]]])
@@ -135,4 +136,76 @@ async fn a_coordinator_that_was_frozen_expires_no_member_of_its_successor() {
         (code == 0).then_some(())
     };
     eventually("a commit of the member", commit).await;
+}
+
+/// Makes the only member of `g` a consumer that subscribes to `t`, and has its partition 0.
+async fn consumer_of_t(kafka: &mut Kafka) -> Value {
+    let (topics, partitions) = ("\0\0\0\0\0\x01\0\x01t", "\0\0\0\x01\0\0\0\0");
+    let join = json!(["g", 60_000, 60_000, "", "i", "consumer", [["range", topics]]]);
+    let joined = kafka.call(JOIN_GROUP, join).await;
+    let (generation, id, assignment) = (&joined[2], &joined[5], format!("{topics}{partitions}"));
+    let synced =
+        kafka.call(SYNC_GROUP, json!(["g", generation, id, "i", [[id, assignment]]])).await;
+    assert_eq!(synced[1], 0, "{joined}");
+    json!(["g", generation, id, "i"])
+}
+
+#[tokio::test]
+async fn offsets_are_deleted_except_in_topics_that_a_member_subscribes_to() {
+    let cluster = Cluster::builder(1).kafka().start().await;
+    let mut kafka = Kafka::at(&cluster, coordinator(&cluster, 1).await).await;
+    let deletion = json!(["g", [["t", [0]], ["u", [0, 1]], ["absent", [0]]]]);
+    assert_eq!(kafka.call(OFFSET_DELETE, deletion.clone()).await, json!([69, 0, []]));
+    let member = consumer_of_t(&mut kafka).await;
+    for topic in ["t", "u"] {
+        kafka.create(topic, 1, json!([])).await;
+        assert_eq!(kafka.commit(&member, topic, 1).await, 0);
+    }
+    // 86 is GROUP_SUBSCRIBED_TO_TOPIC.
+    let codes = json!([["t", [[0, 86]]], ["u", [[0, 0], [1, 3]]], ["absent", [[0, 3]]]]);
+    assert_eq!(kafka.call(OFFSET_DELETE, deletion.clone()).await, json!([0, 0, codes]));
+    let left = kafka.call(OFFSET_FETCH, json!(["g", null])).await;
+    assert_eq!(left[1], json!([["t", [[0, 1, -1, "note", 0]]]]));
+    kafka.call(LEAVE_GROUP, json!(["g", [["", "i"]]])).await;
+    assert_eq!(kafka.call(OFFSET_DELETE, deletion.clone()).await[2][0], json!(["t", [[0, 0]]]));
+    assert_eq!(kafka.call(OFFSET_FETCH, json!(["g", null])).await[1], json!([]));
+    kafka.call(JOIN_GROUP, json!(["g", 60_000, 60_000, "", "i", "connect", [["a", ""]]])).await;
+    assert_eq!(kafka.call(OFFSET_DELETE, deletion).await[0], 68, "NON_EMPTY_GROUP");
+}
+
+#[tokio::test]
+async fn the_command_line_and_the_metrics_show_topics_members_lag_and_listeners() {
+    let cluster = Cluster::builder(1).kafka().start().await;
+    let mut kafka = Kafka::at(&cluster, coordinator(&cluster, 1).await).await;
+    let cli = Cli::of(&cluster);
+    let rows = async |command: &str| {
+        let printed = cli.ok(&Vec::from_iter(command.split(' '))).await;
+        Vec::from_iter(printed.lines().map(|row| Vec::from_iter(row.split_whitespace()).join(" ")))
+    };
+    let has = async |command: &str, row: &str| {
+        let rows = rows(command).await;
+        assert!(rows.iter().any(|own| own == row), "{row} is not in {rows:#?}");
+    };
+    kafka.create("t", 2, json!([])).await;
+    has("events list", "t 2 t:0 to t:1 0").await;
+    kafka.produce("t", &Batch::plain(10)).await;
+    let member = consumer_of_t(&mut kafka).await;
+    let id = member[2].as_str().expect("it has an id");
+    has("events groups describe g", &format!("t 0 - 10 - {id}")).await;
+    assert_eq!(kafka.commit(&member, "t", 3).await, 0);
+    assert_eq!(kafka.commit(&json!(["a\"b", -1, "", null]), "t", 9).await, 0);
+    has("events groups list", "g stable 1 7 t").await;
+    has("events groups describe g", &format!("t 0 3 10 7 {id}")).await;
+    assert_eq!(cli.json(&["events", "groups", "list"]).await["kafkaGroups"][1]["lag"], "7");
+    let page = metrics(cluster.admin_address(1)).await;
+    for line in [r#"lag{group="g"} 7"#, r#"lag{group="a\"b"} 1"#, r#"members{group="g"} 1"#] {
+        assert!(page.contains(&format!("quorate_kafka_group_{line}\n")), "{line}");
+    }
+    let request = ListKafkaRequest { page_size: 1, ..Default::default() };
+    let all = cluster.client().all_pages(request).await.expect("they are listed");
+    assert_eq!(Vec::from_iter(all.groups.iter().map(|group| &*group.name)), ["a\"b", "g"]);
+    // Removed records are no lag.
+    rows("events trim t:0 --before 6").await;
+    has("events groups list", "g stable 1 5 t").await;
+    has("status", &format!("kafka {}", cluster.kafka_address(1))).await;
 }

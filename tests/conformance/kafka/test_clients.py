@@ -14,6 +14,7 @@ import unittest
 from collections import Counter
 from pathlib import Path
 
+import confluent_kafka
 from brokers import JAVA, Brokers
 from nodes import PROGRAM, TIMEOUT, eventually
 
@@ -124,6 +125,14 @@ class Clients(unittest.TestCase):
         tool(groups, "--delete --group g")
         tool("TopicCommand", "--delete --topic t")
         self.assertEqual((tool(groups, "--list") + tool("TopicCommand", "--list")).split(), [])
+
+    def test_a_consumer_that_asks_for_the_newer_groups_reports_an_error(self):
+        settings = {"bootstrap.servers": Brokers(self).servers, "group.id": "g"}
+        consumer = confluent_kafka.Consumer(settings | {"group.protocol": "consumer"})
+        consumer.subscribe(["t"])
+        error = consumer.poll(TIMEOUT).error()
+        self.assertRegex(error.str(), "ConsumerGroupHeartbeat.*not supported")
+        consumer.close()
 
     def secured(self):
         """Starts `quorate up` with TLS and permissions, and returns its folder and its brokers."""

@@ -21,6 +21,7 @@ use quorate_proto::{
     discovery::v1::RegisterRequest,
     event::v1::{AppendRequest, Event},
     group::v1::{CreateRequest, ExtendRequest, Extension, FetchRequest, Group},
+    kafka::v1::{CommitOffsetsRequest, DeleteOffsetsRequest, Offset, TopicPartition},
     kv::v1::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request},
     session::v1::OpenSessionRequest,
     transaction::v1::{
@@ -87,9 +88,9 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
     }
 }
 
-/// Commands to follow `head` that extend a delivery, finish a branch, delete a key in a transaction and
-/// register a node, which random ones seldom do.
-pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 11] {
+/// Commands to follow `head` that extend a delivery, finish a branch, delete a key in a transaction,
+/// register a node and delete an offset, which random ones seldom do.
+pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 13] {
     let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
     let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
     let group = Some(Group { name: name(), stream: name(), ..Group::default() });
@@ -101,6 +102,8 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 11] {
     let deletion = DeleteRangeRequest { key: name().into(), ..Default::default() };
     let success = vec![RequestOp { request: Some(Request::DeleteRange(deletion)) }];
     let (service, address) = (NODE_SERVICE.to_owned(), "127.0.0.1:1".to_owned());
+    let offsets = vec![Offset { topic: name(), ..Offset::default() }];
+    let partitions = vec![TopicPartition { topic: name(), partition: 0 }];
     [
         AppendRequest { stream: name(), events, ..Default::default() }.into(),
         CreateRequest { group, ..Default::default() }.into(),
@@ -113,6 +116,8 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 11] {
         PutRequest { key: name().into(), ..Default::default() }.into(),
         TxnRequest { success, ..Default::default() }.into(),
         RegisterRequest { service, address, ..Default::default() }.into(),
+        CommitOffsetsRequest { group: name(), offsets, ..Default::default() }.into(),
+        DeleteOffsetsRequest { group: name(), partitions, ..Default::default() }.into(),
     ]
 }
 

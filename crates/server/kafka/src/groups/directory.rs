@@ -9,7 +9,7 @@ use crate::{
     errors::{Code, Failure},
     metadata::cluster,
 };
-use quorate_api::kafka::GroupSummary;
+use quorate_api::{Refusal, kafka::GroupSummary};
 use quorate_proto::{
     command::v1::command::Op,
     kafka::v1::{DeleteGroupRequest, Group},
@@ -17,6 +17,9 @@ use quorate_proto::{
 
 /// Once a response has this many bytes, the client must ask again for the other groups.
 const DESCRIBED_BYTES_MAX: usize = 4 << 20;
+
+/// The state of a group that does not exist.
+const DEAD: &str = "Dead";
 
 async fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Failure> {
     if key_type != 0 {
@@ -32,24 +35,49 @@ async fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i3
     leader.ok_or_else(|| Failure::new(Code::COORDINATOR_NOT_AVAILABLE, "there is no leader now"))
 }
 
-/// Handles FindCoordinator.
+/// The type of the keys, and the keys. Versions below 4 have one.
+pub(crate) fn decode_find(version: i16, mut request: Reader<'_>) -> Decoded<(i8, Vec<&str>)> {
+    if version >= 4 {
+        return Ok((request.i8()?, request.array(Reader::string)?));
+    }
+    let key = request.string()?;
+    Ok((if version >= 1 { request.i8()? } else { 0 }, vec![key]))
+}
+
+/// Handles FindCoordinator. All groups have the same one.
 pub(crate) async fn find(
     context: &Context,
-    mut request: Reader<'_>,
+    request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (_key, is_typed) = (request.string()?, context.version >= 1);
-    let found = coordinator(context, if is_typed { request.i8()? } else { 0 }).await;
-    if is_typed {
+    let version = context.version;
+    let (key_type, keys) = decode_find(version, request)?;
+    let found = coordinator(context, key_type).await;
+    let write_node = |response: &mut Writer| {
+        let (id, host, port) = found.as_ref().map_or((-1, "", -1), |at| (at.0, &*at.1, at.2));
+        response.i32(id);
+        response.string(host);
+        response.i32(port);
+    };
+    if version >= 1 {
         response.throttle();
-        response.outcome(&found);
-    } else {
-        response.code(found.as_ref().map_or_else(|failure| failure.code, |_| Code::NONE));
     }
-    let (id, host, port) = found.unwrap_or((-1, String::new(), -1));
-    response.i32(id);
-    response.string(&host);
-    response.i32(port);
+    if version >= 4 {
+        response.array(keys, |response, key| {
+            response.string(key);
+            write_node(response);
+            response.outcome(&found);
+            response.tags();
+        });
+    } else {
+        if version >= 1 {
+            response.outcome(&found);
+        } else {
+            response.code(found.as_ref().map_or_else(|failure| failure.code, |_| Code::NONE));
+        }
+        write_node(response);
+    }
+    response.tags();
     Ok(())
 }
 
@@ -72,7 +100,7 @@ async fn load(
     let (name, call) = (context.group(name)?, context.call().map_err(refused)?);
     let stored = context.api.kafka().group(&name, &call).await.map_err(refused)?;
     Ok(match (stored, groups.is_rebalancing(&name)?) {
-        (None, false) => ("Dead", Group::default()),
+        (None, false) => (DEAD, Group::default()),
         (stored, is_rebalancing) => {
             let (group, _) = stored.unwrap_or_default();
             (state(is_rebalancing, !group.members.is_empty(), group.assigned), group)
@@ -98,7 +126,16 @@ pub(crate) async fn describe(
         } else {
             Err(Code::COORDINATOR_LOAD_IN_PROGRESS)
         };
-        response.code(loaded.as_ref().err().copied().unwrap_or(Code::NONE));
+        // A missing group is an error only from version 6 on (KIP-1043).
+        if version >= 6 && matches!(loaded, Ok((DEAD, _))) {
+            let message = format!("there is no group {name:?}: list the groups to see their names");
+            response.outcome(&Err::<(), _>(Failure::new(Code::GROUP_ID_NOT_FOUND, message)));
+        } else {
+            response.code(loaded.as_ref().err().copied().unwrap_or(Code::NONE));
+            if version >= 6 {
+                response.nullable_string(None);
+            }
+        }
         let (state, group) = loaded.unwrap_or_default();
         for text in [name, state, group.protocol_type.as_str(), group.protocol.as_str()] {
             response.string(text);
@@ -112,12 +149,15 @@ pub(crate) async fn describe(
             response.string(&member.client_host);
             response.bytes(&member.metadata);
             response.bytes(&member.assignment);
+            response.tags();
         });
         if version >= 3 {
             // The authorized operations are not reported.
             response.i32(i32::MIN);
         }
+        response.tags();
     }
+    response.tags();
     Ok(())
 }
 
@@ -175,9 +215,10 @@ pub(crate) async fn list(
     Ok(())
 }
 
-async fn delete_one(context: &Context, name: &str) -> Result<(), Code> {
-    let refused = |refusal| Code::of_group(&refusal);
-    let request = DeleteGroupRequest { name: context.group(name)?, request_id: String::new() };
+async fn delete_one(context: &Context, name: &str) -> Result<(), Failure> {
+    let refused = |refusal: Refusal| Failure::new(Code::of_group(&refusal), refusal.message);
+    let name = context.group(name).map_err(|code| Failure::new(code, "illegal name of a group"))?;
+    let request = DeleteGroupRequest { name, request_id: String::new() };
     let (op, call) = (Op::DeleteKafkaGroup(request), context.call().map_err(refused)?);
     context.api.execute_retried(op, call).await.map(drop).map_err(refused)
 }
@@ -194,7 +235,13 @@ pub(crate) async fn delete(
     for name in names {
         let deleted = delete_one(context, name).await;
         response.string(name);
-        response.code(deleted.err().unwrap_or(Code::NONE));
+        if context.version >= 3 {
+            response.outcome(&deleted);
+        } else {
+            response.code(deleted.map_or_else(|failure| failure.code, |()| Code::NONE));
+        }
+        response.tags();
     }
+    response.tags();
     Ok(())
 }

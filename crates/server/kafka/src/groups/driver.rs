@@ -195,8 +195,13 @@ impl GroupTask {
             Reason::QuotaExceeded | Reason::TooLarge | Reason::InvalidArgument
         ) {
             tracing::warn!(group = self.name, reason = refusal.message, "Kafka group not saved");
+            let code = match refusal.reason() {
+                Reason::QuotaExceeded => Code::THROTTLING_QUOTA_EXCEEDED,
+                Reason::TooLarge => Code::GROUP_MAX_SIZE_REACHED,
+                _ => Code::INVALID_REQUEST,
+            };
             for reply in self.waiting.into_values() {
-                let _disconnected = reply.send(Err(Code::POLICY_VIOLATION));
+                let _disconnected = reply.send(Err(code));
             }
         }
     }

@@ -1,4 +1,6 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests that a group's coordinator answers.
+//!
+//! ConsumerGroupHeartbeat, of the newer protocol for groups, is always refused.
 
 use bytes::Bytes;
 
@@ -9,7 +11,7 @@ use super::{
 use crate::{
     codec::{Decoded, Reader, Writer},
     context::Context,
-    errors::Code,
+    errors::{Code, Failure},
 };
 use quorate_types::Duration;
 
@@ -21,8 +23,10 @@ fn identity(request: &mut Reader<'_>, has_instance: bool) -> Decoded<Identity> {
 
 /// Names with bytes. They are copied, so that a group does not keep whole requests in memory.
 fn named_bytes(request: &mut Reader<'_>) -> Decoded<Vec<(String, Bytes)>> {
-    request
-        .array(|reader| Ok((reader.string()?.to_owned(), Bytes::copy_from_slice(reader.bytes()?))))
+    request.array(|reader| {
+        let named = (reader.string()?.to_owned(), Bytes::copy_from_slice(reader.bytes()?));
+        reader.tags().map(|()| named)
+    })
 }
 
 fn millis(request: &mut Reader<'_>) -> Decoded<Duration> {
@@ -81,6 +85,7 @@ pub(crate) fn decode_join(version: i16, mut request: Reader<'_>) -> Decoded<(&st
         protocol_type: request.string()?.to_owned(),
         protocols: named_bytes(&mut request)?,
         asks_for_id: version >= 4,
+        can_skip_assignment: version >= 9,
         client_id: String::new(),
         client_host: String::new(),
     };
@@ -97,7 +102,7 @@ pub(crate) async fn join(
     let version = context.version;
     let (group, mut join) = decode_join(version, request)?;
     (join.client_id, join.client_host) = (context.client_id.clone(), context.client_host());
-    let own_id = join.identity.member_id.clone();
+    let (own_id, kind) = (join.identity.member_id.clone(), join.protocol_type.clone());
     let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
     let joined = match send_to_coordinator(
         (groups, context),
@@ -112,35 +117,63 @@ pub(crate) async fn join(
         _ => refused(own_id),
     };
     response.i32(joined.generation.cast_signed());
-    for text in [&joined.protocol, &joined.leader, &joined.member_id] {
-        response.string(text);
+    if version >= 7 {
+        let has_joined = !joined.leader.is_empty();
+        response.nullable_string(has_joined.then_some(&kind));
+        response.nullable_string(has_joined.then_some(&joined.protocol));
+    } else {
+        response.string(&joined.protocol);
     }
+    response.string(&joined.leader);
+    if version >= 9 {
+        response.bool(joined.skips_assignment);
+    }
+    response.string(&joined.member_id);
     response.array(&joined.members, |response, (member, metadata)| {
         response.string(&member.member_id);
         if version >= 5 {
             response.nullable_string(member.instance_id.as_deref());
         }
         response.bytes(metadata);
+        response.tags();
     });
+    response.tags();
     Ok(())
+}
+
+/// The group and the input of SyncGroup.
+pub(crate) fn decode_sync(version: i16, mut request: Reader<'_>) -> Decoded<(&str, Input)> {
+    let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
+    let identity = identity(&mut request, version >= 3)?;
+    let mut text = || Ok(request.nullable_string()?.unwrap_or_default().to_owned());
+    // As in Kafka, null is inconsistent with any group from version 5 on.
+    let protocol = if version >= 5 { Some((text()?, text()?)) } else { None };
+    let assignments = named_bytes(&mut request)?;
+    Ok((group, Input::Sync { identity, generation, protocol, assignments }))
 }
 
 /// Handles SyncGroup.
 pub(crate) async fn sync(
     groups: &Groups,
     context: &Context,
-    mut request: Reader<'_>,
+    request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
-    let identity = identity(&mut request, context.version >= 3)?;
-    let input = Input::Sync { identity, generation, assignments: named_bytes(&mut request)? };
-    match send_to_coordinator((groups, context), (group, input), context.version >= 1, response)
-        .await
-    {
-        Some(GroupResponse::Synced(assignment)) => response.bytes(&assignment),
-        _ => response.bytes(&[]),
+    let version = context.version;
+    let (group, input) = decode_sync(version, request)?;
+    let stated = if let Input::Sync { protocol, .. } = &input { protocol.clone() } else { None };
+    let answer = send_to_coordinator((groups, context), (group, input), version >= 1, response);
+    let (protocol, assignment) = match answer.await {
+        Some(GroupResponse::Synced(assignment)) => (stated, assignment),
+        _ => (None, Bytes::new()),
+    };
+    if version >= 5 {
+        let (kind, name) = protocol.unzip();
+        response.nullable_string(kind.as_deref());
+        response.nullable_string(name.as_deref());
     }
+    response.bytes(&assignment);
+    response.tags();
     Ok(())
 }
 
@@ -155,44 +188,69 @@ pub(crate) async fn heartbeat(
     let identity = identity(&mut request, context.version >= 3)?;
     let input = Input::Heartbeat { identity, generation };
     send_to_coordinator((groups, context), (group, input), context.version >= 1, response).await;
+    response.tags();
     Ok(())
+}
+
+/// The group and the members of LeaveGroup.
+pub(crate) fn decode_leave(
+    version: i16,
+    mut request: Reader<'_>,
+) -> Decoded<(&str, Vec<Identity>)> {
+    let group = request.string()?;
+    if version < 3 {
+        return Ok((group, vec![identity(&mut request, false)?]));
+    }
+    let members = request.array(|member| {
+        let identity = identity(member, true)?;
+        let _reason = if version >= 5 { member.nullable_string()? } else { None };
+        member.tags().map(|()| identity)
+    })?;
+    Ok((group, members))
 }
 
 /// Handles LeaveGroup.
 pub(crate) async fn leave(
     groups: &Groups,
     context: &Context,
-    mut request: Reader<'_>,
+    request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (group, has_list) = (request.string()?, context.version >= 3);
-    let members = if has_list {
-        request.array(|member| identity(member, true))?
-    } else {
-        vec![identity(&mut request, false)?]
-    };
+    let version = context.version;
+    let (group, members) = decode_leave(version, request)?;
     let input = Input::Leave(members.clone());
-    let left = match send_to_coordinator(
-        (groups, context),
-        (group, input),
-        context.version >= 1,
-        response,
-    )
-    .await
-    {
+    let answer = send_to_coordinator((groups, context), (group, input), version >= 1, response);
+    let left = match answer.await {
         Some(GroupResponse::Left(left)) => left,
         _ => Vec::new(),
     };
-    if has_list {
+    if version >= 3 {
         response.array(members.iter().zip(&left), |response, (member, rejection)| {
             response.string(&member.member_id);
             response.nullable_string(member.instance_id.as_deref());
             response.code(rejection.as_ref().map_or(Code::NONE, code));
+            response.tags();
         });
+        response.tags();
     } else if let [Some(rejection)] = &left[..] {
         // The code of the only member replaces that of the request.
         response.buffer.truncate(response.buffer.len() - size_of::<i16>());
         response.code(code(rejection));
     }
     Ok(())
+}
+
+/// Handles ConsumerGroupHeartbeat like a broker at which KIP-848 is disabled. If the API were not
+/// announced, librdkafka would look for another coordinator indefinitely, and report nothing.
+pub(crate) fn refuse_new_protocol(context: &Context, response: &mut Writer) {
+    let message = "Quorate has only the classic protocol for groups: set group.protocol=classic";
+    tracing::warn!(client = format!("{:.80}", context.client_id), "Kafka consumer needs KIP-848");
+    response.throttle();
+    response.outcome(&Err::<(), _>(Failure::new(Code::UNSUPPORTED_VERSION, message)));
+    // No member id, epoch, interval or assignment.
+    response.nullable_string(None);
+    response.i32(0);
+    response.i32(0);
+    response.i8(-1);
+    response.tags();
 }

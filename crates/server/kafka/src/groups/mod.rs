@@ -7,6 +7,9 @@ pub mod coordinator;
 pub(crate) mod directory;
 mod driver;
 pub(crate) mod membership;
-pub(crate) mod offsets;
+pub(crate) mod offset_commit;
+pub(crate) mod offset_delete;
+pub(crate) mod offset_fetch;
+mod topics;
 
 pub(crate) use driver::Groups;

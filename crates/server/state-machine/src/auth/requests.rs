@@ -71,6 +71,7 @@ requirements! {
     event::DescribeStreamRequest => |request, require| require(Requirement::read(Kind::Stream, &request.stream));
     event::ReadRequest => |request, require| require_events(&request.stream, &request.filters, require);
     event::SubscribeRequest => |request, require| require_events(&request.stream, &request.filters, require);
+    group::DescribeKafkaRequest => |request, require| require(Requirement::read(Kind::Group, &request.group));
     group::DescribeRequest => |request, require| require(Requirement::read(Kind::Group, &request.group));
     group::ListParkedRequest => |request, require| {
         require(Requirement::read(Kind::Group, &request.group));
@@ -113,8 +114,11 @@ requirements! {
     discovery::ListMaintenanceRequest => |_, _| {};
     discovery::ListServicesRequest => |_, _| {};
     event::DescribeErasureRequest => |_, _| {};
+    event::GetTopicDefaultsRequest => |_, _| {};
     event::ListPrefixLimitsRequest => |_, _| {};
     event::ListStreamsRequest => |_, _| {};
+    event::ListTopicsRequest => |_, _| {};
+    group::ListKafkaRequest => |_, _| {};
     group::ListRequest => |_, _| {};
     kv::GetRetentionRequest => |_, _| {};
     kv::GetWriteLimitsRequest => |_, _| {};

@@ -24,8 +24,8 @@ use quorate_proto::{
     auth::v1::{Access, Kind},
     command::v1::{Done, Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
     kafka::v1::{
-        CommitOffsetsRequest, CommitOffsetsResponse, DeleteGroupRequest, Group, Offset,
-        SaveGroupRequest, SaveGroupResponse,
+        CommitOffsetsRequest, CommitOffsetsResponse, DeleteGroupRequest, DeleteOffsetsRequest,
+        Group, Offset, SaveGroupRequest, SaveGroupResponse,
     },
     refusal,
 };
@@ -137,10 +137,7 @@ impl Command for DeleteGroupRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let Some(row) = buffer.load::<GroupRow>(&group_key(name))? else {
-            let message = format!("there is no group {name:?}: list the groups to see their names");
-            return Err(refusal(Reason::GroupNotFound, message).with("group", name).into());
-        };
+        let row: GroupRow = buffer.load(&group_key(name))?.ok_or_else(|| group_not_found(name))?;
         if !row.group.members.is_empty() {
             let message = format!("group {name:?} has members: stop them first");
             return Err(refusal(Reason::GroupNotEmpty, message).with("group", name).into());
@@ -233,6 +230,66 @@ impl Command for CommitOffsetsRequest {
         }
         done(CommitOffsetsResponse { unknown })
     }
+}
+
+impl Command for DeleteOffsetsRequest {
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.group.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::AuditedRemoval,
+            rate: Rate::Freeing,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams: &[],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(Requirement::admin(Kind::Group, &self.group));
+        for at in &self.partitions {
+            require(partitions_requirement(Access::Read, (&at.topic, Some(at.partition)), 0));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // It names no topic, so that an erasure need not find the name here.
+        let detail = format!("{} partitions", self.partitions.len());
+        vec![Record::new("DeleteKafkaOffsets", &self.group, detail)]
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_group(&self.group)?;
+        if self.partitions.len() > OFFSETS_MAX {
+            return Err(too_many("`partitions`", self.partitions.len(), OFFSETS_MAX));
+        }
+        self.partitions.iter().try_for_each(|at| check_topic(&at.topic))
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        let name = &self.group;
+        let row: GroupRow = buffer.load(&group_key(name))?.ok_or_else(|| group_not_found(name))?;
+        // An empty group subscribes to nothing, whatever its revision is.
+        let is_stale = !row.group.members.is_empty() && row.revision != self.expected_revision;
+        plant!(OffsetDeletionNotFenced => let is_stale = false);
+        if is_stale {
+            let message = format!("group {name:?} has other members now: read it again");
+            return Err(refusal(Reason::WrongGeneration, message).with("group", name).into());
+        }
+        let mut by_topic: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
+        for at in &self.partitions {
+            by_topic.entry(&at.topic).or_default().push(at.partition);
+        }
+        for (topic, partitions) in by_topic {
+            offsets::drop_partitions(buffer, (name, topic), &partitions)?;
+        }
+        done(Done {})
+    }
+}
+
+pub(super) fn group_not_found(name: &str) -> Refusal {
+    let message = format!("there is no group {name:?}: list the groups to see their names");
+    refusal(Reason::GroupNotFound, message).with("group", name)
 }
 
 /// Checks that the committer still has its partitions.

@@ -19,11 +19,14 @@ use crate::{
 use quorate_proto::kafka::v1::Offset;
 use quorate_store::{Reader, StoreError};
 
-/// The maximum number of groups with offsets in one topic.
+/// The maximum number of groups with offsets in one topic, at level 1 and from level 2 on.
 const TOPIC_GROUPS_MAX: usize = 1_000;
-/// The largest size of a group's offsets in one topic, and in all, in bytes.
+const MORE_TOPIC_GROUPS_MAX: usize = 10_000;
+/// The largest size of a group's offsets in one topic at level 1, and in all topics, in bytes.
 const TOPIC_BYTES_MAX: usize = 64 << 10;
 const ALL_BYTES_MAX: usize = 2 << 20;
+/// The largest size of the offsets of all groups in one topic, in bytes: that of level 1.
+const ALL_GROUPS_BYTES_MAX: usize = TOPIC_GROUPS_MAX * TOPIC_BYTES_MAX;
 /// Sizes are rounded up to this many bytes, so that a commit seldom has to check the limits.
 const STEP_BYTES: usize = 1 << 10;
 
@@ -40,6 +43,8 @@ struct Committed {
     offset: i64,
     #[prost(string, tag = "2")]
     metadata: String,
+    #[prost(uint32, optional, tag = "3")]
+    leader_epoch: Option<u32>,
 }
 
 fn offsets_key(topic: &str, group: &str) -> Key {
@@ -68,11 +73,12 @@ pub(super) fn committed(
     topic: &str,
 ) -> Result<Vec<Offset>, StoreError> {
     let row: OffsetsRow = load(reader, &offsets_key(topic, group))?.unwrap_or_default();
-    let offset = |(partition, Committed { offset, metadata })| Offset {
+    let offset = |(partition, Committed { offset, metadata, leader_epoch })| Offset {
         topic: topic.to_owned(),
         partition,
         offset,
         metadata,
+        leader_epoch,
     };
     Ok(row.partitions.into_iter().map(offset).collect())
 }
@@ -98,25 +104,37 @@ pub(super) fn commit(
     if row.partitions.is_empty() {
         let groups = names(buffer, offsets_key(topic, ""))?;
         let count = groups.len() + 1;
-        if count > TOPIC_GROUPS_MAX {
-            return Err(too_many("the topic's list of groups", count, TOPIC_GROUPS_MAX).into());
+        let limit = if buffer.has_level(2) { MORE_TOPIC_GROUPS_MAX } else { TOPIC_GROUPS_MAX };
+        if count > limit {
+            return Err(too_many("the topic's list of groups", count, limit).into());
         }
         let groups = groups.iter().map(String::as_str).chain([group]);
-        check_share_of(buffer, (topic, group), ("groups of one topic", TOPIC_GROUPS_MAX), groups)?;
+        check_share_of(buffer, (topic, group), ("groups of one topic", limit), groups)?;
     }
-    for Offset { partition, offset, metadata, .. } in offsets {
-        row.partitions
-            .insert(*partition, Committed { offset: *offset, metadata: metadata.clone() });
+    for &&Offset { partition, offset, ref metadata, leader_epoch, .. } in offsets {
+        let metadata = metadata.clone();
+        row.partitions.insert(partition, Committed { offset, metadata, leader_epoch });
     }
     let row = row.encode_to_vec();
-    check_size("the metadata of the topic's offsets", row.len(), TOPIC_BYTES_MAX)?;
+    let limit = if buffer.has_level(2) { ALL_BYTES_MAX } else { TOPIC_BYTES_MAX };
+    check_size("the metadata of the topic's offsets", row.len(), limit)?;
     let (key, bytes) = (subscription_key(group, topic), row.len().next_multiple_of(STEP_BYTES));
     store(buffer, topic, offsets_key(topic, group), Some(row))?;
     let before = buffer.get(&key)?.as_deref().map_or(Ok(0), size_in)?;
     if bytes != before {
         buffer.put_copy(key, &u32::try_from(bytes).expect("it was checked").to_be_bytes());
     }
+    if bytes > before && buffer.has_level(2) {
+        check_all_groups(buffer, topic)?;
+    }
     Ok(bytes > before)
+}
+
+/// Checks the size of the offsets of all groups in a topic, which one entry must be able to delete.
+fn check_all_groups(buffer: &WriteBuffer<'_>, topic: &str) -> Result<(), Error> {
+    let rows = buffer.scan_prefix(offsets_key(topic, ""));
+    let bytes = rows.map(|row| row.map(|(_, row)| row.len())).sum::<Result<usize, _>>()?;
+    Ok(check_size("the offsets of all groups in the topic", bytes, ALL_GROUPS_BYTES_MAX)?)
 }
 
 /// Checks the size of all offsets of a group.
@@ -134,6 +152,23 @@ pub(super) fn drop_of_group(buffer: &mut WriteBuffer<'_>, group: &str) -> Result
     topics_of(buffer, group)?.iter().try_for_each(|topic| delete(buffer, group, topic))
 }
 
+/// Deletes the offsets of a group in these partitions of a topic.
+pub(super) fn drop_partitions(
+    buffer: &mut WriteBuffer<'_>,
+    (group, topic): (&str, &str),
+    partitions: &[u32],
+) -> Result<(), StoreError> {
+    let key = offsets_key(topic, group);
+    let Some(mut row) = buffer.load::<OffsetsRow>(&key)? else { return Ok(()) };
+    for partition in partitions {
+        row.partitions.remove(partition);
+    }
+    if row.partitions.is_empty() {
+        return delete(buffer, group, topic);
+    }
+    store(buffer, topic, key, Some(row.encode_to_vec()))
+}
+
 /// Deletes the offsets of all groups in one partition, or in all.
 pub(super) fn drop_of_topic(
     buffer: &mut WriteBuffer<'_>,
@@ -141,15 +176,9 @@ pub(super) fn drop_of_topic(
     partition: Option<u32>,
 ) -> Result<(), StoreError> {
     for group in names(buffer, offsets_key(topic, ""))? {
-        let (key, mut row) = (offsets_key(topic, &group), OffsetsRow::default());
-        if let Some(partition) = partition {
-            row = buffer.load(&key)?.unwrap_or_default();
-            row.partitions.remove(&partition);
-        }
-        if row.partitions.is_empty() {
-            delete(buffer, &group, topic)?;
-        } else {
-            store(buffer, topic, key, Some(row.encode_to_vec()))?;
+        match partition {
+            Some(partition) => drop_partitions(buffer, (&group, topic), &[partition])?,
+            None => delete(buffer, &group, topic)?,
         }
     }
     Ok(())

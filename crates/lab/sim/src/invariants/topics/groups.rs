@@ -8,7 +8,7 @@ use super::step::{READABLE, Step};
 use crate::invariants::Broken;
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome::Result as Done},
-    kafka::v1::{CommitOffsetsRequest, Group, Offset, SaveGroupRequest},
+    kafka::v1::{CommitOffsetsRequest, DeleteOffsetsRequest, Group, Offset, SaveGroupRequest},
 };
 
 /// The groups of the workload. Only the first has members.
@@ -34,6 +34,11 @@ impl KafkaGroups {
     /// The generation of the group that has members.
     pub(crate) fn generation(&self) -> Option<u32> {
         self.stored.get(KAFKA_GROUPS[0]).map(|(group, _)| group.generation)
+    }
+
+    /// The revision of a group; 0 if it does not exist.
+    pub(crate) fn revision(&self, name: &str) -> u64 {
+        self.stored.get(name).map_or(0, |stored| stored.1)
     }
 
     /// Checks that a coordinator has saved what it answers, so that no rival has answered otherwise.
@@ -73,6 +78,7 @@ impl KafkaGroups {
                     step.counts.count("Kafka groups deleted");
                 }
             }
+            Some((Op::DeleteOffsets(request), _)) => self.delete_offsets(request, step)?,
             _ if self.is_changed => {}
             _ => return Ok(()),
         }
@@ -100,8 +106,7 @@ impl KafkaGroups {
 
     fn save(&mut self, request: &SaveGroupRequest, step: &mut Step<'_>) -> Result<(), Broken> {
         let group = request.group.clone().unwrap_or_default();
-        let is_stale =
-            request.expected_revision != self.stored.get(&group.name).map_or(0, |stored| stored.1);
+        let is_stale = request.expected_revision != self.revision(&group.name);
         step.expect("coordinator-fenced", is_stale.then_some(Reason::WrongGeneration))?;
         step.counts.count(if is_stale { "coordinators fenced off" } else { "Kafka groups saved" });
         let Some((_, Done::SaveKafkaGroup(done))) = step.call else { return Ok(()) };
@@ -111,6 +116,29 @@ impl KafkaGroups {
             }
         }
         self.store(group, done.revision, step)
+    }
+
+    fn delete_offsets(
+        &mut self,
+        request: &DeleteOffsetsRequest,
+        step: &mut Step<'_>,
+    ) -> Result<(), Broken> {
+        let refusal = match self.stored.get(&request.group) {
+            None => Some(Reason::GroupNotFound),
+            Some((group, _)) if group.members.is_empty() => None,
+            Some((_, revision)) => {
+                (*revision != request.expected_revision).then_some(Reason::WrongGeneration)
+            }
+        };
+        if step.expect("offset-deletion-fenced", refusal)? {
+            for at in &request.partitions {
+                let key = (request.group.clone(), at.topic.clone(), at.partition);
+                if self.offsets.remove(&key).is_some() {
+                    step.counts.count("offsets deleted");
+                }
+            }
+        }
+        Ok(())
     }
 
     fn commit(

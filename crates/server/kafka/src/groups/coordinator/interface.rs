@@ -22,6 +22,8 @@ pub struct Join {
     /// Whether a new member first gets its id and then joins again, so that a lost response leaves
     /// no member behind (KIP-394).
     pub asks_for_id: bool,
+    /// Whether a restarted leader can be told that it leads, but must not assign (KIP-814).
+    pub can_skip_assignment: bool,
     /// The id of its client.
     pub client_id: String,
     /// The address of its client.
@@ -47,6 +49,8 @@ pub enum Input {
         identity: Identity,
         /// Its generation.
         generation: u32,
+        /// The kind and the assignor that it has learned for that generation (KIP-559).
+        protocol: Option<(String, String)>,
         /// From the group's leader, the assignment for each member id.
         assignments: Vec<(String, Bytes)>,
     },
@@ -93,6 +97,8 @@ pub struct Joined {
     pub protocol: String,
     /// The id of the member that assigns.
     pub leader: String,
+    /// Whether the assignments continue, so that the leader only watches the members' topics.
+    pub skips_assignment: bool,
     /// The member's own id.
     pub member_id: String,
     /// For the group's leader, all members with their metadata.

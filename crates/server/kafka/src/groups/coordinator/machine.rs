@@ -80,8 +80,9 @@ impl Coordinator {
     pub fn step(&mut self, now: Instant, ticket: u64, input: Input) -> Ready {
         let response = match input {
             Input::Join(join) => self.join(now, ticket, join),
-            Input::Sync { identity, generation, assignments } => self
+            Input::Sync { identity, generation, protocol, assignments } => self
                 .renew(now, &identity, generation)
+                .and_then(|()| self.check_protocol(protocol))
                 .and_then(|()| self.sync(now, ticket, &identity.member_id, assignments)),
             Input::Heartbeat { identity, generation } => {
                 self.renew(now, &identity, generation).map(|()| Some(GroupResponse::Alive))
@@ -170,7 +171,7 @@ impl Coordinator {
         let is_new_id = member_id.is_empty();
         let offers = is_new_id && join.asks_for_id && instance_id.is_none();
         let id = if is_new_id { self.generate_member_id(&join) } else { member_id.clone() };
-        let kind = join.protocol_type.clone();
+        let (kind, can_skip_assignment) = (join.protocol_type.clone(), join.can_skip_assignment);
         let mut member = Member::new(id.clone(), join, now);
         self.check_size(&member, former.as_ref(), is_offered)?;
         if offers {
@@ -198,8 +199,11 @@ impl Coordinator {
         if continues {
             let mut joined = self.joined(id);
             if is_new_id {
-                // The response names the former leader, so that a restarted one does not assign.
-                (joined.leader, joined.members) = (leader, Vec::new());
+                joined.skips_assignment = can_skip_assignment && joined.leader == joined.member_id;
+                if !joined.skips_assignment {
+                    // The response names the former leader, so that a restarted one does not assign.
+                    (joined.leader, joined.members) = (leader, Vec::new());
+                }
                 self.save();
             }
             return Ok(Some(GroupResponse::Joined(joined)));
@@ -290,6 +294,12 @@ impl Coordinator {
         }
         self.members.get_mut(&who.member_id).expect("it was checked above").renew(now);
         if self.is_rebalancing() { Err(Rejection::Rebalancing) } else { Ok(()) }
+    }
+
+    fn check_protocol(&self, stated: Option<(String, String)>) -> Result<(), Rejection> {
+        let Group { protocol_type, protocol, .. } = &self.head;
+        let fits = stated.is_none_or(|(kind, name)| (&kind, &name) == (protocol_type, protocol));
+        if fits { Ok(()) } else { Err(Rejection::InconsistentProtocol) }
     }
 
     fn sync(
@@ -427,6 +437,7 @@ impl Coordinator {
             generation: self.head.generation,
             protocol: self.head.protocol.clone(),
             leader: self.head.leader.clone(),
+            skips_assignment: false,
             members: members.collect(),
             member_id,
         }

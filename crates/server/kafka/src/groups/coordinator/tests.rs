@@ -82,7 +82,7 @@ impl Rig {
         let ids = self.stored.members.iter().map(|member| member.member_id.clone());
         let assignments = ids.map(|id| (id.clone(), Bytes::from(id))).collect();
         let generation = self.stored.generation;
-        self.send(Input::Sync { identity: who(id), generation, assignments })
+        self.send(Input::Sync { identity: who(id), generation, protocol: None, assignments })
     }
 
     /// A stable group in generation 1, and the ids of its members; the first one leads.
@@ -240,6 +240,18 @@ fn a_restarted_static_member_keeps_its_assignment_and_fences_its_predecessor() {
         rig.ask(Input::Leave(vec![instance("b", "").identity])),
         GroupResponse::Left(vec![None])
     );
+}
+
+#[test]
+fn a_restarted_leader_that_can_skip_the_assignment_still_watches_all_members() {
+    let (mut rig, _) = Rig::stable([instance("a", ""), instance("b", "")]);
+    for (name, leads, members) in [("a", true, 2), ("b", false, 0)] {
+        let ticket =
+            rig.send(Input::Join(Join { can_skip_assignment: true, ..instance(name, "") }));
+        let joined = rig.joined(ticket);
+        assert_eq!((joined.generation, joined.members.len()), (1, members));
+        assert_eq!((joined.skips_assignment, joined.leader == joined.member_id), (leads, leads));
+    }
 }
 
 #[test]

@@ -82,6 +82,8 @@ impl Walk {
         let retention = kv::Retention { limit: Some(kv::retention::Limit::Revisions(50)) };
         self.twice(op!(kv::SetRetentionRequest { retention: retention }));
         self.twice(op!(kv::SetWriteLimitsRequest { keys: 5_000_u64 }));
+        let settings = [("num.partitions".to_owned(), "1".to_owned())];
+        self.twice(op!(event::SetTopicDefaultsRequest { settings: settings }));
         self.twice(op!(kv::CompactRequest { revision: 2_u64 }));
         self.twice(op!(kv::SkipRevisionsRequest { revision: 1_000_u64 }));
     }
@@ -141,7 +143,10 @@ impl Walk {
         let offset = kafka::Offset { topic: "t".into(), ..Default::default() };
         self.h.ok(op!(kafka::CommitOffsetsRequest { group: "k", offsets: [offset] }));
         self.twice(op!(kafka::DeleteRecordsRequest { topic: "t" }));
+        let at = kafka::TopicPartition { topic: "t".into(), partition: 0 };
+        self.twice(op!(kafka::DeleteOffsetsRequest { group: "k", partitions: [at] }));
         self.twice(op!(kafka::DeleteGroupRequest { name: "k" }));
+        self.twice(op!(kafka::CreatePartitionsRequest { name: "t", partitions: 2_u32 }));
         self.twice(op!(kafka::DeleteTopicRequest { name: "t" }));
     }
 

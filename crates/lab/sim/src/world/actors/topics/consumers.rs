@@ -215,7 +215,9 @@ impl Member {
                 protocols: vec![("range".to_owned(), Bytes::new())],
                 ..Join::default()
             }),
-            Stage::Syncing(all) => Input::Sync { identity, generation, assignments: all.clone() },
+            Stage::Syncing(all) => {
+                Input::Sync { identity, generation, protocol: None, assignments: all.clone() }
+            }
             Stage::Consuming => {
                 let commit = CommitOffsetsRequest {
                     group: KAFKA_GROUPS[0].to_owned(),

@@ -99,7 +99,8 @@ impl Outbox {
     pub(super) fn offsets(&mut self) -> Vec<Offset> {
         let offset = |_| {
             let ((topic, partition), number) = (self.partition(), self.number());
-            Offset { topic, partition, offset: number.cast_signed(), metadata: number.to_string() }
+            let (offset, metadata) = (number.cast_signed(), number.to_string());
+            Offset { topic, partition, offset, metadata, leader_epoch: None }
         };
         (0..2).map(offset).collect()
     }

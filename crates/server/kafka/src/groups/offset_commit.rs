@@ -1,0 +1,135 @@
+//! OffsetCommit. Any node answers it, and the state machine fences it.
+
+use core::mem::take;
+
+use super::topics::{Topic, full_names};
+use crate::{
+    codec::{Decoded, Reader, Writer},
+    context::Context,
+    errors::Code,
+};
+use quorate_api::kafka::NAMES_MAX;
+use quorate_proto::{
+    command::v1::{Reason, command::Op, outcome},
+    kafka::v1::{CommitOffsetsRequest, Offset},
+};
+
+/// The longest metadata of an offset, in bytes: Kafka's default for `offset.metadata.max.bytes`.
+const METADATA_BYTES_MAX: usize = 4 << 10;
+
+pub(crate) struct Commit<'a> {
+    group: &'a str,
+    generation: i32,
+    member_id: &'a str,
+    instance_id: Option<&'a str>,
+    topics: Vec<(Topic<'a>, Vec<Offset>)>,
+}
+
+pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commit<'a>> {
+    let (group, generation, member_id) = (request.string()?, request.i32()?, request.string()?);
+    let instance_id = if version >= 7 { request.nullable_string()? } else { None };
+    let _retention_time = request.take(if version <= 4 { 8 } else { 0 })?;
+    let offset = |request: &mut Reader<'a>| {
+        let (partition, offset) = (request.i32()?.cast_unsigned(), request.i64()?);
+        let leader_epoch = if version >= 6 { request.i32()?.try_into().ok() } else { None };
+        let metadata = request.nullable_string()?.unwrap_or_default().to_owned();
+        request.tags()?;
+        Ok(Offset { topic: String::new(), partition, offset, metadata, leader_epoch })
+    };
+    let topics = request.array(|request| {
+        let topic = (Topic::decode(version, request)?, request.array(offset)?);
+        request.tags().map(|()| topic)
+    })?;
+    Ok(Commit { group, generation, member_id, instance_id, topics })
+}
+
+/// Stores the offsets in one command, and returns the code of each.
+async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<Code>, Code> {
+    let (api, refused) = (&context.api, |refusal| Code::of_group(&refusal));
+    let (group, call) = (context.group(commit.group)?, context.call().map_err(refused)?);
+    api.kafka().admit_member(&group, &call).await.map_err(refused)?;
+    if commit.topics.iter().map(|(_, offsets)| offsets.len()).sum::<usize>() > NAMES_MAX {
+        return Err(Code::INVALID_COMMIT_OFFSET_SIZE);
+    }
+    let names =
+        full_names(context, commit.topics.iter().map(|(topic, _)| *topic).collect()).await?;
+    let mut request = CommitOffsetsRequest {
+        group: group.clone(),
+        generation: commit.generation.try_into().ok(),
+        member_id: commit.member_id.to_owned(),
+        ..CommitOffsetsRequest::default()
+    };
+    // Older nodes would refuse an epoch. Without one, a consumer only skips a check.
+    let stores_epochs = api.kafka().has_level_2();
+    // For each offset of the command, the index of its code.
+    let (mut codes, mut indexes) = (Vec::new(), Vec::new());
+    for (name, (_, offsets)) in names.iter().zip(&mut commit.topics) {
+        for offset in offsets {
+            codes.push(match name {
+                Err(code) => *code,
+                Ok(_) if offset.metadata.len() > METADATA_BYTES_MAX => {
+                    Code::OFFSET_METADATA_TOO_LARGE
+                }
+                Ok(name) => {
+                    let (topic, metadata) = (name.clone(), take(&mut offset.metadata));
+                    let leader_epoch = offset.leader_epoch.filter(|_| stores_epochs);
+                    request.offsets.push(Offset { topic, metadata, leader_epoch, ..*offset });
+                    indexes.push(codes.len());
+                    Code::NONE
+                }
+            });
+        }
+    }
+    let refusal = match api.execute_retried(Op::CommitOffsets(request), call.clone()).await {
+        Ok(outcome::Result::CommitOffsets(stored)) => {
+            for &index in stored.unknown.iter().filter_map(|&index| indexes.get(index as usize)) {
+                codes[index] = Code::UNKNOWN_TOPIC_OR_PARTITION;
+            }
+            return Ok(codes);
+        }
+        Ok(_) => return Err(Code::REQUEST_TIMED_OUT),
+        Err(refusal) => refusal,
+    };
+    Err(match (refusal.reason(), commit.instance_id) {
+        (Reason::PermissionDenied, _) => Code::TOPIC_AUTHORIZATION_FAILED,
+        (Reason::TooLarge, _) => {
+            // The response has no field for the reason.
+            tracing::warn!(group, reason = refusal.message, "Kafka offsets not committed");
+            Code::INVALID_COMMIT_OFFSET_SIZE
+        }
+        // An unknown member would join again, and so fence its successor.
+        (Reason::UnknownMember, Some(instance)) => {
+            let (group, _) = api.kafka().group(&group, &call).await.map_err(refused)?.unzip();
+            let members = group.map(|group| group.members).unwrap_or_default();
+            let is_replaced =
+                members.iter().any(|member| member.instance_id.as_deref() == Some(instance));
+            if is_replaced { Code::FENCED_INSTANCE_ID } else { Code::UNKNOWN_MEMBER_ID }
+        }
+        _ => refused(refusal),
+    })
+}
+
+/// Handles OffsetCommit.
+pub(crate) async fn handle(
+    context: &Context,
+    request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let mut commit = decode(context.version, request)?;
+    let (stored, mut index) = (store(context, &mut commit).await, 0);
+    if context.version >= 3 {
+        response.throttle();
+    }
+    response.array(&commit.topics, |response, (topic, offsets)| {
+        topic.write(response);
+        response.array(offsets, |response, offset| {
+            response.i32(offset.partition.cast_signed());
+            response.code(stored.as_ref().map_or_else(|code| *code, |codes| codes[index]));
+            response.tags();
+            index += 1;
+        });
+        response.tags();
+    });
+    response.tags();
+    Ok(())
+}

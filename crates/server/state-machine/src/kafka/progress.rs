@@ -1,0 +1,225 @@
+//! What the native API shows of Kafka's clients: their topics, and their groups with members and lag.
+//!
+//! A viewer sees the groups that it may read, and of their partitions those that it may read. A page
+//! ends early once it has examined [`PARTITIONS_SHOWN`] partitions. No command depends on this file.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf as _, Bytes};
+
+use crate::{
+    core::{
+        Error, Names, RequiredAccess, View, catch_refusal, decode,
+        rows::page::{page_size, page_start},
+        text,
+    },
+    kafka::{
+        groups::{GroupRow, group_not_found},
+        offsets,
+        rows::{find_topic, group_key, load_stream, streams_of, topic_key},
+    },
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    event::v1::{ListTopicsRequest, ListTopicsResponse, TopicSummary},
+    group::v1::{
+        DescribeKafkaRequest, DescribeKafkaResponse, KafkaGroup, KafkaMember, KafkaPartition,
+        ListKafkaRequest, ListKafkaResponse,
+    },
+    is_legal_topic,
+    kafka::v1::{Group, Member, Topic},
+};
+use quorate_store::StoreError;
+use quorate_types::KeyRange;
+
+/// The most partitions that are examined for one group, and before a page ends.
+const PARTITIONS_SHOWN: usize = 10_000;
+/// The most topics that the summary of a group names.
+const TOPICS_NAMED: usize = 10;
+/// So many bytes of a row count like a partition.
+const BYTES_PER_PARTITION: usize = 256;
+
+/// For each topic and partition, the committed offset and the index of its member.
+type Partitions = BTreeMap<(String, u32), (Option<i64>, Option<u32>)>;
+
+impl View {
+    /// `event.v1.EventService/ListTopics`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn list_topics(
+        &self,
+        request: &ListTopicsRequest,
+    ) -> Result<ListTopicsResponse, StoreError> {
+        let (reader, range) = (self.reader().as_ref(), topic_key(&request.prefix).prefix());
+        let start = page_start(range.start, &topic_key(&request.page_token));
+        let (mut response, mut work, mut last) = (ListTopicsResponse::default(), 0, String::new());
+        // The viewer's names select the rows, so that neither the work nor a token depends on others.
+        for row in self.scan_visible(Kind::Stream, topic_key(""), KeyRange { start, ..range }) {
+            if response.topics.len() == page_size(request.page_size) || work >= PARTITIONS_SHOWN {
+                response.next_page_token = last;
+                break;
+            }
+            let (key, value) = row?;
+            work += value.len() / BYTES_PER_PARTITION;
+            last = text(&key[1..])?;
+            let all = Vec::from_iter(streams_of(&decode::<Topic>(value)?));
+            work += all.len();
+            let mut bytes = None;
+            for stream in all.iter().filter(|stream| self.may_read_stream(stream)) {
+                *bytes.get_or_insert(0) += load_stream(reader, stream)?.bytes();
+            }
+            response.topics.extend(bytes.map(|bytes| TopicSummary {
+                name: last.clone(),
+                partition_count: all.len() as u32,
+                first_stream: all.first().cloned().unwrap_or_default(),
+                last_stream: all.last().cloned().unwrap_or_default(),
+                bytes,
+            }));
+        }
+        Ok(response)
+    }
+
+    /// `group.v1.GroupService/ListKafka`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn list_kafka_groups(
+        &self,
+        request: &ListKafkaRequest,
+    ) -> Result<ListKafkaResponse, StoreError> {
+        let range = group_key(&request.prefix).prefix();
+        let start = page_start(range.start, &group_key(&request.page_token));
+        let (mut response, mut work) = (ListKafkaResponse::default(), 0);
+        for row in self.scan_visible(Kind::Group, group_key(""), KeyRange { start, ..range }) {
+            if response.groups.len() == page_size(request.page_size) || work >= PARTITIONS_SHOWN {
+                let last = response.groups.last().map(|group| group.name.clone());
+                response.next_page_token = last.unwrap_or_default();
+                break;
+            }
+            let (_, value) = row?;
+            work += value.len() / BYTES_PER_PARTITION;
+            response.groups.push(self.progress(&decode::<GroupRow>(value)?.group, &mut work)?.0);
+        }
+        Ok(response)
+    }
+
+    /// `group.v1.GroupService/DescribeKafka`.
+    ///
+    /// # Errors
+    /// If the store cannot be read, or the refusal if there is no such group.
+    pub fn describe_kafka_group(
+        &self,
+        request: &DescribeKafkaRequest,
+    ) -> Result<DescribeKafkaResponse, Error> {
+        let name = &request.group;
+        let (group, _) = self.kafka_group(name)?.ok_or_else(|| group_not_found(name))?;
+        let (summary, partitions) = self.progress(&group, &mut 0)?;
+        let member = |Member { member_id, instance_id, client_id, client_host, .. }| KafkaMember {
+            member_id,
+            instance_id: instance_id.unwrap_or_default(),
+            client_id,
+            client_host,
+        };
+        let members = group.members.into_iter().map(member).collect();
+        Ok(DescribeKafkaResponse { group: Some(summary), members, partitions })
+    }
+
+    /// The summary of a group, and its partitions. Adds those that it has examined to `work`.
+    fn progress(
+        &self,
+        group: &Group,
+        work: &mut usize,
+    ) -> Result<(KafkaGroup, Vec<KafkaPartition>), StoreError> {
+        let all = self.partitions_of(group, work)?;
+        let mut summary = KafkaGroup {
+            name: group.name.clone(),
+            protocol_type: group.protocol_type.clone(),
+            generation: group.generation,
+            member_count: group.members.len() as u32,
+            rebalancing: !group.members.is_empty() && !group.assigned,
+            truncated: all.len() > PARTITIONS_SHOWN,
+            ..KafkaGroup::default()
+        };
+        let mut partitions = Vec::new();
+        for ((topic, partition), (committed_offset, member_index)) in
+            all.into_iter().take(PARTITIONS_SHOWN)
+        {
+            // It may be hidden from the viewer, or deleted since it was assigned.
+            let Ok(found) = catch_refusal(self.partition(&topic, partition))? else { continue };
+            // A negative offset means that none is committed.
+            let next = committed_offset.and_then(|offset| u64::try_from(offset).ok());
+            let lag = next.map_or(0, |next| found.end.saturating_sub(next.max(found.start)));
+            summary.lag += lag;
+            if summary.topics.last() != Some(&topic) && summary.topics.len() < TOPICS_NAMED {
+                summary.topics.push(topic.clone());
+            }
+            partitions.push(KafkaPartition {
+                topic,
+                partition,
+                committed_offset,
+                end_offset: found.end,
+                lag,
+                member_index,
+            });
+        }
+        Ok((summary, partitions))
+    }
+
+    /// The partitions with an offset or a member. It stops soon after [`PARTITIONS_SHOWN`].
+    fn partitions_of(&self, group: &Group, work: &mut usize) -> Result<Partitions, StoreError> {
+        let (reader, mut all) = (self.reader().as_ref(), Partitions::new());
+        for topic in offsets::topics_of(reader, &group.name)? {
+            if all.len() > PARTITIONS_SHOWN {
+                break;
+            }
+            for offset in offsets::committed(reader, &group.name, &topic)? {
+                *work += 1 + offset.metadata.len() / BYTES_PER_PARTITION;
+                all.insert((offset.topic, offset.partition), (Some(offset.offset), None));
+            }
+        }
+        // Members name topics without their namespace, with which the group's name begins.
+        let namespace = group.name.find('/').map_or("", |end| &group.name[..=end]);
+        let consumers = group.members.iter().filter(|_| group.protocol_type == "consumer");
+        for (index, member) in (0..).zip(consumers) {
+            for (topic, partitions) in assigned(member.assignment.clone()).unwrap_or_default() {
+                *work += 1 + partitions.len();
+                let own = [namespace, &topic].concat();
+                let topic = if find_topic(reader, &own)?.is_some() { own } else { topic };
+                for partition in partitions {
+                    if all.len() > PARTITIONS_SHOWN {
+                        return Ok(all);
+                    }
+                    all.entry((topic.clone(), partition)).or_default().1 = Some(index);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    fn may_read_stream(&self, stream: &str) -> bool {
+        let wanted = RequiredAccess::new(Access::Read, Kind::Stream, Names::exact(stream));
+        self.viewer().is_none_or(|rights| !rights.is_restricted() || rights.allows(&wanted))
+    }
+}
+
+/// The topics and partitions in a consumer's assignment; `None` if it has another format. All
+/// versions of Kafka's `ConsumerProtocolAssignment` begin with them. Topics without partitions
+/// are omitted, and so are more topics than can be shown.
+fn assigned(mut bytes: Bytes) -> Option<Vec<(String, Vec<u32>)>> {
+    let (_version, count) = (bytes.try_get_i16().ok()?, bytes.try_get_i32().ok()?);
+    let mut topics = Vec::new();
+    for _ in 0..count {
+        let length = usize::from(bytes.try_get_u16().ok()?);
+        let name = str::from_utf8(bytes.get(..length)?).ok().filter(|name| is_legal_topic(name));
+        let name = name?.to_owned();
+        bytes.advance(length);
+        let count = bytes.try_get_i32().ok()?;
+        let partitions: Vec<u32> =
+            (0..count).map(|_| bytes.try_get_u32().ok()).collect::<Option<_>>()?;
+        if !partitions.is_empty() && topics.len() <= PARTITIONS_SHOWN {
+            topics.push((name, partitions));
+        }
+    }
+    Some(topics)
+}
