@@ -12,6 +12,8 @@ fn exported() -> BTreeSet<(String, String)> {
     let metrics = Metrics::new();
     let named = Named::default();
     named.add_group("a group", Default::default());
+    named.add_kafka_group("a group", 0, 0);
+    named.add_kafka_truncation(false);
     named.add_shard_set("a set", 0, 0, 0);
     named.add_apply_failure(0, "");
     named.add_quota("shop", "keys", Some(0), 1);

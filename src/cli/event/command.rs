@@ -11,19 +11,21 @@ use crate::cli::{
     event::{
         append::{self, AppendArgs, append},
         consume::{ConsumeArgs, consume},
+        defaults::{self, DefaultsArgs},
         erase::{self, EraseArgs, ErasureArgs, RedactArgs},
         export::{self, ExportArgs},
         filter::FilterArgs,
         group::GroupsCommand,
         import::{self, ImportArgs},
+        kafka::{Listing, show_both},
         retention::{self, DeleteArgs, LimitsArgs, TrimArgs, table},
         start::{Start, parse_from, parse_read_from},
     },
     output::{Markers, Shown, fields, id, lines, plain::subscription_lines, time},
 };
 use quorate_proto::event::v1::{
-    DescribeStreamRequest, ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent,
-    SubscribeRequest,
+    DescribeStreamRequest, ListStreamsRequest, ListStreamsResponse, ListTopicsRequest, ReadRequest,
+    RecordedEvent, SubscribeRequest,
 };
 
 /// `quorate events`.
@@ -42,7 +44,7 @@ pub enum EventsCommand {
         after_help = "Examples:\n  quorate events subscribe orders --from start\n  quorate events subscribe --prefix user- --deletions"
     )]
     Subscribe(SubscribeArgs),
-    /// List the streams
+    /// List the streams, and the topics that Kafka's clients have created
     #[command(after_help = "Example:\n  quorate events list --prefix order-")]
     #[command(name = "list", alias = "streams")]
     Streams {
@@ -51,6 +53,9 @@ pub enum EventsCommand {
         /// List the deleted streams instead, whose names are kept until they are erased
         #[arg(long)]
         deleted: bool,
+        /// List only Kafka's topics
+        #[arg(long, conflicts_with = "deleted")]
+        topics: bool,
         /// Read the local state of the node that answers, which may be stale
         #[arg(long)]
         stale: bool,
@@ -69,6 +74,9 @@ pub enum EventsCommand {
         after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits prices --compact --compaction-lag 1h\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it."
     )]
     Limits(LimitsArgs),
+    /// Show or set the cluster's settings for Kafka's topics: automatic creation, partitions, retention
+    #[command(after_help = defaults::HELP)]
+    TopicDefaults(DefaultsArgs),
     /// Delete the oldest events of a stream
     #[command(
         after_help = "Examples:\n  quorate events trim orders --before 1000\n  quorate events trim orders --before-position 250000\n\nThe event at the given version or position is the first one that is kept. Reading earlier events\nthen fails."
@@ -174,7 +182,12 @@ impl EventsCommand {
             Self::Append(args) => append(context, args).await,
             Self::Read(args) => read(context, args).await,
             Self::Subscribe(args) => subscribe(context, args).await,
-            Self::Streams { prefix, deleted, stale } => {
+            Self::Streams { prefix, topics: true, stale, .. } => {
+                let request =
+                    ListTopicsRequest { prefix: prefix.text(), stale, ..Default::default() };
+                context.show.answer(&context.client.all_pages(request).await?, Listing::table)
+            }
+            Self::Streams { prefix, deleted, stale, .. } => {
                 let request = ListStreamsRequest {
                     prefix: prefix.text(),
                     deleted,
@@ -189,6 +202,7 @@ impl EventsCommand {
             Self::Export(args) => export::export(context, args).await,
             Self::Import(args) => import::import(context, args).await,
             Self::Limits(args) => retention::limits(context, args).await,
+            Self::TopicDefaults(args) => defaults::topic_defaults(context, args).await,
             Self::Trim(args) => retention::trim(context, args).await,
             Self::Delete(args) => retention::delete(context, args).await,
             Self::Redact(args) => erase::redact(context, args).await,
@@ -263,9 +277,15 @@ fn lines(events: &[RecordedEvent]) -> Shown {
 }
 
 async fn streams(context: &Context, request: ListStreamsRequest) -> Result<(), Error> {
+    let ListStreamsRequest { prefix, deleted, stale, .. } = request.clone();
     // The removals serve projections, and are no part of this command's output.
     let all = ListStreamsResponse { removals: None, ..context.client.all_pages(request).await? };
-    context.show.answer(&all, |all| table(&all.streams).into())
+    let people = |all: &ListStreamsResponse| table(&all.streams).into();
+    if deleted {
+        return context.show.answer(&all, people);
+    }
+    let topics = ListTopicsRequest { prefix, stale, ..Default::default() };
+    show_both(context, (&all, people), topics).await
 }
 
 async fn describe(context: &Context, stream: String, stale: bool) -> Result<(), Error> {

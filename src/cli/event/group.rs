@@ -1,6 +1,7 @@
 //! `quorate events groups`: consumer groups.
 
 use clap::{Args, Subcommand, ValueEnum};
+use tonic::Code;
 
 use crate::cli::{
     Error,
@@ -8,14 +9,16 @@ use crate::cli::{
     context::Context,
     event::{
         FilterArgs,
+        kafka::{Listing, show_both, show_group},
         start::{Start, parse_from},
     },
     output::{Shown, Table, duration, fields, plain::delivery_lines, printable, say, time},
 };
 use quorate_proto::group::v1::{
-    Consumer, CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest,
-    ListParkedResponse, ListRequest, ParkedAction, Progress, SeekRequest, SettleParkedRequest,
-    SettleParkedResponse, Strategy, UpdateRequest,
+    Consumer, CreateRequest, DeleteRequest, DescribeKafkaRequest, DescribeRequest, Group,
+    ListKafkaRequest, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse,
+    ParkedAction, Progress, SeekRequest, SettleParkedRequest, SettleParkedResponse, Strategy,
+    UpdateRequest,
 };
 use quorate_proto::{
     command::v1::Reason,
@@ -28,12 +31,24 @@ const SETTLED_MAX: usize = 1_000;
 /// `quorate events groups`.
 #[derive(Debug, Subcommand)]
 pub enum GroupsCommand {
-    /// List the groups with their progress
+    /// List the groups with their progress, also those of Kafka's clients
     #[command(after_help = "Example:\n  quorate events groups list")]
-    List(Prefix),
+    List {
+        #[command(flatten)]
+        prefix: Prefix,
+        /// List only the groups of Kafka's clients
+        #[arg(long)]
+        kafka: bool,
+    },
     /// Show the settings, the progress and the consumers of a group
     #[command(after_help = "Example:\n  quorate events groups describe billing")]
-    Describe(NameArgs),
+    Describe {
+        /// The group's name
+        group: String,
+        /// Show the group of Kafka's clients, even if a native one has the same name
+        #[arg(long)]
+        kafka: bool,
+    },
     /// Create a group; one that exists with the same settings keeps its position
     #[command(
         after_help = "Examples:\n  quorate events groups create billing --type Created\n  quorate events groups create mail --strategy ordered-by-stream --from end"
@@ -155,8 +170,8 @@ pub(crate) enum How {
 impl GroupsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
-            Self::List(prefix) => list(context, prefix.text()).await,
-            Self::Describe(args) => describe(context, args).await,
+            Self::List { prefix, kafka } => list(context, prefix.text(), kafka).await,
+            Self::Describe { group, kafka } => describe(context, group, kafka).await,
             Self::Update(args) => update(context, args).await,
             Self::Seek(args) => seek(context, args).await,
             Self::Create(args) => create(context, args).await,
@@ -175,10 +190,14 @@ impl GroupsCommand {
     }
 }
 
-async fn list(context: &Context, prefix: String) -> Result<(), Error> {
+async fn list(context: &Context, prefix: String, only_kafka: bool) -> Result<(), Error> {
+    let kafka = ListKafkaRequest { prefix: prefix.clone(), ..Default::default() };
+    if only_kafka {
+        return context.show.answer(&context.client.all_pages(kafka).await?, Listing::table);
+    }
     let all = context.client.all_pages(ListRequest { prefix, ..Default::default() }).await?;
     all.groups.iter().for_each(warn);
-    context.show.answer(&all, |all| {
+    let people = |all: &ListResponse| {
         let mut table = Table::new(&[
             "GROUP", "STREAM", "STRATEGY", "THROUGH", "LAST", "LAG", "OPEN", "PARKED", "MISSED",
         ]);
@@ -202,7 +221,8 @@ async fn list(context: &Context, prefix: String) -> Result<(), Error> {
             ]);
         }
         table.into()
-    })
+    };
+    show_both(context, (&all, people), kafka).await
 }
 
 /// Reports what the numbers of a group do not show.
@@ -260,8 +280,23 @@ async fn is_missing(context: &Context, stream: &str) -> bool {
     }
 }
 
-async fn describe(context: &Context, NameArgs { group }: NameArgs) -> Result<(), Error> {
-    let answer = context.client.groups().describe(DescribeRequest { group, stale: false }).await?;
+async fn describe(context: &Context, group: String, only_kafka: bool) -> Result<(), Error> {
+    let groups = context.client.groups();
+    let kafka = DescribeKafkaRequest { group: group.clone(), stale: false };
+    if only_kafka {
+        return show_group(context, &groups.describe_kafka(kafka).await?);
+    }
+    let answer = match groups.describe(DescribeRequest { group, stale: false }).await {
+        Err(missing) if missing.reason() == Some(Reason::GroupNotFound) => {
+            return match groups.describe_kafka(kafka).await {
+                Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented) => {
+                    Err(missing.into())
+                }
+                described => show_group(context, &described?),
+            };
+        }
+        described => described?,
+    };
     answer.progress.iter().for_each(warn);
     context.show.answer(&answer, |answer| {
         let progress = answer.progress.clone().unwrap_or_default();

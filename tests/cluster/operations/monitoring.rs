@@ -7,6 +7,7 @@ use std::{
     net::SocketAddr,
     path::Path,
     process::Stdio,
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,9 +15,12 @@ use quorate::{pb::lock::v1::AcquireRequest, testing::Cluster};
 use quorate_harness::http::Request;
 use serde_json::Value;
 use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
     process::{Child, Command},
     time::timeout,
 };
+use tokio_rustls::TlsConnector;
 
 use crate::{CALM, LIMIT, PROGRAM, eventually, proto, skip::installed};
 
@@ -71,7 +75,7 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
     }
     let dir = tempfile::tempdir().unwrap();
     let mut cluster =
-        Cluster::builder(3).program(PROGRAM).tls().auth().settings(CALM).start().await;
+        Cluster::builder(3).program(PROGRAM).kafka().tls().auth().settings(CALM).start().await;
     let (_runner, runner_address) = saga_runner(&cluster, dir.path()).await;
     let prometheus = Prometheus::start(&cluster, &runner_address, dir.path()).await;
 
@@ -81,6 +85,7 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
     let request = AcquireRequest { name: "held".to_owned(), ttl, wait, ..Default::default() };
     client.locks().acquire(request.clone()).await.expect("granted");
     client.locks().acquire(request).await.expect_err("a failed request for the dashboard");
+    create_kafka_group(&cluster).await;
     run_the_runbook(&cluster, dir.path()).await;
 
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
@@ -136,6 +141,37 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
         let all = prometheus.values(&format!("ALERTS{{alertname!=\"{SLOW_DISK}\"}}"));
         let down = prometheus.values("ALERTS{alertname=\"QuorateClusterDown\"}");
         (all.len() == 1 && down.len() == 1).then_some(())
+    })
+    .await;
+}
+
+/// Joins the Kafka group `g` at each node, until one coordinates it.
+async fn create_kafka_group(cluster: &Cluster) {
+    let ca = fs::read(cluster.ca_file()).expect("it was written");
+    let mut config = (*quorate_net::client_config(&ca, None).expect("it is a CA")).clone();
+    config.alpn_protocols.clear();
+    let connector = TlsConnector::from(Arc::new(config));
+    let token = fs::read_to_string(cluster.token_file()).expect("it was written");
+    let login = format!("\0admin\0{}", token.trim());
+    let login = [&(login.len() as u32).to_be_bytes()[..], login.as_bytes()].concat();
+    let join = b"\0\x01g\0\0\xea\x60\0\0\0\x08consumer\0\0\0\x01\0\x05range\0\0\0\0";
+    let mut nodes = cluster.ids().into_iter().cycle();
+    eventually("a Kafka group", async || {
+        let address = cluster.kafka_address(nodes.next()?);
+        let tcp = TcpStream::connect(address).await.ok()?;
+        let mut tls = connector.connect(address.ip().into(), tcp).await.ok()?;
+        // SaslHandshake, SaslAuthenticate and JoinGroup; each response begins with its error.
+        for (key, version, body) in [(17, 1, &b"\0\x05PLAIN"[..]), (36, 0, &login), (11, 0, join)] {
+            let frame = [&[0, key, 0, version, 0, 0, 0, 0, 0, 0][..], body].concat();
+            tls.write_all(&[&(frame.len() as u32).to_be_bytes()[..], &frame].concat())
+                .await
+                .ok()?;
+            tls.flush().await.ok()?;
+            let mut response = vec![0; tls.read_u32().await.ok()? as usize];
+            tls.read_exact(&mut response).await.ok()?;
+            (response[4..6] == [0, 0]).then_some(())?;
+        }
+        Some(())
     })
     .await;
 }

@@ -18,12 +18,14 @@ use quorate_proto::{
     event::v1::{
         AppendRequest, AppendResponse, DeleteStreamRequest, DeleteStreamResponse,
         DescribeErasureRequest, DescribeErasureResponse, DescribeStreamRequest,
-        DescribeStreamResponse, EraseStreamRequest, EraseStreamResponse, ListPrefixLimitsRequest,
-        ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse, ReadRequest,
-        ReadResponse, RecordedEvent, RedactEventRequest, RedactEventResponse,
+        DescribeStreamResponse, EraseStreamRequest, EraseStreamResponse, GetTopicDefaultsRequest,
+        GetTopicDefaultsResponse, ListPrefixLimitsRequest, ListPrefixLimitsResponse,
+        ListStreamsRequest, ListStreamsResponse, ListTopicsRequest, ListTopicsResponse,
+        ReadRequest, ReadResponse, RecordedEvent, RedactEventRequest, RedactEventResponse,
         SetPrefixLimitsRequest, SetPrefixLimitsResponse, SetStreamLimitsRequest,
-        SetStreamLimitsResponse, SubscribeRequest, SubscribeResponse, TrimStreamRequest,
-        TrimStreamResponse, event_service_client::EventServiceClient,
+        SetStreamLimitsResponse, SetTopicDefaultsRequest, SetTopicDefaultsResponse,
+        SubscribeRequest, SubscribeResponse, TrimStreamRequest, TrimStreamResponse,
+        event_service_client::EventServiceClient,
     },
 };
 
@@ -126,6 +128,19 @@ impl Events {
         self.client.call(request).await
     }
 
+    /// Lists one page of the topics that Kafka's clients have created.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Events::list_streams`].
+    pub async fn list_topics(
+        &self,
+        request: ListTopicsRequest,
+    ) -> Result<ListTopicsResponse, Error> {
+        self.client.call(request).await
+    }
+
     /// Describes a stream and its limits, even if it was deleted.
     ///
     /// Cancel-safe.
@@ -179,6 +194,30 @@ impl Events {
         request: ListPrefixLimitsRequest,
     ) -> Result<ListPrefixLimitsResponse, Error> {
         self.client.call(request).await
+    }
+
+    /// Changes the cluster's settings for the topics of Kafka's protocol, and returns all of them.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT for an unknown name or a wrong value; DEADLINE_EXCEEDED with an unknown outcome;
+    /// UNAVAILABLE if nothing was proposed.
+    pub async fn set_topic_defaults(
+        &self,
+        request: SetTopicDefaultsRequest,
+    ) -> Result<SetTopicDefaultsResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Returns the cluster's settings for the topics of Kafka's protocol.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn topic_defaults(&self) -> Result<GetTopicDefaultsResponse, Error> {
+        self.client.call(GetTopicDefaultsRequest::default()).await
     }
 
     /// Deletes a stream's events before a given version or position.

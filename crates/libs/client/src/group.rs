@@ -11,10 +11,11 @@ use crate::{Client, Error};
 use interrupted::Interrupted;
 use quorate_proto::group::v1::{
     Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery,
-    DescribeRequest, DescribeResponse, ExtendRequest, ExtendResponse, Extension, FetchRequest,
-    FetchResponse, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, SeekRequest,
-    SeekResponse, SettleParkedRequest, SettleParkedResponse, SettleRequest, SettleResponse,
-    Settlement, UpdateRequest, UpdateResponse,
+    DescribeKafkaRequest, DescribeKafkaResponse, DescribeRequest, DescribeResponse, ExtendRequest,
+    ExtendResponse, Extension, FetchRequest, FetchResponse, ListKafkaRequest, ListKafkaResponse,
+    ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, SeekRequest, SeekResponse,
+    SettleParkedRequest, SettleParkedResponse, SettleRequest, SettleResponse, Settlement,
+    UpdateRequest, UpdateResponse,
 };
 use quorate_types::Duration;
 
@@ -130,6 +131,29 @@ impl Groups {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Lists one page of the groups of Kafka's clients, with their lag.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Groups::list`].
+    pub async fn list_kafka(&self, request: ListKafkaRequest) -> Result<ListKafkaResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Describes a group of Kafka's clients, with its members and offsets.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such group; otherwise as [`Groups::list`].
+    pub async fn describe_kafka(
+        &self,
+        request: DescribeKafkaRequest,
+    ) -> Result<DescribeKafkaResponse, Error> {
         self.client.call(request).await
     }
 

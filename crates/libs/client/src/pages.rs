@@ -41,6 +41,8 @@ paged! {
     pb::discovery::v1::ListMaintenanceRequest => entries;
     pb::discovery::v1::ResolveRequest => instances;
     pb::event::v1::ListStreamsRequest => streams, last_position;
+    pb::event::v1::ListTopicsRequest => topics;
+    pb::group::v1::ListKafkaRequest => groups;
     pb::group::v1::ListRequest => groups;
     pb::lock::v1::ListRequest => locks, revision;
     pb::session::v1::ListRequest => sessions, revision;

@@ -506,6 +506,7 @@ fn directory(config: &ValidConfig, data: &DataDir, addresses: Addresses) -> Dire
 
 fn registration(handle: &Handle, addresses: Addresses, config: &ValidConfig) -> Registration {
     let directory = handle.directory();
+    directory.listeners.get_or_init(|| listeners::published(config, addresses));
     let metadata = [
         ("peer_address", directory.peer_address.clone()),
         ("admin_address", addresses.admin.to_string()),

@@ -3,12 +3,13 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use crate::{Error, admin, discovery};
+use crate::{Addresses, Error, ValidConfig, admin, discovery, join::advertised};
 use quorate_api::Api;
 use quorate_health::Health;
 use quorate_metrics::Metrics;
 use quorate_net::{ConnectionLimits, ConnectionMemory, ListenOptions, Pool, Tls};
 use quorate_peer::{PeerRoutes, PeerTransport};
+use quorate_proto::cluster::v1::Listener;
 use quorate_runtime::tcp::TcpListener;
 
 /// The service on the peer listener.
@@ -20,6 +21,24 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr
     let listener = TcpListener::bind(address).await.map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;
     Ok((listener, bound))
+}
+
+/// The listeners besides those for clients and peers, each with the address at which it is reached.
+pub(crate) fn published(config: &ValidConfig, bound: Addresses) -> Vec<Listener> {
+    let (client, _) = advertised(config, bound);
+    let host = client.rsplit_once(':').map_or(&*client, |(host, _)| host);
+    let reachable = |address: SocketAddr| match address.ip().is_unspecified() {
+        true => format!("{host}:{}", address.port()),
+        false => address.to_string(),
+    };
+    let adapters = config.adapters.iter().zip(bound.adapters());
+    let adapters = adapters.map(|(settings, (adapter, address))| {
+        let advertised = settings.address(address.port());
+        (adapter.info().name, advertised.unwrap_or_else(|| reachable(address)))
+    });
+    let dns = bound.dns.map(|address| ("dns", reachable(address)));
+    let all = [("admin", reachable(bound.admin))].into_iter().chain(adapters).chain(dns);
+    all.map(|(name, address)| Listener { name: name.to_owned(), address }).collect()
 }
 
 /// The options of the listeners for clients, peers, administration and DNS, with the certificates of

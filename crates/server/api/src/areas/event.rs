@@ -17,7 +17,8 @@ use quorate_proto::{
     event::v1::{
         AppendRequest, DescribeStreamRequest, DescribeStreamResponse, Event,
         ListPrefixLimitsRequest, ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse,
-        ReadRequest, ReadResponse, SubscribeRequest, SubscribeResponse,
+        ListTopicsRequest, ListTopicsResponse, ReadRequest, ReadResponse, SubscribeRequest,
+        SubscribeResponse,
     },
     refusal,
 };
@@ -234,6 +235,18 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
 impl Read for ListStreamsRequest {
     fn run(&self, view: &View) -> Result<ListStreamsResponse, Refusal> {
         view.streams(self).map_err(to_refusal)
+    }
+}
+
+impl Read for ListTopicsRequest {
+    fn run(&self, view: &View) -> Result<ListTopicsResponse, Refusal> {
+        view.list_topics(self).map_err(to_refusal)
+    }
+}
+
+impl Read for quorate_proto::event::v1::GetTopicDefaultsRequest {
+    fn run(&self, view: &View) -> Result<Self::Response, Refusal> {
+        view.topic_defaults().map_err(to_refusal)
     }
 }
 

@@ -9,8 +9,9 @@ use crate::{call::Call, fetch_locks::FetchProgress, node::Api, read::Read};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, Refusal, command::Op, outcome},
     group::v1::{
-        Delivery, DescribeRequest, DescribeResponse, FetchRequest, FetchResponse,
-        ListParkedRequest, ListParkedResponse, ListRequest, ListResponse,
+        Delivery, DescribeKafkaRequest, DescribeKafkaResponse, DescribeRequest, DescribeResponse,
+        FetchRequest, FetchResponse, ListKafkaRequest, ListKafkaResponse, ListParkedRequest,
+        ListParkedResponse, ListRequest, ListResponse,
     },
     refusal,
 };
@@ -142,5 +143,17 @@ impl Read for DescribeRequest {
 impl Read for ListParkedRequest {
     fn run(&self, view: &View) -> Result<ListParkedResponse, Refusal> {
         view.parked(self).map_err(to_refusal)
+    }
+}
+
+impl Read for ListKafkaRequest {
+    fn run(&self, view: &View) -> Result<ListKafkaResponse, Refusal> {
+        view.list_kafka_groups(self).map_err(to_refusal)
+    }
+}
+
+impl Read for DescribeKafkaRequest {
+    fn run(&self, view: &View) -> Result<DescribeKafkaResponse, Refusal> {
+        view.describe_kafka_group(self).map_err(to_refusal)
     }
 }

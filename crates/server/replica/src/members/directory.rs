@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::members::founding::names;
 use quorate_proto::{
-    cluster::v1::{FailingLink, MemberState},
+    cluster::v1::{FailingLink, Listener, MemberState},
     command::v1::RegisterMember,
     raft::v1::{CheckFounderRequest, CheckFounderResponse, Identity},
 };
@@ -56,6 +56,8 @@ pub struct Directory {
     pub client_address: String,
     /// This node's address for peers.
     pub peer_address: String,
+    /// This node's other listeners, for its status.
+    pub listeners: OnceLock<Vec<Listener>>,
     cluster_id: ArcSwap<Option<ClusterId>>,
     restored_from: OnceLock<String>,
     /// The founding members.
@@ -92,6 +94,7 @@ impl Directory {
             client_address,
             peer_address,
             cluster_id: ArcSwap::from_pointee(cluster_id),
+            listeners: OnceLock::new(),
             restored_from: OnceLock::new(),
             voters: OnceLock::new(),
             peers: ArcSwap::from_pointee(peers),

@@ -1,0 +1,169 @@
+//! Kafka's topics and groups in `quorate events list` and `quorate events groups`.
+//!
+//! They follow the native ones: in a table of their own, or in a further field of the JSON. A cluster
+//! without any prints what it always did.
+
+use prost::Name;
+use quorate_client::Paged;
+use serde_json::Value;
+
+use crate::cli::{
+    Error, OutputFormat,
+    context::Context,
+    output::{Shown, Table, fields, json, optional, plain, printable, say},
+};
+use quorate_proto::{
+    event::v1::ListTopicsResponse,
+    group::v1::{DescribeKafkaResponse, KafkaGroup, KafkaPartition, ListKafkaResponse},
+};
+
+/// A list of Kafka's objects.
+pub(super) trait Listing: Name + Default {
+    /// The field with its items, and the name of that field beside a native list.
+    const FIELDS: [&'static str; 2];
+    /// The flag that prints only this list.
+    const FLAG: &'static str;
+
+    fn is_empty(&self) -> bool;
+
+    fn table(&self) -> Shown;
+}
+
+impl Listing for ListTopicsResponse {
+    const FIELDS: [&'static str; 2] = ["topics", "topics"];
+    const FLAG: &'static str = "--topics";
+
+    fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+
+    fn table(&self) -> Shown {
+        let mut table = Table::new(&["KAFKA TOPIC", "PARTITIONS", "STREAMS", "BYTES"]);
+        for topic in &self.topics {
+            let streams = match topic.partition_count {
+                1 => topic.first_stream.clone(),
+                _ => format!("{} to {}", topic.first_stream, topic.last_stream),
+            };
+            let (name, count) = (printable(&topic.name), topic.partition_count);
+            table.row([name.into(), count.into(), printable(&streams).into(), topic.bytes.into()]);
+        }
+        table.into()
+    }
+}
+
+impl Listing for ListKafkaResponse {
+    const FIELDS: [&'static str; 2] = ["groups", "kafkaGroups"];
+    const FLAG: &'static str = "--kafka";
+
+    fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    fn table(&self) -> Shown {
+        let mut table = Table::new(&["KAFKA GROUP", "STATE", "MEMBERS", "LAG", "TOPICS"]);
+        for group in &self.groups {
+            warn(group);
+            table.row([
+                printable(&group.name).into(),
+                state(group).into(),
+                group.member_count.into(),
+                group.lag.into(),
+                optional(&group.topics.join(",")).into(),
+            ]);
+        }
+        table.into()
+    }
+}
+
+const fn state(group: &KafkaGroup) -> &'static str {
+    match group.member_count {
+        0 => "empty",
+        _ if group.rebalancing => "rebalancing",
+        _ => "stable",
+    }
+}
+
+fn warn(group: &KafkaGroup) {
+    if group.truncated {
+        let name = printable(&group.name);
+        say(&format!("{name} has more partitions than are shown: its lag may be higher"));
+    }
+}
+
+/// Prints a native list, and after it the list that `request` returns.
+pub(super) async fn show_both<M: Name + Default, R: Paged<Response: Listing>>(
+    context: &Context,
+    (native, people): (&M, impl FnOnce(&M) -> Shown),
+    request: R,
+) -> Result<(), Error> {
+    let kafka = match context.client.all_pages(request).await {
+        // Release 0.1 has no such list.
+        Err(error) if error.code() == tonic::Code::Unimplemented => R::Response::default(),
+        listed => listed?,
+    };
+    let show = &context.show;
+    if kafka.is_empty() {
+        return show.answer(native, people);
+    }
+    if show.is_json() {
+        let [items, field] = R::Response::FIELDS;
+        let mut all = to_json(native, show.format)?;
+        all[field] = to_json(&kafka, show.format)?[items].take();
+        return show.json(&all);
+    }
+    show.answer(native, people)?;
+    if show.format == OutputFormat::Csv {
+        say(&format!("note: CSV has one table; {} prints that of Kafka", R::Response::FLAG));
+        return Ok(());
+    }
+    show.line("")?;
+    show.shown(&kafka.table())
+}
+
+fn to_json<M: Name + Default>(message: &M, format: OutputFormat) -> Result<Value, Error> {
+    let text = match format {
+        OutputFormat::ProtoJson => json::line(message)?,
+        _ => plain::text(message, false)?,
+    };
+    Ok(serde_json::from_str(&text).expect("it is JSON"))
+}
+
+/// Prints a group, its members and its partitions; CSV has only the partitions.
+pub(super) fn show_group(context: &Context, answer: &DescribeKafkaResponse) -> Result<(), Error> {
+    let (show, group) = (&context.show, answer.group.clone().unwrap_or_default());
+    warn(&group);
+    if show.format == OutputFormat::Table {
+        let facts = [
+            ("Kafka group", group.name.clone()),
+            ("type", group.protocol_type.clone()),
+            ("state", state(&group).to_owned()),
+            ("generation", group.generation.to_string()),
+            ("members", group.member_count.to_string()),
+            ("lag", group.lag.to_string()),
+        ];
+        let members = answer.members.iter().map(|member| {
+            let (id, client, host) = (&member.member_id, &member.client_id, &member.client_host);
+            ("member", format!("{id}: client {client:?} at {}", host.trim_start_matches('/')))
+        });
+        show.shown(&fields(facts.into_iter().chain(members)))?;
+        show.line("")?;
+    }
+    show.answer(answer, |answer| {
+        let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER"]);
+        for KafkaPartition { topic, partition, committed_offset, end_offset, lag, member_index } in
+            &answer.partitions
+        {
+            let member = member_index.and_then(|index| answer.members.get(index as usize));
+            let known = |text: Option<String>| optional(&text.unwrap_or_default());
+            table.row([
+                printable(topic).into(),
+                partition.into(),
+                known(committed_offset.map(|offset| offset.to_string())).into(),
+                end_offset.into(),
+                known(committed_offset.map(|_| lag.to_string())).into(),
+                known(member.map(|member| member.member_id.clone())).into(),
+            ]);
+        }
+        table.into()
+    })
+}
