@@ -1,12 +1,14 @@
-//! After an erasure, no file of any member has the erased bytes. The test searches them as `grep -r` does.
+//! After an erasure, no file of any member has the erased bytes. The test searches them as `grep -r` does,
+//! and inside their compressed blocks.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, ops::Range, path::Path, process::Command};
 
 use quorate::{
     client::Append,
     pb::event::v1::{DescribeErasureRequest, Erasure, ErasureState, ReadRequest, RecordedEvent},
     testing::Cluster,
 };
+use quorate_store::compressed_blocks;
 
 use crate::{CALM, LIMIT, PROGRAM, commands::printed, eventually, failures::stored_log::metric};
 
@@ -15,11 +17,29 @@ const DELETED: &str = "the address of a deleted customer";
 const REDACTED: &str = "the number of a credit card";
 const KEPT: &str = "an order that is kept";
 
-/// The files in a directory that contain a text.
+/// The files in a directory that contain a text, also in a compressed block.
 pub(crate) fn files_with(directory: &Path, text: &str) -> String {
     let output =
         Command::new("grep").env("LC_ALL", "C").args(["-rlF", text]).arg(directory).output();
-    String::from_utf8(output.expect("grep runs").stdout).expect("the paths are UTF-8")
+    let found = String::from_utf8(output.expect("grep runs").stdout).expect("the paths are UTF-8");
+    found + &files_with_blocks(directory, text)
+}
+
+fn files_with_blocks(path: &Path, text: &str) -> String {
+    match fs::read_dir(path) {
+        // The log is large, and has no such blocks.
+        Ok(_) if path.ends_with("wal") => String::new(),
+        Ok(all) => all.flatten().map(|entry| files_with_blocks(&entry.path(), text)).collect(),
+        Err(_) if blocks_with(path, text).is_empty() => String::new(),
+        Err(_) => format!("{}\n", path.display()),
+    }
+}
+
+/// Where a file has compressed blocks that contain a text, also in its free pages.
+pub(crate) fn blocks_with(file: &Path, text: &str) -> Vec<Range<usize>> {
+    let bytes = fs::read(file).unwrap_or_default();
+    let has_text = |block: &[u8]| memchr::memmem::find(block, text.as_bytes()).is_some();
+    compressed_blocks(&bytes).filter(|(_, block)| has_text(block)).map(|(at, _)| at).collect()
 }
 
 pub(crate) async fn erasure(cluster: &Cluster, erasure_id: u64) -> Option<Erasure> {
@@ -63,6 +83,9 @@ async fn an_erasure_waits_for_every_member_and_leaves_nothing_in_their_files() {
     let members = cluster.ids();
     events(&cluster, absent, "orders").await.expect("it has caught up");
     cluster.kill(absent).await;
+    let state = cluster.data_dir(absent).join("state");
+    assert!(!blocks_with(&state.join("rows"), DELETED).is_empty(), "the events are compressed");
+    assert_ne!(files_with(&state, DELETED), "");
     // A transfer that the crash has interrupted.
     fs::write(cluster.data_dir(absent).join("snapshots/old.incoming"), DELETED).unwrap();
 

@@ -10,7 +10,7 @@ use crate::{
     commands::printed,
     disk::{
         erasure::files_with,
-        rot::{copies, flip, make_unreadable},
+        rot::{copies, flip, make_unreadable, noise},
     },
     eventually,
     failures::failover::same_state,
@@ -32,6 +32,12 @@ fn value(kind: &str, number: u64) -> String {
     mark(kind, number).repeat(320)
 }
 
+/// The data of an event. It is incompressible, or several would share a block.
+fn data(kind: &str, number: u64) -> Vec<u8> {
+    let half = |side| noise(4 * number + 2 * u64::from(kind == "kept") + side, 2_500);
+    [half(0), mark(kind, number).into_bytes(), half(1)].concat()
+}
+
 fn key(number: u64) -> String {
     format!("key/{number}")
 }
@@ -51,7 +57,7 @@ async fn prepare() -> (Cluster, Vec<u64>) {
         if matches!(kind, "old" | "new") {
             client.kv().set(key(number), value(kind, number)).await.expect("written");
         } else {
-            let append = Append::to(kind).event("T", value(kind, number));
+            let append = Append::to(kind).event("T", data(kind, number));
             client.events().append(append).await.expect("appended");
         }
     }
@@ -86,7 +92,7 @@ async fn check_repaired(cluster: &Cluster) {
         let keys = range(&client, b"key/").await.into_values().map(|kv| kv.value);
         assert!(keys.eq((0..VALUES).map(|number| value("new", number))), "keys of node {id}");
         let kept = events(&client, "kept").await;
-        let expected = (0..VALUES).map(|number| value("kept", number).into_bytes());
+        let expected = (0..VALUES).map(|number| data("kept", number));
         assert!(kept.iter().map(|event| event.data()).eq(expected), "events of node {id}");
     }
     same_state(cluster).await;

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::{
     PROGRAM,
     disk::{
-        rot::make_unreadable,
+        rot::{make_unreadable, noise},
         stopped_member::{damage, fingerprint, member, put},
     },
 };
@@ -82,7 +82,10 @@ async fn a_salvage_skips_unreadable_keys_and_events_and_a_new_cluster_imports_th
     for name in ["a", "b", "c"] {
         // Each has a block of its own.
         run(&old, &["kv", "put", name, &format!("value-{name}.").repeat(700)]);
-        let event = json!({ "type": "T", "data": format!("event-{name}.").repeat(700) });
+        // Compressed, it still fills several sectors.
+        let letters = noise(1, 4_000).into_iter().map(|byte| char::from(b'a' + byte % 26));
+        let (letters, half) = (String::from_iter(letters), ".".repeat(20_000));
+        let event = json!({ "type": "T", "data": format!("{half}{letters}event-{name}.{half}") });
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(&file, event.to_string()).expect("written");
         run(&old, &["events", "append", "orders", &file.path().display().to_string()]);

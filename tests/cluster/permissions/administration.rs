@@ -185,7 +185,9 @@ async fn the_audit_log_names_the_user_and_only_an_administrator_can_shorten_it(t
 fn is_in_files(path: &Path, text: &str) -> bool {
     let Ok(entries) = fs::read_dir(path) else {
         let bytes = fs::read(path).unwrap_or_default();
-        return memchr::memmem::find(&bytes, text.as_bytes()).is_some();
+        let has = |bytes: &[u8]| memchr::memmem::find(bytes, text.as_bytes()).is_some();
+        let mut blocks = quorate_store::compressed_blocks(&bytes);
+        return has(&bytes) || (path.ends_with("rows") && blocks.any(|(_, block)| has(&block)));
     };
     entries.flatten().any(|entry| is_in_files(&entry.path(), text))
 }

@@ -10,6 +10,7 @@ mod damage;
 mod engine;
 mod error;
 pub mod files;
+mod frames;
 mod memory;
 mod overlay;
 mod store;
@@ -17,8 +18,9 @@ mod store;
 pub use damage::{Found, scan_readable};
 pub use engine::{Engine, EngineOptions, read_only};
 pub use error::{Damage, StoreError};
+pub use frames::compressed_blocks;
 pub use memory::MemoryStore;
 pub use overlay::Overlay;
 pub use store::{
-    Batch, Checkpoint, HEAD_TABLE, INDEX_TABLE, Reader, Replacement, Row, Rows, Store,
+    Batch, Checkpoint, EVENT_TABLE, HEAD_TABLE, INDEX_TABLE, Reader, Replacement, Row, Rows, Store,
 };

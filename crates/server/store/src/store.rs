@@ -16,6 +16,10 @@ pub const INDEX_TABLE: u8 = 0x10;
 /// repair them, so a store should keep it twice.
 pub const HEAD_TABLE: u8 = 0x01;
 
+/// The first byte of the rows that hold events. They are many and are mostly read in sequence, so a store
+/// should compress them.
+pub const EVENT_TABLE: u8 = 0x40;
+
 /// A row: key and value.
 pub type Row = (Bytes, Bytes);
 
@@ -78,6 +82,9 @@ pub trait Store: Reader + fmt::Debug + 'static {
     fn commit_changes(&self, changes: Changes) -> Result<(), StoreError> {
         self.commit(changes.into())
     }
+
+    /// Lets the store compress what it writes from now on. Release 0.1 cannot read that. The call is cheap.
+    fn allow_compression(&self) {}
 
     /// A view of the current rows, which later batches do not change.
     fn snapshot(&self) -> Arc<dyn Reader>;
@@ -184,8 +191,8 @@ pub trait Store: Reader + fmt::Debug + 'static {
         Vec::new()
     }
 
-    /// The approximate size of a snapshot of the rows, in bytes, as of the last persist. Deleted
-    /// rows count until they are merged away. The call is cheap.
+    /// The approximate size of a snapshot of the rows, in uncompressed bytes, as of the last persist.
+    /// Deleted rows count until they are merged away. The call is cheap.
     fn state_bytes(&self) -> u64 {
         0
     }

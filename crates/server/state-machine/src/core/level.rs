@@ -9,13 +9,14 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 use quorate_proto::command::v1::command::Op;
+use quorate_store::Store;
 
 /// The newest feature level that this program supports. The level is also the format of the state.
 pub const FEATURE_LEVEL: u32 = 2;
 
 /// Counts the changes of [`FEATURE_LEVEL`] before its release. Data of another draft is refused, because
 /// its entries were applied differently.
-pub const LEVEL_DRAFT: u32 = 7;
+pub const LEVEL_DRAFT: u32 = 8;
 
 /// The level that every node supports.
 pub const FIRST_LEVEL: u32 = 1;
@@ -60,6 +61,13 @@ pub(crate) const fn level_set_by(op: &Op) -> Option<u32> {
         Op::FoundCluster(command) => Some(command.state_format),
         Op::RaiseStateFormat(command) => Some(command.state_format),
         _ => None,
+    }
+}
+
+/// Lets the store of a state at this level compress, unless release 0.1 may still have to open it.
+pub(crate) fn allow_compression(store: &dyn Store, level: u32) {
+    if level > FIRST_LEVEL {
+        store.allow_compression();
     }
 }
 

@@ -11,7 +11,10 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::core::rows::head::{self, Head};
+use crate::core::{
+    level,
+    rows::head::{self, Head},
+};
 use quorate_store::{Batch, Reader, Row, Store, StoreError};
 use quorate_types::{plant, planted_helper};
 
@@ -268,7 +271,9 @@ impl<'a> SnapshotLoader<'a> {
             if key != head::key() {
                 return Err(self.corrupt("it does not open with the head"));
             }
-            let (head, _) = head::decode(&value).map_err(|error| self.corrupt(error.message()))?;
+            let (head, counters) =
+                head::decode(&value).map_err(|error| self.corrupt(error.message()))?;
+            level::allow_compression(self.store, counters.format);
             self.head = Some(head);
         }
         assert!(self.head.is_some(), "the head is the first row");

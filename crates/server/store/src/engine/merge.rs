@@ -6,6 +6,8 @@
 //! half as much garbage as rows at most. A merge advances in steps, in the order of keys, at a pace
 //! that follows the writes (Sears and Ramakrishnan, "bLSM", 2012).
 //!
+//! Weights and work count uncompressed bytes, so a step writes no more than its budget.
+//!
 //! Damaged segments are never merged or joined: what they hide is unknown.
 
 use core::ops::Bound;
@@ -35,7 +37,7 @@ const INDEX_GARBAGE_BYTES: u64 = 32;
 const SKIP_BYTES: u64 = 32;
 
 fn weight(segments: &[Arc<Segment>]) -> u64 {
-    segments.iter().map(|segment| segment.meta.bytes + segment.meta.hidden_bytes).sum()
+    segments.iter().map(|segment| segment.decoded_bytes() + segment.meta.hidden_bytes).sum()
 }
 
 fn rows_of(segment: &Arc<Segment>) -> Result<Cursor> {
@@ -256,7 +258,7 @@ fn overlay(
             }
         }
         copy(rows, &mut writer)?;
-        work += segment.meta.bytes;
+        work += segment.decoded_bytes();
         older = &older[1..];
     }
     keep(older, &mut writer, false)?;

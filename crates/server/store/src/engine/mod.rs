@@ -9,10 +9,12 @@
 //! | `repair` | damaged ranges, and how they are replaced |
 //! | `manifest`, `checkpoint` | checkpoints in the file, and as readers |
 //! | `run`, `segment`, `summary`, `block`, `filter`, `writer` | sorted rows on disk |
+//! | `compression` | the blocks of events |
 //! | `space` | free pages, and how a purge wipes them |
 
 mod block;
 mod checkpoint;
+mod compression;
 mod filter;
 mod manifest;
 mod merge;

@@ -6,7 +6,8 @@
 pub struct EngineOptions {
     /// A block ends after this many bytes.
     pub(super) block: usize,
-    /// A segment ends after this many bytes; below 8 MiB. The work of merges is counted in them.
+    /// A segment ends after this many bytes before compression; below 8 MiB.
+    /// The work of merges is counted in them.
     pub(super) segment: usize,
     /// The minimum size of the cache of summaries, in bytes.
     pub(super) cache: u64,
@@ -29,6 +30,11 @@ impl EngineOptions {
     #[must_use]
     pub fn tiny() -> Self {
         Self { block: 128, segment: 1 << 10, cache: 8 << 10, part: 8, ..Self::default() }
+    }
+
+    /// A compressed block of several rows has at most this many bytes when it is decoded.
+    pub(super) const fn decoded_block(&self) -> usize {
+        16 * self.block
     }
 
     /// A segment of fewer bytes is cached whole, and joined with new neighbours.

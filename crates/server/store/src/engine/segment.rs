@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Mutex, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -25,7 +25,7 @@ use super::{
     space::{Extent, Result, Space, has_checksum, unless_damaged},
     summary::Summary,
 };
-use crate::{Damage, INDEX_TABLE, StoreError, damage::successor};
+use crate::{Damage, INDEX_TABLE, StoreError, damage::successor, frames};
 use quorate_types::{KeyRange, lock};
 
 /// A segment of the index is loaded after this many uses. So replaying the log after a start does
@@ -43,6 +43,10 @@ const REPORTS_MAX: usize = 1_024;
 pub(super) struct Context {
     pub(super) space: Arc<Space>,
     pub(super) options: EngineOptions,
+    /// Whether new segments of events are compressed.
+    pub(super) compresses: AtomicBool,
+    /// What compression saves in the segments of all views, in bytes.
+    saved_bytes: AtomicU64,
     cache: Mutex<Cache>,
     /// How many segments have flaws, in any view.
     flawed: AtomicUsize,
@@ -52,8 +56,13 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn new(space: Space, options: EngineOptions) -> Arc<Self> {
-        let (cache, flawed, rewritten) = Default::default();
-        Arc::new(Self { space: space.into(), options, cache, flawed, rewritten })
+        let (compresses, saved_bytes, cache, flawed, rewritten) = Default::default();
+        let space = space.into();
+        Arc::new(Self { space, options, compresses, saved_bytes, cache, flawed, rewritten })
+    }
+
+    pub(super) fn has_compressed_segments(&self) -> bool {
+        self.saved_bytes.load(Relaxed) > 0
     }
 
     pub(super) fn has_flaws(&self) -> bool {
@@ -83,7 +92,7 @@ pub(super) struct Description {
     pub(super) last: Vec<u8>,
     #[prost(uint64, tag = "3")]
     pub(super) rows: u64,
-    /// The size of the blocks; the summary starts there.
+    /// The size of the stored blocks; the summary starts there.
     #[prost(uint64, tag = "4")]
     pub(super) bytes: u64,
     /// The estimated size of the rows that its deletions hide.
@@ -102,6 +111,9 @@ pub(super) struct Description {
     /// All bytes of a segment with the head; otherwise empty.
     #[prost(bytes = "vec", tag = "9")]
     pub(super) copy: Vec<u8>,
+    /// How much larger its blocks are when they are decoded; 0 unless it is compressed.
+    #[prost(uint64, tag = "10")]
+    pub(super) saved_bytes: u64,
 }
 
 /// A block or a summary that is wrong in the file.
@@ -126,19 +138,26 @@ impl Flaw {
 /// What is in memory of a segment.
 pub(super) struct Loaded {
     pub(super) summary: Summary,
-    /// All blocks, verified.
+    /// All blocks as they are stored, verified.
     pub(super) whole: Option<Bytes>,
-    /// Otherwise the block that was read last, because neighbours are often read in turn.
+    /// The block that was read or decoded last, because neighbours are often read in turn.
     last: Mutex<Option<(usize, Bytes)>>,
 }
 
 impl Loaded {
-    fn block(&self, index: usize) -> Option<Bytes> {
+    fn last(&self, index: usize) -> Option<Bytes> {
+        lock(&self.last).as_ref().filter(|last| last.0 == index).map(|last| last.1.clone())
+    }
+
+    fn is_compressed(&self, index: usize) -> bool {
+        self.summary.size(index) > self.summary.span(index).len()
+    }
+
+    /// A block as it is stored, if memory has that.
+    fn stored(&self, index: usize) -> Option<Bytes> {
         match &self.whole {
             Some(whole) => Some(whole.slice(self.summary.span(index))),
-            None => {
-                lock(&self.last).as_ref().filter(|last| last.0 == index).map(|last| last.1.clone())
-            }
+            None => self.last(index).filter(|_| !self.is_compressed(index)),
         }
     }
 }
@@ -174,6 +193,7 @@ pub(super) fn detach(block: &Bytes, part: &[u8]) -> Bytes {
 impl Segment {
     pub(super) fn new(context: &Arc<Context>, meta: Description, extent: Extent) -> Arc<Self> {
         let (resident, cached, uses, is_flawed, flaws) = Default::default();
+        context.saved_bytes.fetch_add(meta.saved_bytes, Relaxed);
         let context = Arc::clone(context);
         let segment = Self { meta, extent, context, resident, cached, uses, is_flawed, flaws };
         if segment.meta.is_lost {
@@ -214,8 +234,20 @@ impl Segment {
         }
     }
 
+    /// The size of its blocks when they are decoded.
+    pub(super) const fn decoded_bytes(&self) -> u64 {
+        self.meta.bytes + self.meta.saved_bytes
+    }
+
+    /// The largest block that stays in memory after a read, in bytes.
+    fn last_bytes_max(&self, summary: &Summary) -> usize {
+        let options = &self.context.options;
+        let sizes = summary.sizes.iter().map(|size| *size as usize);
+        sizes.filter(|size| *size <= options.decoded_block()).max().unwrap_or(2 * options.block)
+    }
+
     pub(super) fn is_small(&self) -> bool {
-        self.meta.bytes < self.context.options.small() as u64
+        self.decoded_bytes() < self.context.options.small() as u64
     }
 
     /// The memory of its first and last key if they are long, in bytes; otherwise 0.
@@ -279,7 +311,9 @@ impl Segment {
         let end = self.meta.bytes as usize;
         let bytes = self.read_part((end..self.extent.len(), self.meta.checksum), || {
             let present = self.present().map(|loaded| loaded.summary.clone());
-            let summary = present.or_else(|| Summary::rebuild(&self.extent.read(0..end).ok()?));
+            let saved = self.meta.saved_bytes as usize;
+            let summary =
+                present.or_else(|| Summary::rebuild(&self.extent.read(0..end).ok()?, saved));
             (self.range(), summary.map(|summary| summary.encode_to_vec().into()))
         })?;
         Summary::decode(&*bytes).map_err(|error| self.context.space.corrupt(error))
@@ -290,7 +324,8 @@ impl Segment {
             let after = |block| successor(summary.last_key(block));
             let start = index.checked_sub(1).map_or_else(|| self.range().start, after);
             // A slice would keep the whole segment in memory.
-            let copy = self.present().and_then(|loaded| Some(loaded.block(index)?.to_vec().into()));
+            let copy =
+                self.present().and_then(|loaded| Some(loaded.stored(index)?.to_vec().into()));
             (KeyRange { start, end: Some(after(index)) }, copy)
         })
     }
@@ -341,10 +376,11 @@ impl Segment {
         }
         let loaded = Arc::new(self.read(self.is_small())?);
         *lock(&self.cached) = Some(Arc::clone(&loaded));
-        let Context { space, options, cache, .. } = &*self.context;
+        let Context { space, options, cache, saved_bytes, .. } = &*self.context;
         let on_disk = if self.is_small() { 0 } else { self.meta.bytes };
-        let bytes = (self.extent.len() + 2 * options.block) as u64 - on_disk;
-        let capacity = (space.end() / CACHE_DIVISOR).clamp(options.cache, CACHE_BYTES_MAX);
+        let bytes = (self.extent.len() + self.last_bytes_max(&loaded.summary)) as u64 - on_disk;
+        let decoded = space.end() + saved_bytes.load(Relaxed);
+        let capacity = (decoded / CACHE_DIVISOR).clamp(options.cache, CACHE_BYTES_MAX);
         let mut cache = lock(cache);
         cache.queue.push_back((Arc::downgrade(self), bytes));
         cache.bytes += bytes;
@@ -373,13 +409,23 @@ impl Segment {
         Ok(())
     }
 
-    /// A verified block.
+    /// A verified and decoded block.
     pub(super) fn block(&self, loaded: &Loaded, index: usize) -> Result<Bytes> {
-        if let Some(block) = loaded.block(index) {
+        let (summary, is_compressed) = (&loaded.summary, loaded.is_compressed(index));
+        if let Some(block) = if is_compressed { loaded.last(index) } else { loaded.stored(index) } {
             return Ok(block);
         }
-        let block = self.read_block(&loaded.summary, index)?;
-        if block.len() <= 2 * self.context.options.block {
+        let mut block = loaded.stored(index).map_or_else(|| self.read_block(summary, index), Ok)?;
+        if is_compressed {
+            let decoded = frames::decode(&block, summary.size(index)).ok_or_else(|| {
+                let offset = self.extent.offset();
+                self.context
+                    .space
+                    .corrupt(format_args!("a block after offset {offset} is malformed"))
+            });
+            block = decoded?.into();
+        }
+        if block.len() <= self.last_bytes_max(summary) {
             *lock(&loaded.last) = Some((index, block.clone()));
         }
         Ok(block)
@@ -405,22 +451,23 @@ impl Segment {
         self.present().is_none_or(|loaded| filter::passes(&loaded.summary.filter, hash))
     }
 
-    /// The estimated size of the row with a key, in bytes. A large row has a block of its own, so its
-    /// size is known.
+    /// The estimated size of the row with a key, in bytes. A large row shares its block with few others at
+    /// most.
     pub(super) fn row_bytes(self: &Arc<Self>, key: &[u8]) -> Result<u64> {
-        let mean = self.meta.bytes / self.meta.rows;
+        let mean = self.decoded_bytes() / self.meta.rows;
         if self.meta.largest <= 2 * mean {
             return Ok(mean);
         }
         let Some(loaded) = unless_damaged(self.load())? else { return Ok(mean) };
         let summary = &loaded.summary;
         let index = summary.block_for(key);
-        Ok(summary.span(index).len() as u64 / u64::from(summary.rows[index]))
+        Ok(summary.size(index) as u64 / u64::from(summary.rows[index]))
     }
 }
 
 impl Drop for Segment {
     fn drop(&mut self) {
+        self.context.saved_bytes.fetch_sub(self.meta.saved_bytes, Relaxed);
         if self.is_flawed() {
             self.context.flawed.fetch_sub(1, Relaxed);
         }

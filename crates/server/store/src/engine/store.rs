@@ -182,8 +182,8 @@ impl Engine {
         let resident = index.map(|segment| segment.resident_bytes()).chain(long_keys);
         self.index_bytes.store(resident.sum(), Relaxed);
         let segments = all_segments(&tables);
-        let bytes =
-            segments.map(|segment| segment.meta.bytes + segment.meta.rows * SNAPSHOT_ROW_BYTES);
+        let bytes = segments
+            .map(|segment| segment.decoded_bytes() + segment.meta.rows * SNAPSHOT_ROW_BYTES);
         self.state_bytes.store(bytes.sum(), Relaxed);
         let mut live = lock(&self.live);
         let view = View {
@@ -345,6 +345,10 @@ impl Store for Engine {
         self.write(|add| changes.drain(add))
     }
 
+    fn allow_compression(&self) {
+        self.context.compresses.store(true, Relaxed);
+    }
+
     fn snapshot(&self) -> Arc<dyn Reader> {
         self.view()
     }
@@ -471,6 +475,8 @@ impl fmt::Debug for Engine {
     }
 }
 
+#[cfg(test)]
+mod compression_tests;
 #[cfg(test)]
 mod damage_tests;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use core::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{block, filter};
+use crate::frames::first_frame;
 
 /// For each block: its end, checksum, number of rows and last key. And the filter of all keys.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -21,31 +22,45 @@ pub(super) struct Summary {
     pub(super) keys: Vec<u8>,
     #[prost(fixed64, repeated, tag = "6")]
     pub(super) filter: Vec<u64>,
+    /// The decoded size of each block; empty unless the segment is compressed.
+    #[prost(uint32, repeated, tag = "7")]
+    pub(super) sizes: Vec<u32>,
 }
 
 fn span(ends: &[u32], index: usize) -> Range<usize> {
     index.checked_sub(1).map_or(0, |before| ends[before] as usize)..ends[index] as usize
 }
 
+/// The size and the last key of the block at the start of bytes that may be damaged. It adds the hashes
+/// of its keys.
+fn first_block<'a>(bytes: &'a [u8], hashes: &mut Vec<(u64, u32)>) -> Option<(usize, &'a [u8])> {
+    let (mut rest, before) = (bytes, hashes.len());
+    loop {
+        let key = block::take_row(&mut rest)?;
+        hashes.push((filter::hash(key), 0));
+        // The first offset is zero, and only a first row can have an empty key.
+        if *rest.first()? == 0 {
+            return Some((bytes.len() - rest.len() + 2 * (hashes.len() - before + 1), key));
+        }
+    }
+}
+
 impl Summary {
-    /// The summary that a segment with these blocks would have. They are not verified, so the caller
-    /// compares the result with the checksum of the segment's own summary.
-    pub(super) fn rebuild(blocks: &[u8]) -> Option<Self> {
-        let (mut summary, mut hashes, mut start) = (Self::default(), Vec::new(), 0);
-        while start < blocks.len() {
-            let (mut rest, before) = (&blocks[start..], hashes.len());
-            let last = loop {
-                let key = block::take_row(&mut rest)?;
-                hashes.push((filter::hash(key), 0));
-                // The first offset is zero, and only a first row can have an empty key.
-                if *rest.first()? == 0 {
-                    break key;
-                }
-            };
-            let rows = hashes.len() - before;
-            let end = blocks.len() - rest.len() + 2 * (rows + 1);
-            summary.push(blocks.get(start..end)?, rows, last);
-            start = end;
+    /// The summary that a segment would have whose blocks are smaller by `saved` bytes than when they
+    /// are decoded. They are not verified, so the caller compares the result with the checksum of the
+    /// segment's own summary.
+    pub(super) fn rebuild(mut blocks: &[u8], saved: usize) -> Option<Self> {
+        let (mut summary, mut hashes) = (Self::default(), Vec::new());
+        let mut left = blocks.len() + saved;
+        while !blocks.is_empty() {
+            let frame = if saved > 0 { first_frame(blocks, left) } else { None };
+            let before = hashes.len();
+            let decoded = frame.as_ref().map_or(blocks, |(_, block)| &block[..]);
+            let (size, last) = first_block(decoded, &mut hashes)?;
+            let stored = blocks.split_off(..frame.as_ref().map_or(size, |(len, _)| *len))?;
+            summary.push(stored, hashes.len() - before, last);
+            summary.sizes.extend((saved > 0).then_some(size as u32));
+            left = left.checked_sub(size)?;
         }
         Some(Self { filter: filter::filter(&hashes), ..summary })
     }
@@ -62,6 +77,11 @@ impl Summary {
     /// Where a block is in its segment.
     pub(super) fn span(&self, block: usize) -> Range<usize> {
         span(&self.ends, block)
+    }
+
+    /// The size of a block when it is decoded.
+    pub(super) fn size(&self, block: usize) -> usize {
+        self.sizes.get(block).map_or_else(|| self.span(block).len(), |size| *size as usize)
     }
 
     pub(super) fn last_key(&self, block: usize) -> &[u8] {

@@ -1,7 +1,7 @@
 //! Writes sorted rows as segments.
 
 use core::mem;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -9,12 +9,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     block::{self, Row},
-    filter,
+    compression, filter,
     segment::{Context, Description, Segment},
     space::Result,
     summary::Summary,
 };
-use crate::{HEAD_TABLE, changes::Change};
+use crate::{EVENT_TABLE, HEAD_TABLE, changes::Change};
 use quorate_types::{KeyRange, plant};
 
 /// The largest segment of which the manifest has a copy, in bytes.
@@ -122,22 +122,43 @@ impl<'a> Writer<'a> {
         self.block_start = self.bytes.len();
     }
 
+    /// Replaces the blocks of the open segment with compressed ones, unless no block gains.
+    fn compress(&mut self) {
+        let row = |(_, offset): &(u64, u32)| Row::at(&self.bytes, *offset as usize).of(&self.bytes);
+        let rows = Vec::from_iter(self.rows.iter().map(row));
+        let (mut bytes, mut summary, mut saved) = (Vec::new(), Summary::default(), 0);
+        compression::pack(&rows, &self.context.options, |stored, size, rows| {
+            summary.push(stored, rows.len(), rows[rows.len() - 1].0);
+            summary.sizes.push(size as u32);
+            bytes.extend_from_slice(stored);
+            saved += (size - stored.len()) as u64;
+        });
+        if saved > 0 {
+            self.bytes.clear();
+            self.bytes.extend_from_slice(&bytes);
+            (self.summary, self.meta.saved_bytes) = (summary, saved);
+        }
+    }
+
     fn end_segment(&mut self) -> Result<()> {
         self.end_block();
         let Some(&(_, last)) = self.rows.last() else { return Ok(()) };
+        assert_eq!(self.block_start, self.bytes.len(), "a segment ends with a complete block");
+        let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
+        (self.meta.first, self.meta.last) = (key(0), key(last as usize));
+        if self.meta.first.starts_with(&[EVENT_TABLE]) && self.context.compresses.load(Relaxed) {
+            self.compress();
+        }
         let end = self.bytes.len();
-        assert_eq!(self.block_start, end, "a segment ends with a complete block");
         let rows: u32 = self.summary.rows.iter().sum();
         assert_eq!(rows as usize, self.rows.len(), "each row is in one block");
         let summary =
             Summary { filter: filter::filter(&self.rows), ..mem::take(&mut self.summary) };
         summary.encode(&mut self.bytes).expect("a vector takes everything");
-        let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
-        let is_copied = key(0).starts_with(&[HEAD_TABLE]) && self.bytes.len() <= COPY_BYTES_MAX;
+        let is_copied =
+            self.meta.first.starts_with(&[HEAD_TABLE]) && self.bytes.len() <= COPY_BYTES_MAX;
         let meta = Description {
             copy: if is_copied { self.bytes.clone() } else { Vec::new() },
-            first: key(0),
-            last: key(last as usize),
             rows: self.rows.len() as u64,
             bytes: end as u64,
             checksum: xxh3_64(&self.bytes[end..]),

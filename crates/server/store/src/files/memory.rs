@@ -16,6 +16,7 @@ use crate::files::{
     File, Files,
     unreadable::{self, SECTOR, UNREADABLE_SECTOR},
 };
+use crate::frames::compressed_blocks;
 use quorate_types::{Rng, lock};
 
 /// A directory of files in memory. Clones refer to the same directory.
@@ -152,12 +153,15 @@ impl MemoryFiles {
         disk.files.get(file).map(|data| data.now.clone())
     }
 
-    /// Whether a file has these bytes, now or possibly after a crash.
+    /// Whether a file has these bytes, now or possibly after a crash, also in a compressed block.
     #[must_use]
     pub fn holds(&self, bytes: &[u8]) -> bool {
         let disk = self.lock();
         let named: BTreeSet<_> = disk.names.values().chain(disk.durable_names.values()).collect();
-        let has = |content: &[u8]| content.windows(bytes.len()).any(|part| part == bytes);
+        let shows = |content: &[u8]| content.windows(bytes.len()).any(|part| part == bytes);
+        let has = |content: &[u8]| {
+            shows(content) || compressed_blocks(content).any(|(_, block)| shows(&block))
+        };
         let mut files = named.into_iter().map(|file| &disk.files[file]);
         files.any(|data| has(&data.now) || (data.durable != data.now && has(&data.durable)))
     }

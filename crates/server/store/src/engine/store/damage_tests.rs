@@ -1,6 +1,6 @@
 //! The engine on a disk that damages its file: what stays readable, and how ranges are repaired.
 
-use super::tests::{Model, all, key, open, persist, random_key};
+use super::tests::{Model, all, key, open, persist, random_key, tiny};
 use super::*;
 use crate::{
     Found, HEAD_TABLE, Overlay, conformance,
@@ -12,10 +12,6 @@ use quorate_types::Rng;
 
 /// More than one bit, so that it cannot be corrected.
 const BYTE: u8 = 0xff;
-
-fn tiny(files: &MemoryFiles) -> Engine {
-    open(files, EngineOptions::tiny())
-}
 
 /// An engine with empty caches, and 3,000 rows of 100 bytes in a table: about 14 segments of 6 blocks.
 fn filled(table: u8) -> (MemoryFiles, Engine, Model) {
@@ -29,12 +25,12 @@ fn reopen(files: &MemoryFiles) -> Engine {
     open(files, EngineOptions { segment: 24 << 10, part: 4, ..EngineOptions::default() })
 }
 
-fn segment_of(engine: &Engine, key: &[u8]) -> Arc<Segment> {
+pub(super) fn segment_of(engine: &Engine, key: &[u8]) -> Arc<Segment> {
     Arc::clone(engine.tables()[&key[0]].covering(key).next().unwrap())
 }
 
 /// The offset in the file of a byte of a segment.
-fn offset_of(segment: &Segment, byte: usize) -> u64 {
+pub(super) fn offset_of(segment: &Segment, byte: usize) -> u64 {
     segment.extent.locate(byte..byte + 1).next().unwrap().start
 }
 
@@ -57,7 +53,7 @@ fn part_of(model: &Model, range: &KeyRange) -> Replacement {
     Replacement { range: range.clone(), rows: rows.map(|(k, v)| (k.clone(), v.clone())).collect() }
 }
 
-fn repair(engine: &Engine, model: &Model) {
+pub(super) fn repair(engine: &Engine, model: &Model) {
     verify(engine);
     let parts = Vec::from_iter(engine.damage().iter().map(|damage| part_of(model, &damage.range)));
     engine.replace(&parts).unwrap();
@@ -65,7 +61,7 @@ fn repair(engine: &Engine, model: &Model) {
 }
 
 /// Checks that a reader has the model's rows wherever it has any, and returns the other ranges.
-fn unreadable(reader: &dyn Reader, model: &Model, range: &KeyRange) -> Vec<KeyRange> {
+pub(super) fn unreadable(reader: &dyn Reader, model: &Model, range: &KeyRange) -> Vec<KeyRange> {
     let (mut rows, mut ranges) = (Vec::new(), Vec::new());
     for found in scan_readable(reader, range) {
         match found.unwrap() {
@@ -90,7 +86,7 @@ fn unreadable(reader: &dyn Reader, model: &Model, range: &KeyRange) -> Vec<KeyRa
     ranges
 }
 
-fn purge(engine: &Engine) -> bool {
+pub(super) fn purge(engine: &Engine) -> bool {
     (0..200).any(|_| engine.purge(1).unwrap())
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::Row;
+use crate::{EVENT_TABLE, Row};
 use crate::{
     conformance,
     files::{Fault, MemoryFiles},
@@ -14,6 +14,13 @@ pub(super) type Model = BTreeMap<Bytes, Bytes>;
 
 pub(super) fn open(files: &MemoryFiles, options: EngineOptions) -> Engine {
     Engine::open(files, "rows", options).expect("it opens")
+}
+
+/// An engine with tiny options, in which the random keys of events are compressed.
+pub(super) fn tiny(files: &MemoryFiles) -> Engine {
+    let engine = open(files, EngineOptions::tiny());
+    engine.allow_compression();
+    engine
 }
 
 pub(super) fn key(table: u8, number: u64) -> Bytes {
@@ -44,8 +51,8 @@ pub(super) fn random_key(rng: &mut Rng, step: u64) -> Bytes {
     match rng.below(20) {
         0 => vec![[0, 0xff, INDEX_TABLE][rng.below(3) as usize]; rng.below(3) as usize].into(),
         1..8 => key(INDEX_TABLE, rng.below(2_000)),
-        8..12 => key(0x11, 8 * step + rng.below(12)),
-        12..15 => key(0x11, rng.below(8 * step + 1)),
+        8..12 => key(EVENT_TABLE, 8 * step + rng.below(12)),
+        12..15 => key(EVENT_TABLE, rng.below(8 * step + 1)),
         _ => key(0x31, step / 4 + rng.below(10)),
     }
 }
@@ -69,7 +76,7 @@ fn it_agrees_with_a_map_through_unfinished_merges_and_crashes() {
     let mut unfinished = 0;
     for seed in 0..6 {
         let (files, mut rng, mut model) = (MemoryFiles::new(), Rng::new(seed), Model::new());
-        let (mut engine, mut durable) = (open(&files, EngineOptions::tiny()), Model::new());
+        let (mut engine, mut durable) = (tiny(&files), Model::new());
         let mut snapshot = (engine.snapshot(), Model::new());
         for step in 0..1_000 {
             let mut batch = Batch::default();
@@ -93,7 +100,7 @@ fn it_agrees_with_a_map_through_unfinished_merges_and_crashes() {
                     let finished = engine.persist().is_ok();
                     assert!(finished || engine.persist().is_err(), "a failure is final");
                     files.crash(&mut rng);
-                    engine = open(&files, EngineOptions::tiny());
+                    engine = tiny(&files);
                     let found = all(&engine);
                     assert!(found == model || !finished && found == durable, "seed {seed}");
                     snapshot = (engine.snapshot(), found.clone());
