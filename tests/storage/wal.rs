@@ -249,6 +249,9 @@ fn rule_25_segments_are_recycled_and_their_old_records_stay_dead() {
     assert!(newest.max().expect("there is a segment") > 30, "many segments were filled");
     assert!(names.len() < 40 && peak < 200_000, "{} files, {peak} bytes", names.len());
     model.sync();
+    let (before, had_spares) = (model.wal.disk_bytes(), model.wal.has_spares());
+    model.wal.release_spares().expect("the disk is well");
+    assert!(had_spares && model.wal.disk_bytes() < before, "an idle log returns its spares");
     let expected = model.now.clone();
     model.reopen("after much recycling");
     assert_eq!(model.now, expected);

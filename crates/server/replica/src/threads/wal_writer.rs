@@ -31,20 +31,28 @@ const BATCHES_PER_SYNC_MAX: u64 = 1_024;
 /// How long the log must be idle before its last batch is proven durable, which costs another sync.
 const PROVE_IDLE_TIME: Duration = Duration::from_millis(500);
 
+/// How long the log must be idle before its spare segments are deleted. The next burst creates them again.
+const RELEASE_IDLE_TIME: Duration = Duration::from_secs(10);
+
 /// Runs until the driver stops or the disk fails.
 pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<NodeShared>) {
     loop {
         let frees = wal.has_unused_segments();
         let next = if frees {
             jobs.recv_timeout(Duration::ZERO)
-        } else if wal.is_proven() {
-            jobs.recv().map_err(RecvTimeoutError::from)
-        } else {
+        } else if !wal.is_proven() {
             jobs.recv_timeout(PROVE_IDLE_TIME)
+        } else if wal.has_spares() {
+            jobs.recv_timeout(RELEASE_IDLE_TIME)
+        } else {
+            jobs.recv().map_err(RecvTimeoutError::from)
         };
         let written = match next {
             Ok(first) => execute(&mut wal, first, jobs, shared),
             Err(RecvTimeoutError::Timeout) if frees => or_fail(wal.free_segments(), shared),
+            Err(RecvTimeoutError::Timeout) if wal.is_proven() => {
+                or_fail(wal.release_spares(), shared)
+            }
             Err(RecvTimeoutError::Timeout) => or_fail(wal.prove(), shared),
             Err(RecvTimeoutError::Disconnected) => break,
         };

@@ -170,6 +170,20 @@ impl Wal {
         Ok((wal, recovered.log.finish()))
     }
 
+    /// Whether it keeps unused segments for recycling.
+    #[must_use]
+    pub fn has_spares(&self) -> bool {
+        !self.spares.is_empty()
+    }
+
+    /// Returns the space of those segments to the file system. Call it when the log has been idle for long.
+    ///
+    /// # Errors
+    /// If the disk fails; the process must end.
+    pub fn release_spares(&mut self) -> Result<(), Error> {
+        self.remove_spares(|_| true)
+    }
+
     fn remove_spares(&mut self, which: impl Fn(&Spare) -> bool) -> Result<(), Error> {
         for Spare { name, .. } in self.spares.extract_if(.., |spare| which(spare)) {
             match self.files.remove(&name) {
