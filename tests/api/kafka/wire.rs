@@ -2,7 +2,7 @@
 //!
 //! A layout has one character for each field: `1`, `2`, `4` and `8` are integers of that size, `s`
 //! is a string, `b` is text as bytes, `r` is record batches, and `[...]` is an array. A structure
-//! is a JSON array, unless it has only one field.
+//! is a JSON array, unless it has only one field. `S`, `R` and `{...}` are the flexible forms.
 
 use bytes::{Buf as _, BufMut as _};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn fields(mut layout: &str) -> Vec<&str> {
     while !layout.is_empty() {
         let mut depth = 0;
         let last = layout.bytes().position(|byte| {
-            depth += i32::from(byte == b'[') - i32::from(byte == b']');
+            depth += i32::from(b"[{".contains(&byte)) - i32::from(b"]}".contains(&byte));
             depth == 0
         });
         let (field, rest) = layout.split_at(last.expect("brackets match") + 1);
@@ -30,6 +30,11 @@ fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or_else(|| panic!("{value} is no integer"))
 }
 
+/// The size of a field's length; `None` for a varint.
+fn length_bytes(layout: &str) -> Option<usize> {
+    (!layout.starts_with(['S', 'R', '{'])).then_some(if layout == "s" { 2 } else { 4 })
+}
+
 pub(super) fn encode(layout: &str, value: &Value, out: &mut Vec<u8>) {
     let fields = fields(layout);
     if fields.len() != 1 {
@@ -39,18 +44,21 @@ pub(super) fn encode(layout: &str, value: &Value, out: &mut Vec<u8>) {
     if let Ok(size) = layout.parse() {
         return out.put_int(number(value), size);
     }
-    let size = if layout == "s" { 2 } else { 4 };
+    let put_length = |length: i64, out: &mut Vec<u8>| match length_bytes(layout) {
+        Some(size) => out.put_int(length, size),
+        None => prost::encoding::encode_varint((length + 1) as u64, out),
+    };
     match value {
-        Value::Null => out.put_int(-1, size),
+        Value::Null => put_length(-1, out),
         Value::String(text) => {
-            out.put_int(text.len() as i64, size);
+            put_length(text.len() as i64, out);
             out.put_slice(text.as_bytes());
         }
         _ => {
-            out.put_int(items(value).len() as i64, size);
+            put_length(items(value).len() as i64, out);
             for item in items(value) {
                 match layout {
-                    "r" => out.put_u8(number(item) as u8),
+                    "r" | "R" => out.put_u8(number(item) as u8),
                     _ => encode(&layout[1..layout.len() - 1], item, out),
                 }
             }
@@ -66,10 +74,13 @@ pub(super) fn decode(layout: &str, input: &mut &[u8]) -> Value {
     if let Ok(size) = layout.parse() {
         return input.get_int(size).into();
     }
-    let length = input.get_int(if layout == "s" { 2 } else { 4 });
+    let length = match length_bytes(layout) {
+        Some(size) => input.get_int(size),
+        None => prost::encoding::decode_varint(input).expect("it is a varint") as i64 - 1,
+    };
     match layout {
-        "s" | "b" => text(length, input),
-        "r" => batches(&input.copy_to_bytes(length.max(0) as usize)),
+        "s" | "S" | "b" => text(length, input),
+        "r" | "R" => batches(&input.copy_to_bytes(length.max(0) as usize)),
         _ => (0..length).map(|_| decode(&layout[1..layout.len() - 1], input)).collect(),
     }
 }
@@ -88,7 +99,8 @@ fn varint(input: &mut &[u8]) -> i64 {
     (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
 }
 
-/// The records of uncompressed batches, each as `[offset, time, key, value, headers]`.
+/// The records of uncompressed batches, each as `[offset, time, key, value, headers]`. A compressed batch
+/// stays as it is: `{codec, count, records}`.
 fn batches(mut input: &[u8]) -> Value {
     let field = |input: &mut &[u8]| text(varint(input), input);
     let mut records = Vec::new();
@@ -99,6 +111,10 @@ fn batches(mut input: &[u8]) -> Value {
         let (_epoch, magic, crc) = (batch.get_i32(), batch.get_u8(), batch.get_u32());
         assert_eq!((magic, crc), (2, crc32c::crc32c(batch)));
         let head = decode("24888244", &mut batch);
+        if let codec @ 1.. = number(&head[0]) & 7 {
+            records.push(json!({"codec": codec, "count": head[7], "records": batch}));
+            continue;
+        }
         for _ in 0..number(&head[7]) {
             let (_length, _attributes) = (varint(&mut batch), batch.get_u8());
             let (time, offset) = (number(&head[2]) + varint(&mut batch), base + varint(&mut batch));

@@ -1,25 +1,27 @@
 //! Record batches of format 2: from a producer's batch to events, and from stored events to a batch.
 //!
 //! A record's key, value, headers and timestamp are an event's key, data, headers and event time.
-//! Keys and values are not copied on the way in. Batches for consumers are never compressed.
+//! Keys and values are not copied on the way in.
 
 use bytes::Bytes;
 use prost_types::Timestamp;
 
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
+    compress::compress,
     compression::{self, decompress},
     errors::{Code, Failure},
 };
-use quorate_api::{
-    COMMAND_BYTES_MAX,
-    kafka::{RECORDS_MAX, StoredEvent},
-};
+use quorate_api::kafka::{Partition, RECORDS_MAX, StoredEvent};
 use quorate_proto::{
     RECORD_TYPE, TYPE_HEADER,
     event::v1::{Event, Header},
     kafka::v1::ProducerSequence,
 };
+
+/// The largest size of a batch's records without compression, in bytes. As events they have up to
+/// 3 MiB more, which still fits one entry of the log (decision 70).
+const BYTES_MAX: usize = 10 << 20;
 
 /// The most headers of all records of a batch. Each takes 28 times its smallest encoding in memory.
 const HEADERS_MAX: usize = 1 << 17;
@@ -27,8 +29,9 @@ const HEADERS_MAX: usize = 1 << 17;
 /// The length of the longest type of an event, in bytes.
 const TYPE_BYTES_MAX: usize = 256;
 
-/// The attributes of a batch: the codec, and the marks of transactions.
+/// The attributes of a batch: the codec, `LogAppendTime`, and the marks of transactions.
 const CODEC_MASK: i16 = 0x07;
+const APPEND_TIME: i16 = 0x08;
 const TRANSACTION_MASK: i16 = 0x30;
 
 /// The offset of the attributes' byte that holds the codec.
@@ -64,7 +67,7 @@ fn too_large(limit: usize, what: &str) -> Failure {
 }
 
 pub(crate) fn too_many_bytes(limit: usize) -> Failure {
-    too_large(limit.min(COMMAND_BYTES_MAX), "bytes without compression")
+    too_large(limit.min(BYTES_MAX), "bytes without compression")
 }
 
 /// Decodes the records of a partition in a Produce request, which must be one batch.
@@ -97,12 +100,12 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
         (Err(_), ..) => None,
     };
     let records = match attributes & CODEC_MASK {
-        _ if batch.rest().len() > COMMAND_BYTES_MAX => Err(compression::Error::TooLarge),
+        _ if batch.rest().len() > BYTES_MAX => Err(compression::Error::TooLarge),
         0 => Ok(batch.share(batch.rest())),
-        codec => decompress(codec, batch.rest(), COMMAND_BYTES_MAX).map(Bytes::from),
+        codec => decompress(codec, batch.rest(), BYTES_MAX).map(Bytes::from),
     };
     let records = records.map_err(|error| match error {
-        compression::Error::TooLarge => too_many_bytes(COMMAND_BYTES_MAX),
+        compression::Error::TooLarge => too_many_bytes(BYTES_MAX),
         compression::Error::Corrupt => Malformed("it cannot be decompressed").into(),
     })?;
     Ok(Batch { sequence, records, count, time_ms })
@@ -110,7 +113,12 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
 
 /// Whether a batch that is not decoded yet names a codec.
 pub(crate) fn is_compressed(whole: &[u8]) -> bool {
-    whole.get(CODEC_AT).is_some_and(|byte| i16::from(*byte) & CODEC_MASK != 0)
+    codec(whole) != 0
+}
+
+/// The codec that such a batch names, by Kafka's number; 0 is none.
+pub(crate) fn codec(whole: &[u8]) -> u32 {
+    whole.get(CODEC_AT).map_or(0, |byte| u32::from(*byte) & CODEC_MASK as u32)
 }
 
 /// The number of records that such a batch states. [`events`] refuses it if that is wrong.
@@ -184,20 +192,33 @@ fn type_in(header: &Header) -> Option<&str> {
     str::from_utf8(value).ok().filter(|kind| is_valid && *kind != RECORD_TYPE)
 }
 
-/// Writes events of one partition as batches. `base` is the version before that of offset 0.
-pub(crate) fn encode(mut events: &[StoredEvent], base: u64, out: &mut Writer) {
+/// Writes events of one partition as batches, with a codec if that gains.
+///
+pub(crate) fn encode(
+    mut events: &[StoredEvent],
+    partition: &Partition,
+    codec: u32,
+    out: &mut Writer,
+) {
     while let Some(first) = events.first() {
         let is_near = |event: &StoredEvent| i32::try_from(event.version - first.version).is_ok();
+        let mut count = events.partition_point(is_near);
+        // With `LogAppendTime`, all records of a batch have one timestamp.
+        let stamp = |event: &StoredEvent| {
+            (partition.has_append_time && !event.has_event_time()).then(|| event.record_time())
+        };
+        let first_stamp = stamp(first);
+        count = events[..count].iter().take_while(|event| stamp(event) == first_stamp).count();
         let batch;
-        (batch, events) = events.split_at(events.partition_point(is_near));
-        out.i64((first.version - base - 1).cast_signed());
+        (batch, events) = events.split_at(count);
+        out.i64(partition.offset_of(first.version).cast_signed());
         let start = out.begin_sized();
         // No leader epoch, and the format.
         out.i32(-1);
         out.i8(2);
         out.i32(0);
         let checked = out.buffer.len();
-        out.i16(0);
+        out.i16(if first_stamp.is_some() { APPEND_TIME } else { 0 });
         out.i32((batch[batch.len() - 1].version - first.version) as i32);
         let base_time_ms = first.time_ms();
         out.i64(base_time_ms);
@@ -206,6 +227,7 @@ pub(crate) fn encode(mut events: &[StoredEvent], base: u64, out: &mut Writer) {
         // No producer, epoch and sequence.
         out.buffer.extend_from_slice(&[0xff; 14]);
         out.i32(batch.len() as i32);
+        let records_at = out.buffer.len();
         for event in batch {
             let offset_delta = (event.version - first.version).cast_signed();
             let time_ms = event.time_ms();
@@ -213,6 +235,11 @@ pub(crate) fn encode(mut events: &[StoredEvent], base: u64, out: &mut Writer) {
             record(event, [time_ms - base_time_ms, offset_delta], out);
         }
         out.buffer[latest_at..latest_at + 8].copy_from_slice(&latest_ms.to_be_bytes());
+        if let Some(compressed) = compress(codec, &out.buffer[records_at..]) {
+            out.buffer.truncate(records_at);
+            out.buffer.extend_from_slice(&compressed);
+            out.buffer[checked + 1] |= codec as u8;
+        }
         let checksum = crc32c::crc32c(&out.buffer[checked..]);
         out.buffer[checked - 4..checked].copy_from_slice(&checksum.to_be_bytes());
         out.end_sized(start);

@@ -1,7 +1,7 @@
 //! Decompresses the records of a batch: gzip, snappy, LZ4 and Zstandard.
 //!
 //! The output grows with what is really decoded, or with what the input could expand to, and never
-//! beyond a limit. The checksums of these formats are skipped, because that of the batch covers the
+//! beyond a limit. Most checksums of these formats are skipped, because that of the batch covers the
 //! same bytes.
 
 use lz4_flex::block::{DecompressError, decompress_into_with_dict};
@@ -9,7 +9,7 @@ use miniz_oxide::inflate::{
     TINFLStatus,
     core::{DecompressorOxide, decompress as inflate, inflate_flags},
 };
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+use zstd::zstd_safe::{self, zstd_sys::ZSTD_ErrorCode};
 
 /// The start of snappy in the framing of Java's library. Two versions of 4 bytes follow.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -149,13 +149,22 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
     }
 }
 
-/// One frame. A new decoder, unlike one that is reset, does not allocate the window that it states.
-fn zstd(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
-    let mut decoder = FrameDecoder::new();
-    decoder.init(&mut input).map_err(|_| Error::Corrupt)?;
-    match decoder.decode_blocks(&mut input, BlockDecodingStrategy::UptoBytes(limit + 1)) {
-        Ok(true) => decoder.collect().ok_or(Error::Corrupt),
-        Ok(false) => Err(Error::TooLarge),
-        Err(_) => Err(Error::Corrupt),
+/// Frames. Unlike a streaming decoder, this one does not allocate the window that they state.
+fn zstd(input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let is_short =
+        |code: usize| code.wrapping_neg() == ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize;
+    let mut size = input.len() * 12 + 64;
+    // The length of the output is unknown until it fits.
+    loop {
+        let mut output = Vec::with_capacity(size.min(limit));
+        match zstd_safe::decompress(&mut output, input) {
+            Ok(_) => {
+                output.shrink_to_fit();
+                return Ok(output);
+            }
+            Err(code) if !is_short(code) => return Err(Error::Corrupt),
+            Err(_) if size >= limit => return Err(Error::TooLarge),
+            Err(_) => size = size.saturating_mul(4),
+        }
     }
 }
