@@ -2,11 +2,13 @@
 
 import argparse
 import os
+import random
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
@@ -19,6 +21,10 @@ PARTITIONS = 3
 # The size of a record in bytes, and the number of records in one round.
 LOADS = [(100, 300_000), (1000, 40_000)]
 ROUND_TRIPS = 1500
+LOG_LINES = 100_000
+# Quorate has then written its state, cut its log, and deleted the spare segments.
+IDLE_SECONDS = 20
+MIB = 1 << 20
 # The heap and the collector of Kafka's start script.
 BROKER = "java -Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35"
 SETTINGS = """
@@ -45,6 +51,29 @@ def tool(name, *flags, check=True):
     ended = subprocess.run(command, capture_output=True, text=True, timeout=600)
     assert not check or ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
+
+
+def write_logs(file):
+    """Access logs in JSON, the same in each run."""
+    draw = random.Random(1)
+    agents = [f"Mozilla/5.0 ({system}) AppleWebKit/537.36 Chrome/131.0" for system in ("X11; Linux", "Windows NT 10.0")]
+    with file.open("w") as out:
+        for n in range(LOG_LINES):
+            service, status = draw.choice(["orders", "payments", "stock"]), draw.choice([200] * 8 + [404, 500])
+            out.write(
+                f'{{"time":"2026-12-30T10:{n // 6000:02}:{n // 100 % 60:02}.{n % 100:02}0Z","level":"INFO",'
+                f'"service":"{service}","host":"{service}-{draw.randrange(4)}.shop.svc.cluster.local",'
+                f'"trace":"{draw.getrandbits(64):016x}","message":"request completed","method":"GET",'
+                f'"path":"/api/v1/{service}/{draw.randrange(100_000)}","status":{status},'
+                f'"duration_ms":{draw.randrange(500)},"agent":"{draw.choice(agents)}"}}\n'
+            )
+
+
+def disk_bytes(folder):
+    """The size of one node's files with the logs' records, and the disk space of all its files."""
+    (node,) = [*folder.glob("node-1"), *folder.glob("data-1")]
+    records = [*node.glob("state/rows"), *node.glob("logs-*/*.log")]
+    return sum(file.stat().st_size for file in records), sum(file.stat().st_blocks * 512 for file in node.rglob("*"))
 
 
 def quorate(cleanup):
@@ -82,8 +111,8 @@ class Tools:
         flags = ["--create", "--partitions", partitions, "--replication-factor", 3, *self.topic_flags]
         eventually(topic, lambda: "Created" in self.run("TopicCommand", topic, *flags, check=False))
 
-    def produce(self, topic, size, count):
-        flags = ["--num-records", count, "--record-size", size, "--throughput", -1]
+    def produce(self, topic, count, *payload):
+        flags = ["--num-records", count, "--throughput", -1, *payload]
         last = self.run("ProducerPerformance", topic, *flags).splitlines()[-1]
         sent, rate = re.match(r"(\d+) records sent, ([\d.]+) records/sec", last).groups()
         assert int(sent) == count, last
@@ -95,13 +124,35 @@ class Tools:
         assert int(figures["data.consumed.in.nMsg"]) >= count, lines
         return float(figures["fetch.nMsg.sec"])
 
+    def received_bytes(self, topic, count):
+        metrics = self.run("ConsumerPerformance", topic, "--num-records", count, "--print-metrics")
+        return float(re.search(r"consumer-metrics:incoming-byte-total:\S*\s*: ([\d.]+)", metrics)[1])
+
     def latency(self, topic, count):
         flags = ["--num-records", count, "--producer-acks", "all", "--record-size", 100]
         found = re.search(r"(?s)latency: ([\d.]+) ms.* 99th = (\d+)", self.run("EndToEndLatency", topic, *flags))
         return float(found[1]), float(found[2])
 
 
-def measure(start, topic_flags, rounds, scale):
+def measure_logs(start, topic_flags):
+    with Cleanup() as cleanup:
+        addresses, _, folder = start(cleanup)
+        tools, file = Tools(addresses, topic_flags), folder / "logs.jsonl"
+        write_logs(file)
+        tools.create("logs", PARTITIONS)
+        tools.produce("logs", LOG_LINES, "--payload-file", file, "--command-property", "compression.type=zstd")
+        received = tools.received_bytes("logs", LOG_LINES)
+        time.sleep(IDLE_SECONDS)
+        stored, allocated = disk_bytes(folder)
+    shutil.rmtree(folder)
+    return {
+        "logs with zstd, MiB stored by one node": stored / MIB,
+        "logs with zstd, MiB of its whole directory": allocated / MIB,
+        "logs with zstd, MiB that a consumer receives": received / MIB,
+    }
+
+
+def measure_rates(start, topic_flags, rounds, scale):
     figures = defaultdict(list)
     with Cleanup() as cleanup:
         addresses, processes, folder = start(cleanup)
@@ -113,7 +164,8 @@ def measure(start, topic_flags, rounds, scale):
         for _ in range(1 + rounds):
             for size, count in LOADS:
                 topic, count = f"bytes-{size}", int(count * scale)
-                figures[f"produced records/s of {size} bytes"].append(tools.produce(topic, size, count))
+                rate = tools.produce(topic, count, "--record-size", size)
+                figures[f"produced records/s of {size} bytes"].append(rate)
                 figures[f"consumed records/s of {size} bytes"].append(tools.consume(topic, count))
             mean, high = tools.latency("latency", int(ROUND_TRIPS * scale))
             figures["producer to consumer, mean in ms"].append(mean)
@@ -130,15 +182,24 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of records")
+    parser.add_argument("--only", choices=["logs", "rates"])
+    parser.add_argument("--without-kafka", action="store_true")
     flags = parser.parse_args()
-    systems = [(quorate, []), (kafka, ["--config", "flush.messages=1"]), (kafka, [])]
-    ours, *others = [measure(*system, flags.rounds, flags.scale) for system in systems]
-    print("| | Quorate | Kafka with syncs | ratio | Kafka without syncs | ratio |")
-    print("|---|--:|--:|--:|--:|--:|")
+    systems = {"Quorate": (quorate, [])}
+    if not flags.without_kafka:
+        systems["Kafka with syncs"] = (kafka, ["--config", "flush.messages=1"])
+        systems["Kafka without syncs"] = (kafka, [])
+    ours, *others = [
+        ({} if flags.only == "rates" else measure_logs(*system))
+        | ({} if flags.only == "logs" else measure_rates(*system, flags.rounds, flags.scale))
+        for system in systems.values()
+    ]
+    print("| | Quorate |" + "".join(f" {name} | ratio |" for name in list(systems)[1:]))
+    print("|---|--:|" + "--:|--:|" * len(others))
     for name, own in ours.items():
-        places = 2 if "mean" in name else 0
-        cells = [f"{other[name]:,.{places}f} | {own / max(other[name], 0.01):.2f}" for other in others]
-        print(f"| {name} | {own:,.{places}f} | {' | '.join(cells)} |")
+        places = 2 if "mean" in name or "logs" in name else 0
+        cells = [f" {other[name]:,.{places}f} | {own / max(other[name], 0.01):.2f} |" for other in others]
+        print(f"| {name} | {own:,.{places}f} |{''.join(cells)}")
 
 
 main()
