@@ -3,8 +3,13 @@
 mod access;
 mod admin;
 mod client;
+mod compression;
+mod group_versions;
 mod groups;
+mod limits;
 pub(crate) mod random;
 mod records;
+mod settings;
 pub(crate) mod sticky;
+mod versions;
 mod wire;

@@ -21,7 +21,9 @@ use crate::{
     fetch_locks::FetchLocks,
     forward::PeerReads,
     joining,
-    limits::{large_writes::LargeWrites, quotas::Limits, tenants::Tenants},
+    limits::{
+        large_writes::LargeWrites, quotas::Limits, tenants::Tenants, topic_names::TopicNames,
+    },
     peers::Peers,
     sql_pool::Pool,
 };
@@ -100,6 +102,7 @@ pub struct Api {
     /// Runs reads that may take long.
     pub(crate) reads: Reads,
     pub(crate) fetches: FetchLocks,
+    pub(crate) topic_names: TopicNames,
     /// The renewals that all streams have in flight.
     pub(crate) renewals: Arc<FairSemaphore>,
     pub(crate) backups: Arc<Semaphore>,
@@ -137,6 +140,7 @@ impl Api {
             activity,
             reads: Reads::default(),
             fetches: FetchLocks::default(),
+            topic_names: TopicNames::default(),
             renewals: FairSemaphore::new(limits.calls_max),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
             settings: ArcSwap::default(),

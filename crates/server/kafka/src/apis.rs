@@ -1,18 +1,17 @@
 //! The table of the APIs that this listener announces, with their versions and handlers.
 //!
-//! Clients use the newest version that both sides know, and those here are the oldest that all
-//! current clients accept. None has topic ids or leader epochs. The APIs of transactions are missing
-//! on purpose, so that such clients fail at once.
+//! The versions end where those of Kafka 4.4 do, because some clients do not negotiate. The APIs of
+//! transactions are missing on purpose, so that such clients fail at once.
 
 use std::ops::RangeInclusive;
 
 use crate::{
-    admin::{configs, topics},
+    admin::{cluster, configs, topics},
     codec::{Reader, Writer},
     context::{Context, HandlerFuture},
     errors::Code,
     fetch,
-    groups::{Groups, directory, membership, offsets},
+    groups::{Groups, directory, membership, offset_commit, offset_delete, offset_fetch},
     list_offsets, metadata, produce,
 };
 use quorate_api::{
@@ -66,46 +65,86 @@ const fn row(
 #[rustfmt::skip]
 pub(crate) static APIS: &[Row] = &[
     // librdkafka 2.0 compresses only if version 0 is announced. Versions below 3 are refused.
-    row((0, "/kafka/Produce"), (0..=8, 9), (Change, Keys), Route::Produce),
-    row((1, "/kafka/Fetch"), (4..=11, 12), (Wait, Keys), Route::Handler(|_, c, r, w| Box::pin(fetch::handle(c, r, w)))),
-    row((2, "/kafka/ListOffsets"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::handle(c, r, w)))),
-    row((3, "/kafka/Metadata"), (0..=8, 9), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(metadata::handle(c, r, w)))),
+    row((0, "/kafka/Produce"), (0..=13, 9), (Change, Keys), Route::Produce),
+    row((1, "/kafka/Fetch"), (4..=18, 12), (Wait, Keys), Route::Handler(|_, c, r, w| Box::pin(fetch::handle(c, r, w)))),
+    row((2, "/kafka/ListOffsets"), (1..=11, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::handle(c, r, w)))),
+    row((3, "/kafka/Metadata"), (0..=13, 9), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(metadata::handle(c, r, w)))),
     // A rebalance needs the offsets, and clients give up on them, so records are shed first.
-    row((8, "/kafka/OffsetCommit"), (2..=7, 8), (Change, Locks), Route::Handler(|_, c, r, w| Box::pin(offsets::commit(c, r, w)))),
-    row((9, "/kafka/OffsetFetch"), (1..=5, 6), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(offsets::fetch(c, r, w)))),
-    row((10, "/kafka/FindCoordinator"), (0..=2, 3), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(directory::find(c, r, w)))),
-    row((11, "/kafka/JoinGroup"), (0..=5, 6), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::join(g, c, r, w)))),
-    row((12, "/kafka/Heartbeat"), (0..=3, 4), (Change, Sessions), Route::Handler(|g, c, r, w| Box::pin(membership::heartbeat(g, c, r, w)))),
-    row((13, "/kafka/LeaveGroup"), (0..=3, 4), (Change, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::leave(g, c, r, w)))),
-    row((14, "/kafka/SyncGroup"), (0..=3, 4), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::sync(g, c, r, w)))),
-    row((15, "/kafka/DescribeGroups"), (0..=4, 5), (Read, Keys), Route::Handler(|g, c, r, w| Box::pin(directory::describe(g, c, r, w)))),
+    row((8, "/kafka/OffsetCommit"), (2..=10, 8), (Change, Locks), Route::Handler(|_, c, r, w| Box::pin(offset_commit::handle(c, r, w)))),
+    row((9, "/kafka/OffsetFetch"), (1..=10, 6), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(offset_fetch::handle(c, r, w)))),
+    row((10, "/kafka/FindCoordinator"), (0..=4, 3), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(directory::find(c, r, w)))),
+    row((11, "/kafka/JoinGroup"), (0..=9, 6), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::join(g, c, r, w)))),
+    row((12, "/kafka/Heartbeat"), (0..=4, 4), (Change, Sessions), Route::Handler(|g, c, r, w| Box::pin(membership::heartbeat(g, c, r, w)))),
+    row((13, "/kafka/LeaveGroup"), (0..=5, 4), (Change, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::leave(g, c, r, w)))),
+    row((14, "/kafka/SyncGroup"), (0..=5, 4), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::sync(g, c, r, w)))),
+    row((15, "/kafka/DescribeGroups"), (0..=6, 5), (Read, Keys), Route::Handler(|g, c, r, w| Box::pin(directory::describe(g, c, r, w)))),
     row((16, "/kafka/ListGroups"), (0..=5, 3), (Read, Keys), Route::Handler(|g, c, r, w| Box::pin(directory::list(g, c, r, w)))),
     row((17, "/kafka/SaslHandshake"), (0..=1, 2), (Exempt, Locks), Route::SaslHandshake),
-    row((18, "/kafka/ApiVersions"), (0..=4, 3), (Exempt, Locks), Route::ApiVersions),
-    row((19, "/kafka/CreateTopics"), (2..=4, 5), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::create(c, r, w)))),
-    row((20, "/kafka/DeleteTopics"), (1..=3, 4), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::delete(c, r, w)))),
-    row((21, "/kafka/DeleteRecords"), (0..=1, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::trim(c, r, w)))),
-    row((22, "/kafka/InitProducerId"), (0..=4, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(produce::init(c, r, w)))),
-    row((32, "/kafka/DescribeConfigs"), (1..=2, 4), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::describe(c, r, w)))),
+    row((18, "/kafka/ApiVersions"), (0..=5, 3), (Exempt, Locks), Route::ApiVersions),
+    row((19, "/kafka/CreateTopics"), (2..=7, 5), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::create(c, r, w)))),
+    row((20, "/kafka/DeleteTopics"), (1..=6, 4), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::delete(c, r, w)))),
+    row((21, "/kafka/DeleteRecords"), (0..=2, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::trim(c, r, w)))),
+    row((22, "/kafka/InitProducerId"), (0..=5, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(produce::init(c, r, w)))),
+    row((23, "/kafka/OffsetForLeaderEpoch"), (2..=4, 4), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::end_of_epoch(c, r, w)))),
+    row((32, "/kafka/DescribeConfigs"), (1..=4, 4), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::describe(c, r, w)))),
+    row((33, "/kafka/AlterConfigs"), (0..=2, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::alter(true, c, r, w)))),
+    row((35, "/kafka/DescribeLogDirs"), (1..=5, 2), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(cluster::log_dirs(c, r, w)))),
     row((36, "/kafka/SaslAuthenticate"), (0..=2, 2), (Exempt, Locks), Route::SaslAuthenticate),
-    row((42, "/kafka/DeleteGroups"), (0..=1, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(directory::delete(c, r, w)))),
-    row((44, "/kafka/IncrementalAlterConfigs"), (0..=0, 1), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::alter(c, r, w)))),
+    row((37, "/kafka/CreatePartitions"), (0..=3, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::grow(c, r, w)))),
+    row((42, "/kafka/DeleteGroups"), (0..=3, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(directory::delete(c, r, w)))),
+    row((44, "/kafka/IncrementalAlterConfigs"), (0..=1, 1), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::alter(false, c, r, w)))),
+    row((47, "/kafka/OffsetDelete"), (0..=0, 1), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(offset_delete::handle(c, r, w)))),
+    // It is announced only to be refused. ConsumerGroupDescribe is not, so that tools use DescribeGroups.
+    row((68, "/kafka/ConsumerGroupHeartbeat"), (0..=1, 0), (Read, Locks), Route::Handler(|_, c, _, w| Box::pin(async move { membership::refuse_new_protocol(c, w); Ok(()) }))),
+    row((60, "/kafka/DescribeCluster"), (0..=2, 0), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(cluster::describe(c, r, w)))),
 ];
+
+/// The APIs whose last versions have topic ids instead of names, each with the version before those.
+/// A node of release 0.1 gives clients no ids, so they are announced from feature level 2 on.
+const LAST_WITH_NAMES: [(i16, i16); 4] = [(0, 12), (1, 12), (8, 9), (9, 9)];
 
 /// Handles ApiVersions. A version that is too new gets an error in the layout of version 0, and the
 /// client asks again.
-pub(crate) fn announce(row: &Row, version: i16, response: &mut Writer) {
+pub(crate) fn announce(row: &Row, context: &Context, response: &mut Writer) {
+    let (version, has_ids) = (context.version, context.api.kafka().has_level_2());
     let is_known = row.versions.contains(&version);
     response.is_flexible = is_known && version >= row.flexible;
     response.code(if is_known { Code::NONE } else { Code::UNSUPPORTED_VERSION });
     response.array(APIS, |response, api| {
         response.i16(api.key);
         response.i16(*api.versions.start());
-        response.i16(*api.versions.end());
+        let limit = LAST_WITH_NAMES.iter().find(|(key, _)| *key == api.key && !has_ids);
+        response.i16(limit.map_or(*api.versions.end(), |(_, last)| *last));
         response.tags();
     });
     if is_known && version >= 1 {
         response.throttle();
     }
     response.tags();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reference_lists_exactly_the_apis_and_their_versions() {
+        let page = include_str!("../../../../docs/reference/kafka.md");
+        let section = page.split("\n## ").find(|section| section.starts_with("APIs\n")).unwrap();
+        let rows = section.lines().filter(|line| line.starts_with('|')).skip(2);
+        let cells: Vec<&str> = rows.flat_map(|row| row.split('|')).map(str::trim).collect();
+        let cells: Vec<&str> = cells.into_iter().filter(|cell| !cell.is_empty()).collect();
+        let mut listed: Vec<String> = cells.chunks(2).map(|api| api.join(" ")).collect();
+        let describe = |api: &Row| {
+            let name = api.operation.name.trim_start_matches("/kafka/");
+            match (api.versions.start(), api.versions.end()) {
+                (first, last) if first == last => format!("{name} {first}"),
+                (first, last) => format!("{name} {first}-{last}"),
+            }
+        };
+        let mut served: Vec<String> = APIS.iter().map(describe).collect();
+        listed.sort();
+        served.sort();
+        assert_eq!(listed, served);
+    }
 }

@@ -74,6 +74,10 @@ impl<'a> Reader<'a> {
         self.fixed().map(i64::from_be_bytes)
     }
 
+    pub(crate) fn uuid(&mut self) -> Decoded<[u8; 16]> {
+        self.fixed()
+    }
+
     fn unsigned_varint(&mut self) -> Decoded<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
@@ -169,6 +173,11 @@ pub(crate) struct Writer {
     pub(crate) is_flexible: bool,
     /// The first code that was an error, for metrics.
     pub(crate) error: Code,
+    /// The first error that the node logs.
+    pub(crate) refused: Option<Failure>,
+    /// Whether the client reports `THROTTLING_QUOTA_EXCEEDED` by its name. Others would retry until they
+    /// time out, so they get `POLICY_VIOLATION`.
+    pub(crate) reports_quota: bool,
 }
 
 impl Writer {
@@ -192,18 +201,34 @@ impl Writer {
         self.buffer.put_i64(value);
     }
 
+    pub(crate) fn uuid(&mut self, id: [u8; 16]) {
+        self.buffer.extend_from_slice(&id);
+    }
+
     pub(crate) fn code(&mut self, code: Code) {
         if self.error == Code::NONE {
             self.error = code;
         }
-        self.i16(code.0);
+        if self.refused.is_none() {
+            self.refused = code.cause().map(|cause| Failure::new(code, cause));
+        }
+        let is_replaced = code == Code::THROTTLING_QUOTA_EXCEEDED && !self.reports_quota;
+        self.i16(if is_replaced { Code::POLICY_VIOLATION.0 } else { code.0 });
+    }
+
+    /// The code of a result. Only the node's log gets its message.
+    pub(crate) fn code_of<T>(&mut self, result: &Result<T, Failure>) {
+        let failure = result.as_ref().err();
+        if self.refused.is_none() {
+            self.refused = failure.filter(|failure| failure.code.cause().is_some()).cloned();
+        }
+        self.code(failure.map_or(Code::NONE, |failure| failure.code));
     }
 
     /// An error code, and its message or null.
     pub(crate) fn outcome<T>(&mut self, result: &Result<T, Failure>) {
-        let failure = result.as_ref().err();
-        self.code(failure.map_or(Code::NONE, |failure| failure.code));
-        self.nullable_string(failure.map(|failure| &*failure.message));
+        self.code_of(result);
+        self.nullable_string(result.as_ref().err().map(|failure| &*failure.message));
     }
 
     /// The field `throttle_time_ms`. This node never asks a client to pause.
@@ -277,6 +302,13 @@ impl Writer {
     pub(crate) fn begin_sized(&mut self) -> usize {
         self.i32(0);
         self.buffer.len()
+    }
+
+    /// Like [`Writer::end_sized`] for a field of bytes, whose length is a varint in a flexible version.
+    pub(crate) fn end_bytes(&mut self, start: usize) {
+        let mut length = Self { is_flexible: self.is_flexible, ..Self::default() };
+        length.count(self.buffer.len() - start);
+        self.buffer.splice(start - 4..start, length.buffer);
     }
 
     pub(crate) fn end_sized(&mut self, start: usize) {

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     apis::{APIS, Handler, Route, announce},
     codec::{Decoded, Malformed},
+    errors::{Code, Failure},
     frames::{self, Frame, SMALL_BYTES_MAX},
     produce::{self, ProposalPermit},
     request::{Header, ListenerShared, Request, Response, ResponseFuture, UNAUTHENTICATED, run},
@@ -55,6 +56,14 @@ pub(crate) async fn serve(
 ) {
     let caller = socket.caller().clone();
     let (from, connection) = (caller.address(), caller.clone());
+    let refusals = Arc::clone(&shared.refusals);
+    let log_end = |Malformed(reason)| {
+        // The protocol has no response to a request that is beyond a limit as a whole.
+        if reason.contains("more than") || reason.contains("too large") {
+            refusals.log("", ("", &connection), &Failure::new(Code::NONE, reason));
+        }
+        tracing::debug!(?from, reason, "closing a Kafka connection");
+    };
     let (input, mut output) = tokio::io::split(&mut socket);
     let (responses, queued) = mpsc::channel(PIPELINED_MAX as usize);
     let mut requests = Requests {
@@ -62,6 +71,7 @@ pub(crate) async fn serve(
         memory: shared.api.admission().memory(&APIS[0].operation, &caller),
         login: Login::new(&caller),
         is_authenticated: false,
+        reports_quota: false,
         pipeline: Arc::new(Semaphore::new(PIPELINED_MAX as usize)),
         window: produce::window(),
         stop: stop.clone(),
@@ -77,16 +87,16 @@ pub(crate) async fn serve(
         // What was read is still answered, except for requests that wait.
         stop.cancel();
         drop(requests);
-        if let Some(Err(Malformed(reason))) = ended {
-            tracing::debug!(?from, reason, "closing a Kafka connection");
+        if let Some(Err(reason)) = ended {
+            log_end(reason);
         }
         std::future::pending::<()>().await;
     };
     tokio::select! {
         biased;
         () = reading => {}
-        written = write(&mut output, queued, &mut answered) => if let Err(Malformed(reason)) = written {
-            tracing::debug!(?from, reason, "closing a Kafka connection");
+        written = write(&mut output, queued, &mut answered) => if let Err(reason) = written {
+            log_end(reason);
         },
         () = connection.closed() => {}
     }
@@ -124,6 +134,8 @@ struct Requests<'a> {
     login: Login,
     /// Whether the node has once accepted the caller. Each request is still authorized.
     is_authenticated: bool,
+    /// As [`Writer::reports_quota`](crate::codec::Writer::reports_quota).
+    reports_quota: bool,
     login_timeout: Duration,
     /// A Produce request has one permit until it is answered; any other request has all.
     pipeline: Arc<Semaphore>,
@@ -149,7 +161,8 @@ impl Requests<'_> {
             let frame = timeout_at(limit, frame).await.map_err(slow)??;
             let is_bare = self.login.expects_bare_token();
             let frame = if is_bare { sasl::wrap(frame) } else { frame };
-            let header = Header::decode(&frame.bytes)?;
+            let header = Header::decode(&frame.bytes)
+                .inspect_err(|_| self.shared.log_if_unserved(&frame.bytes, &self.caller))?;
             let count =
                 if matches!(header.row().route, Route::Produce) { 1 } else { PIPELINED_MAX };
             let permit = Arc::clone(&self.pipeline).acquire_many_owned(count).await;
@@ -191,6 +204,9 @@ impl Requests<'_> {
             header.is_paced = false;
             split.push(self.start(header, frame).await?);
         }
+        if let Some(failure) = &split.refused {
+            self.shared.refusals.log("Produce", ("", &self.caller), failure);
+        }
         let memory = self.memory.clone();
         let response: ResponseFuture = Box::pin(async move { split.finish(&memory).await });
         let _queued = self.responses.try_send((response, permit));
@@ -216,7 +232,14 @@ impl Requests<'_> {
             return Err(Malformed("a request has interrupted the SASL exchange"));
         }
         let principal = self.login.principal();
-        let request = Request::admit(&shared, (header, frame), principal, &self.caller).await?;
+        if matches!(row.route, Route::ApiVersions) && header.version >= 3 {
+            // These libraries show only the name of a code, and never its message.
+            let software = header.body().string().unwrap_or_default();
+            self.reports_quota =
+                ["rdkafka", "confluent-kafka", "sarama"].iter().any(|name| software.contains(name));
+        }
+        let mut request = Request::admit(&shared, (header, frame), principal, &self.caller).await?;
+        request.response.reports_quota = self.reports_quota;
         self.is_authenticated |= !is_public && request.context.admitted.is_ok();
         let response: ResponseFuture = match row.route {
             Route::Handler(handler) if row.operation.kind == Kind::Wait => {
@@ -267,7 +290,7 @@ async fn handle_login(mut request: Request, login: &mut Login) -> Decoded<Respon
         Route::SaslAuthenticate => {
             run(ticket, Box::pin(login.step(context, reader, response))).await?;
         }
-        _ => announce(row, context.version, response),
+        _ => announce(row, context, response),
     }
     request.finish()
 }

@@ -6,8 +6,9 @@
 use std::{future::poll_fn, mem::take, pin::Pin, sync::Arc, task::Poll};
 
 use crate::{
-    codec::Decoded,
+    codec::{Decoded, Reader, Writer},
     errors::{Code, Failure},
+    refusals::RefusalLog,
 };
 use quorate_api::{Api, Call, Memory, Refusal};
 use quorate_net::Caller;
@@ -25,6 +26,30 @@ pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = Decoded<()>> + S
 /// If the work up to the task's next pause is long, lets another thread run the other tasks meanwhile.
 pub(crate) async fn offload_if(mut is_long: bool) {
     poll_fn(|task| if take(&mut is_long) { step_aside(task) } else { Poll::Ready(()) }).await;
+}
+
+/// How a request refers to a topic. Its response does the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TopicKey<'a> {
+    Name(&'a str),
+    Id([u8; 16]),
+}
+
+impl<'a> TopicKey<'a> {
+    pub(crate) fn decode(is_id: bool, request: &mut Reader<'a>) -> Decoded<Self> {
+        if is_id { request.uuid().map(Self::Id) } else { request.string().map(Self::Name) }
+    }
+
+    pub(crate) const fn id(self) -> Option<[u8; 16]> {
+        if let Self::Id(id) = self { Some(id) } else { None }
+    }
+
+    pub(crate) fn write(self, response: &mut Writer) {
+        match self {
+            Self::Name(name) => response.string(name),
+            Self::Id(id) => response.uuid(id),
+        }
+    }
 }
 
 /// The context of one request.
@@ -46,6 +71,7 @@ pub(crate) struct Context {
     pub(crate) admitted: Result<Call, Refusal>,
     /// Whether the first batch of a Produce request has passed `admit_batch`.
     pub(crate) has_admitted_batch: bool,
+    pub(crate) refusals: Arc<RefusalLog>,
 }
 
 impl Context {
@@ -55,6 +81,11 @@ impl Context {
     /// Why the node did not admit the request.
     pub(crate) fn call(&self) -> Result<Call, Refusal> {
         self.admitted.clone()
+    }
+
+    /// Logs why this request of an API has failed, at a bounded rate.
+    pub(crate) fn log_refusal(&self, api: &str, failure: &Failure) {
+        self.refusals.log(api, (&self.client_id, &self.caller), failure);
     }
 
     /// The client's address as Kafka shows it.
@@ -70,6 +101,23 @@ impl Context {
         let message =
             format!("{name:.80?} is not a topic: use 1 to {NAME_BYTES_MAX} of A-Za-z0-9._-");
         Err(Failure::new(Code::INVALID_TOPIC_EXCEPTION, message))
+    }
+
+    /// The full names of topics that the client refers to.
+    pub(crate) async fn full_names(&self, keys: &[TopicKey<'_>]) -> Vec<Result<String, Failure>> {
+        let ids: Vec<[u8; 16]> = keys.iter().filter_map(|key| key.id()).collect();
+        let found = match &self.admitted {
+            _ if ids.is_empty() => Ok(Vec::new()),
+            Ok(call) => Box::pin(self.api.kafka().topic_names(ids, call)).await,
+            Err(refusal) => Err(refusal.clone()),
+        };
+        let mut found = found.map(Vec::into_iter);
+        let full_name = |key: &TopicKey<'_>| match (key, &mut found) {
+            (TopicKey::Name(name), _) => self.topic(name),
+            (_, Ok(names)) => names.next().expect("each id has a result").map_err(Failure::of_read),
+            (_, Err(refusal)) => Err(Failure::of_read(refusal.clone())),
+        };
+        keys.iter().map(full_name).collect()
     }
 
     /// The full name of a group that the client names.

@@ -20,6 +20,7 @@ impl Code {
     pub(crate) const NOT_LEADER_OR_FOLLOWER: Self = Self(6);
     pub(crate) const REQUEST_TIMED_OUT: Self = Self(7);
     pub(crate) const MESSAGE_TOO_LARGE: Self = Self(10);
+    pub(crate) const OFFSET_METADATA_TOO_LARGE: Self = Self(12);
     pub(crate) const COORDINATOR_LOAD_IN_PROGRESS: Self = Self(14);
     pub(crate) const COORDINATOR_NOT_AVAILABLE: Self = Self(15);
     pub(crate) const NOT_COORDINATOR: Self = Self(16);
@@ -35,6 +36,7 @@ impl Code {
     pub(crate) const TOPIC_AUTHORIZATION_FAILED: Self = Self(29);
     pub(crate) const GROUP_AUTHORIZATION_FAILED: Self = Self(30);
     pub(crate) const CLUSTER_AUTHORIZATION_FAILED: Self = Self(31);
+    pub(crate) const INVALID_TIMESTAMP: Self = Self(32);
     pub(crate) const UNSUPPORTED_SASL_MECHANISM: Self = Self(33);
     pub(crate) const ILLEGAL_SASL_STATE: Self = Self(34);
     pub(crate) const UNSUPPORTED_VERSION: Self = Self(35);
@@ -56,10 +58,17 @@ impl Code {
     pub(crate) const NON_EMPTY_GROUP: Self = Self(68);
     pub(crate) const GROUP_ID_NOT_FOUND: Self = Self(69);
     pub(crate) const FETCH_SESSION_ID_NOT_FOUND: Self = Self(70);
+    pub(crate) const FENCED_LEADER_EPOCH: Self = Self(74);
+    pub(crate) const UNKNOWN_LEADER_EPOCH: Self = Self(75);
     pub(crate) const MEMBER_ID_REQUIRED: Self = Self(79);
     pub(crate) const GROUP_MAX_SIZE_REACHED: Self = Self(81);
     pub(crate) const FENCED_INSTANCE_ID: Self = Self(82);
+    pub(crate) const GROUP_SUBSCRIBED_TO_TOPIC: Self = Self(86);
     pub(crate) const INVALID_RECORD: Self = Self(87);
+    pub(crate) const THROTTLING_QUOTA_EXCEEDED: Self = Self(89);
+    pub(crate) const UNKNOWN_TOPIC_ID: Self = Self(100);
+    pub(crate) const MISMATCHED_ENDPOINT_TYPE: Self = Self(114);
+    pub(crate) const UNSUPPORTED_ENDPOINT_TYPE: Self = Self(115);
 
     /// The code of a refused request about a topic.
     pub(crate) fn of_topic(refusal: &Refusal) -> Self {
@@ -68,11 +77,13 @@ impl Code {
             reason if is_transient(reason) || needs_new_login(refusal) => {
                 Self::NOT_LEADER_OR_FOLLOWER
             }
+            Reason::TopicNotFound if refusal.metadata.contains_key("by") => Self::UNKNOWN_TOPIC_ID,
             Reason::TopicNotFound | Reason::StreamNotFound => Self::UNKNOWN_TOPIC_OR_PARTITION,
             Reason::TopicExists => Self::TOPIC_ALREADY_EXISTS,
             Reason::Trimmed | Reason::FutureRevision => Self::OFFSET_OUT_OF_RANGE,
             Reason::Unauthenticated | Reason::PermissionDenied => Self::TOPIC_AUTHORIZATION_FAILED,
             Reason::OutOfSequence => Self::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            Reason::InvalidTimestamp => Self::INVALID_TIMESTAMP,
             Reason::UnknownProducer => Self::UNKNOWN_PRODUCER_ID,
             Reason::ProducerFenced => Self::INVALID_PRODUCER_EPOCH,
             // Clients would retry after KAFKA_STORAGE_ERROR, and never report it.
@@ -80,6 +91,7 @@ impl Code {
             Reason::TooLarge => Self::MESSAGE_TOO_LARGE,
             Reason::NoSpace | Reason::ErasureRunning => Self::KAFKA_STORAGE_ERROR,
             Reason::InvalidArgument => Self::INVALID_REQUEST,
+            Reason::QuotaExceeded => Self::THROTTLING_QUOTA_EXCEEDED,
             _ => Self::POLICY_VIOLATION,
         }
     }
@@ -93,18 +105,63 @@ impl Code {
         }
     }
 
+    /// Compares the leader epoch that a client knows with this node's (KIP-320). No leader has the epoch
+    /// 0, which clients without epochs may send.
+    pub(crate) const fn check_epoch(known: i32, current: i32) -> Result<(), Self> {
+        if known <= 0 || current < 0 || known == current {
+            return Ok(());
+        }
+        Err(if known < current { Self::FENCED_LEADER_EPOCH } else { Self::UNKNOWN_LEADER_EPOCH })
+    }
+
+    /// What the node logs for this code if it has no message. Codes of ordinary work are not logged.
+    pub(crate) const fn cause(self) -> Option<&'static str> {
+        Some(match self {
+            Self::GROUP_MAX_SIZE_REACHED => {
+                "the group has 1000 members or 1 MiB of metadata or assignments, or the node has \
+                 10000 groups or 64 MiB of them"
+            }
+            Self::INVALID_COMMIT_OFFSET_SIZE => {
+                "the commit has over 10000 offsets, the group offsets in 2048 topics or 2 MiB of \
+                 them, or the topic offsets of 10000 groups or 62 MiB of them"
+            }
+            Self::OFFSET_METADATA_TOO_LARGE => "the metadata of an offset has more than 4 KiB",
+            Self::INVALID_SESSION_TIMEOUT => "session.timeout.ms must be 1 second to 30 minutes",
+            Self::INCONSISTENT_GROUP_PROTOCOL => "the member shares no assignor with the others",
+            Self::INVALID_GROUP_ID => "the name of a group must have 1 to 249 bytes",
+            Self::INVALID_TOPIC_EXCEPTION => {
+                "the name of a topic must have 1 to 249 of A-Za-z0-9._-"
+            }
+            Self::THROTTLING_QUOTA_EXCEEDED => "the namespace has used its quota",
+            Self::KAFKA_STORAGE_ERROR => "a disk is nearly full, or an erasure is running",
+            Self::MESSAGE_TOO_LARGE
+            | Self::CORRUPT_MESSAGE
+            | Self::INVALID_RECORD
+            | Self::INVALID_TIMESTAMP
+            | Self::INVALID_REQUIRED_ACKS
+            | Self::UNSUPPORTED_FOR_MESSAGE_FORMAT
+            | Self::INVALID_PARTITIONS
+            | Self::INVALID_REPLICATION_FACTOR
+            | Self::INVALID_REPLICA_ASSIGNMENT
+            | Self::INVALID_CONFIG
+            | Self::INVALID_REQUEST
+            | Self::POLICY_VIOLATION => "see Kafka's name for the code",
+            _ => return None,
+        })
+    }
+
     /// A reason that leads to this code, under whose gRPC code the metrics count a request.
     pub(crate) const fn reason(self) -> Option<Reason> {
         Some(match self.0 {
             0 => return None,
             1 => Reason::Trimmed,
-            3 | 25 | 69 => Reason::TopicNotFound,
-            5 | 6 | 14..=16 | 41 => Reason::NotLeader,
+            3 | 25 | 69 | 100 => Reason::TopicNotFound,
+            5 | 6 | 14..=16 | 41 | 74 | 75 => Reason::NotLeader,
             7 => Reason::DeadlineExceeded,
             22 | 27 | 45 | 47 | 59 | 79 => Reason::WrongGeneration,
             29..=31 => Reason::PermissionDenied,
             36 => Reason::TopicExists,
-            44 | 56 => Reason::QuotaExceeded,
+            44 | 56 | 89 => Reason::QuotaExceeded,
             58 => Reason::Unauthenticated,
             _ => Reason::InvalidArgument,
         })
@@ -172,6 +229,11 @@ impl Failure {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
+
+    /// As [`Code::of_read`].
+    pub(crate) fn of_read(refusal: Refusal) -> Self {
+        Self::new(Code::of_read(&refusal), refusal.message)
+    }
 }
 
 /// As [`Code::of_topic`].
@@ -187,7 +249,7 @@ mod tests {
 
     #[test]
     fn an_outcome_is_unknown_exactly_if_the_request_has_timed_out() {
-        for reason in (0..200).filter_map(|number| Reason::try_from(number).ok()) {
+        for reason in (0..300).filter_map(|number| Reason::try_from(number).ok()) {
             let refusal = quorate_proto::refusal(reason, "");
             for code in [Code::of_topic(&refusal), Code::of_group(&refusal)] {
                 assert_eq!(

@@ -1,19 +1,22 @@
 //! Fetch: the records of partitions from an offset, as soon as there are some.
 //!
 //! There are no fetch sessions, so each request names all its partitions. Without transactions, both
-//! isolation levels read the same.
+//! isolation levels read the same. The leader sends a consumer that names its zone to a node there
+//! (KIP-392).
 
 use std::time::Duration;
 
 use crate::{
     batch,
     codec::{Decoded, Reader, Writer},
-    context::{Context, offload_if},
+    compress,
+    context::{Context, TopicKey, offload_if},
     errors::Code,
+    metadata::cluster,
 };
 use quorate_api::{
     Memory,
-    kafka::{Fetch, FetchFrom, Fetched, StoredEvent},
+    kafka::{Epochs, Fetch, FetchFrom, Fetched, StoredEvent},
 };
 
 /// The longest wait. A client that has asked for more just fetches again.
@@ -28,8 +31,21 @@ const WAITING_BYTES: usize = 256;
 /// While a response of more bytes is encoded, another thread runs the other tasks.
 const INLINE_BYTES_MAX: usize = 512 << 10;
 
-/// A partition, its first offset, and its limit in bytes.
-type PartitionRequest = (i32, i64, usize);
+/// A byte that is compressed counts this many times for that limit.
+const COMPRESSION_WEIGHT: usize = 16;
+
+/// The place of the leader epoch in a batch, after its offset and length. No checksum covers it.
+const EPOCH_AT: usize = 12;
+
+/// A partition in a request.
+#[derive(Clone, Copy, Debug)]
+struct Wanted {
+    index: i32,
+    /// The leader epoch that the client knows.
+    epoch: i32,
+    offset: i64,
+    bytes_max: usize,
+}
 
 /// A Fetch request.
 #[derive(Debug)]
@@ -37,13 +53,16 @@ pub(crate) struct Request<'a> {
     /// The fetch, still without its partitions.
     fetch: Fetch,
     has_session: bool,
-    topics: Vec<(&'a str, Vec<PartitionRequest>)>,
+    topics: Vec<(TopicKey<'a>, Vec<Wanted>)>,
+    /// The consumer's `client.rack`.
+    zone: &'a str,
 }
 
 impl<'a> Request<'a> {
     pub(crate) fn decode(version: i16, mut request: Reader<'a>) -> Decoded<Self> {
         let size = |bytes: i32| bytes.max(0) as usize;
-        let (_replica, wait_ms) = (request.i32()?, request.i32()?);
+        let _replica = request.take(if version < 15 { 4 } else { 0 })?;
+        let wait_ms = request.i32()?;
         let wait = Duration::from_millis(wait_ms.max(0) as u64).min(WAIT_MAX);
         let (bytes_min, bytes_max) = (size(request.i32()?), size(request.i32()?));
         let _isolation = request.i8()?;
@@ -51,15 +70,76 @@ impl<'a> Request<'a> {
             if version >= 7 { (request.i32()?, request.i32()?) } else { (0, 0) };
         let partition = |request: &mut Reader<'a>| {
             let index = request.i32()?;
-            let _leader_epoch = request.take(if version >= 9 { 4 } else { 0 })?;
+            let epoch = if version >= 9 { request.i32()? } else { Epochs::NONE };
             let offset = request.i64()?;
+            // Only brokers send these two.
+            let _last_fetched_epoch = request.take(if version >= 12 { 4 } else { 0 })?;
             let _log_start = request.take(if version >= 5 { 8 } else { 0 })?;
-            Ok((index, offset, size(request.i32()?)))
+            let bytes_max = size(request.i32()?);
+            request.tags().map(|()| Wanted { index, epoch, offset, bytes_max })
         };
-        let topics = request.array(|topic| Ok((topic.string()?, topic.array(partition)?)))?;
+        let topics = request.array(|topic| {
+            let wanted = (TopicKey::decode(version >= 13, topic)?, topic.array(partition)?);
+            topic.tags().map(|()| wanted)
+        })?;
+        let mut zone = "";
+        if version >= 11 {
+            let _forgotten_by_session = request.array(|topic| {
+                TopicKey::decode(version >= 13, topic)?;
+                topic.array(Reader::i32)?;
+                topic.tags()
+            })?;
+            zone = request.nullable_string()?.unwrap_or_default();
+        }
         let fetch = Fetch { partitions: Vec::new(), bytes_min, bytes_max, wait };
-        Ok(Self { fetch, has_session: session != 0, topics })
+        Ok(Self { fetch, has_session: session != 0, topics, zone })
     }
+
+    /// Completes the fetch. Returns the epochs, and for each partition whether it is in the fetch.
+    async fn prepare(&mut self, context: &Context) -> (Option<Epochs>, Vec<Result<(), Code>>) {
+        let all = || self.topics.iter().flat_map(|(_, partitions)| partitions);
+        let seen = all().map(|wanted| wanted.epoch).max().unwrap_or(Epochs::NONE);
+        let epochs = match &context.admitted {
+            Ok(call) => context.api.kafka().epochs(seen, call).await,
+            Err(refusal) => Err(refusal.clone()),
+        };
+        let epochs = match epochs {
+            Ok(epochs) => epochs,
+            Err(refusal) => return (None, vec![Err(Code::of_read(&refusal)); all().count()]),
+        };
+        let keys: Vec<_> = self.topics.iter().map(|(key, _)| *key).collect();
+        let mut accepted = Vec::new();
+        for ((key, partitions), name) in self.topics.iter().zip(context.full_names(&keys).await) {
+            let name = name.map_err(|failure| match failure.code {
+                Code::INVALID_TOPIC_EXCEPTION => Code::UNKNOWN_TOPIC_OR_PARTITION,
+                code => code,
+            });
+            for &Wanted { index, epoch, offset, bytes_max } in partitions {
+                let topic = Code::check_epoch(epoch, epochs.current()).and_then(|()| name.clone());
+                let (topic_id, partition) = (key.id(), index.cast_unsigned());
+                let from = |topic| FetchFrom { topic, topic_id, partition, offset, bytes_max };
+                accepted.push(topic.map(|topic| self.fetch.partitions.push(from(topic))));
+            }
+        }
+        if accepted.iter().any(Result::is_err) {
+            self.fetch.wait = Duration::ZERO;
+        }
+        (Some(epochs), accepted)
+    }
+}
+
+/// The nodes in sync in a zone, if this node leads and is elsewhere. Only the leader sends a consumer
+/// to another node, so that nodes with different states cannot pass it back and forth.
+async fn nearer_nodes(context: &Context, zone: &str) -> Vec<i32> {
+    if zone.is_empty() {
+        return Vec::new();
+    }
+    let Ok(cluster) = cluster(context).await else { return Vec::new() };
+    let own = context.api.responder().node_id;
+    if cluster.leader.is_none_or(|leader| leader.id as u64 != own || leader.zone == zone) {
+        return Vec::new();
+    }
+    cluster.brokers.iter().filter(|broker| broker.zone == zone).map(|broker| broker.id).collect()
 }
 
 /// Handles Fetch.
@@ -68,25 +148,23 @@ pub(crate) async fn handle(
     request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let Request { mut fetch, has_session, topics } = Request::decode(context.version, request)?;
+    let mut request = Request::decode(context.version, request)?;
     response.throttle();
     if context.version >= 7 {
+        let has_session = request.has_session;
         response.code(if has_session { Code::FETCH_SESSION_ID_NOT_FOUND } else { Code::NONE });
         response.i32(0);
     }
-    if has_session {
+    if request.has_session {
         response.count(0);
+        response.tags();
         return Ok(());
     }
-    for (topic, partitions) in &topics {
-        // No topic has an empty name.
-        let topic = context.topic(topic).unwrap_or_default();
-        fetch.partitions.extend(partitions.iter().map(|&(index, offset, bytes_max)| FetchFrom {
-            topic: topic.clone(),
-            partition: index.cast_unsigned(),
-            offset,
-            bytes_max,
-        }));
+    let (epochs, accepted) = request.prepare(context).await;
+    let Request { mut fetch, topics, zone, .. } = request;
+    let nearer = nearer_nodes(context, zone).await;
+    if !nearer.is_empty() {
+        (fetch.wait, fetch.bytes_max) = (Duration::ZERO, 0);
     }
     // The names are copied for each partition, so they may take far more than the request.
     let waiting: usize = fetch.partitions.iter().map(|part| part.topic.len() + WAITING_BYTES).sum();
@@ -101,24 +179,44 @@ pub(crate) async fn handle(
         Err(refusal) => Err(refusal),
     };
     let each = found.as_deref().unwrap_or_default();
-    let events = each.iter().flatten().flat_map(|fetched| &fetched.events);
-    let bytes = events.map(StoredEvent::size).sum::<usize>() + each.len() * PARTITION_BYTES;
-    offload_if(bytes > INLINE_BYTES_MAX).await;
+    let (mut bytes, mut compressed) = (each.len() * PARTITION_BYTES, 0);
+    for Fetched { events, codec, .. } in each.iter().flatten() {
+        let size: usize = events.iter().map(StoredEvent::size).sum();
+        bytes += size;
+        compressed += if *codec == 0 { 0 } else { size };
+    }
+    offload_if(bytes + compressed * COMPRESSION_WEIGHT > INLINE_BYTES_MAX).await;
     response.buffer.reserve(bytes);
-    let mut index = 0;
+    let (mut accepted, mut next) = (accepted.into_iter(), 0);
     response.array(&topics, |response, (topic, partitions)| {
-        response.string(topic);
-        response.array(partitions, |response, (partition, ..)| {
-            response.i32(*partition);
-            let fetched = found.as_ref().and_then(|each| each[index].as_ref());
-            write_partition(context.version, fetched.map_err(Code::of_read), response);
-            index += 1;
+        topic.write(response);
+        response.array(partitions.iter().zip(&mut accepted), |response, (wanted, accepted)| {
+            let fetched = accepted.and_then(|()| {
+                next += 1;
+                found.as_ref().and_then(|each| each[next - 1].as_ref()).map_err(Code::of_read)
+            });
+            let preferred = nearer.get(wanted.index as usize % nearer.len().max(1)).copied();
+            response.i32(wanted.index);
+            write_bounds(context.version, fetched, preferred, response);
+            let start = response.begin_sized();
+            if let (Ok(fetched), Some(epochs), None) = (fetched, &epochs, preferred) {
+                write_records(context.version, fetched, epochs, response);
+            }
+            response.end_bytes(start);
+            response.tags();
         });
+        response.tags();
     });
+    response.tags();
     Ok(())
 }
 
-fn write_partition(version: i16, fetched: Result<&Fetched, Code>, response: &mut Writer) {
+fn write_bounds(
+    version: i16,
+    fetched: Result<&Fetched, Code>,
+    preferred: Option<i32>,
+    response: &mut Writer,
+) {
     response.code(fetched.err().unwrap_or(Code::NONE));
     let end = fetched.map_or(-1, |fetched| fetched.partition.end.cast_signed());
     // The high watermark, and the last stable offset.
@@ -127,14 +225,24 @@ fn write_partition(version: i16, fetched: Result<&Fetched, Code>, response: &mut
     if version >= 5 {
         response.i64(fetched.map_or(-1, |fetched| fetched.partition.start.cast_signed()));
     }
-    // No aborted transactions, and no other node to prefer.
+    // No aborted transactions.
     response.count(0);
     if version >= 11 {
-        response.i32(-1);
+        response.i32(preferred.filter(|_| fetched.is_ok()).unwrap_or(-1));
     }
-    let start = response.begin_sized();
-    if let Ok(Fetched { partition, events, .. }) = fetched {
-        batch::encode(events, partition.base, response);
+}
+
+/// Writes the records as batches, each of one leader epoch.
+fn write_records(version: i16, fetched: &Fetched, epochs: &Epochs, response: &mut Writer) {
+    let Fetched { partition, events, .. } = fetched;
+    let codec = compress::readable(fetched.codec, version);
+    let epoch_of = |event: &StoredEvent| epochs.of_position(event.position);
+    for events in events.chunk_by(|event, next| epoch_of(event) == epoch_of(next)) {
+        let mut start = response.buffer.len();
+        batch::encode(events, partition, codec, response);
+        while let Some(head) = response.buffer.get_mut(start..start + EPOCH_AT + 4) {
+            head[EPOCH_AT..].copy_from_slice(&epoch_of(&events[0]).to_be_bytes());
+            start += EPOCH_AT + u32::from_be_bytes([head[8], head[9], head[10], head[11]]) as usize;
+        }
     }
-    response.end_sized(start);
 }

@@ -6,14 +6,15 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 
 use crate::{
-    admin::{configs, topics},
+    admin::{cluster, configs, topics},
     apis::APIS,
     batch,
     codec::{Decoded, Writer},
+    compress::compress,
     compression::{Error, decompress},
     errors::Code,
     fetch,
-    groups::{membership, offsets},
+    groups::{directory, membership, offset_commit, offset_delete, offset_fetch},
     list_offsets, metadata, produce,
     request::{Header, Response},
     sasl::{Challenge, bearer, plain},
@@ -23,6 +24,7 @@ use quorate_api::{Admission, Drain, Limits, Memory, OverloadControl};
 use quorate_fuzz::Target;
 use quorate_metrics::Metrics;
 use quorate_net::Caller;
+use quorate_proto::kafka::v1::{Group, Member};
 
 /// One record with the key `k`, 70,000 times `v`, and a header `h` without a value.
 fn record() -> Vec<u8> {
@@ -90,6 +92,21 @@ fn each_codec_yields_the_records_and_stops_at_the_limit() {
 }
 
 #[test]
+fn each_codec_of_a_fetch_keeps_records_of_several_blocks_of_which_one_is_incompressible() {
+    let mut rng = quorate_types::Rng::new(1);
+    let noise = Vec::from_iter((0..140_000).map(|_| rng.below(256) as u8));
+    let records = [&record()[..], &noise].concat();
+    for codec in 1..=4 {
+        let compressed = compress(codec, &records).unwrap();
+        assert!(
+            decompress(codec as i16, &compressed, records.len()).unwrap() == records,
+            "{codec}"
+        );
+        assert_eq!(compress(codec, &noise[..1_000]), None, "{codec} gains nothing");
+    }
+}
+
+#[test]
 fn a_batch_with_a_flipped_bit_is_corrupt() {
     let mut flipped = sealed(&checked(0, &record())).to_vec();
     flipped[100] ^= 1;
@@ -117,13 +134,13 @@ fn fuzz_kafka_requests() {
     };
     let good = [
         request(0, 7, 8, 8),
-        request(1, 11, 25, 28),
+        request(1, 11, 25, 34),
         request(2, 5, 5, 16),
         request(3, 8, 0, 0),
         request(8, 7, 10, 18),
         request(11, 5, 16, 1),
         request(19, 4, 0, 10),
-        b"\0\x2c\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x01a\0\0\x01b".to_vec(),
+        b"\0\x2c\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x01a\0\0\x01b\0".to_vec(),
         b"\0\x12\0\x03\0\0\0\0\xff\xff\x01\0\x01x\x02a\x02b\0".to_vec(),
         b"n,,n=user,r=nonce".to_vec(),
         b"n,a=user,\x01auth=Bearer token\x01\x01".to_vec(),
@@ -139,15 +156,145 @@ fn fuzz_kafka_requests() {
             1 => fetch::Request::decode(version, body).map(drop).ok(),
             2 => list_offsets::decode(version, body).map(drop).ok(),
             3 => metadata::decode(version, body).map(drop).ok(),
-            8 => offsets::decode(version, body).map(drop).ok(),
+            8 => offset_commit::decode(version, body).map(drop).ok(),
             11 => membership::decode_join(version, body).map(drop).ok(),
             19 => body.array(topics::new_topic).map(drop).ok(),
-            44 => body.array(configs::edited_resource).map(drop).ok(),
             _ => Some(()),
         }
     };
     assert!(good[..9].iter().all(|input| decode(input).is_some()));
     Target::new("kafka requests", 5_000).damaged(&good, |input| {
+        let _ = decode(input);
+    });
+}
+
+#[test]
+fn fuzz_kafka_group_requests() {
+    let flexible = |key: u8, version: u8, body: &[&[u8]]| {
+        [&[0, key, 0, version, 0, 0, 0, 0, 0, 1, b'c', 0][..], &body.concat()].concat()
+    };
+    let good = [
+        flexible(8, 10, &[b"\x02g\0\0\0\x01\x02m\0\x02", &[7; 16], b"\x02", &[0; 20]]),
+        flexible(9, 7, &[b"\x02g\x02\x02t\x02\0\0\0\0\0\0\0"]),
+        flexible(9, 10, &[b"\x02\x02g\0\0\0\0\0\x02", &[7; 16], b"\x02\0\0\0\0\0\0\0\0"]),
+        flexible(10, 4, &[b"\0\x03\x02g\x02h\0"]),
+        flexible(11, 9, &[b"\x02g", &[0; 8], b"\x01\0\x02c\x02\x02r\x02m\0\0\0"]),
+        flexible(13, 5, &[b"\x02g\x02\x02m\0\x02r\0\0"]),
+        flexible(14, 5, &[b"\x02g\0\0\0\x01\x02m\0\x02c\x02r\x02\x02m\x02a\0\0"]),
+        b"\0\x2f\0\0\0\0\0\0\0\0\0\x01g\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0".to_vec(),
+    ];
+    let decode = |input: &[u8]| {
+        let input = Bytes::copy_from_slice(input);
+        let members = vec![Member { metadata: input.clone(), ..Member::default() }];
+        let _ = offset_delete::subscriptions(&Group { members, ..Group::default() });
+        let header = Header::decode(&input).ok()?;
+        let (version, body) = (header.version, header.body());
+        match header.row().key {
+            8 => offset_commit::decode(version, body).map(drop).ok(),
+            9 => offset_fetch::decode(version, body).map(drop).ok(),
+            10 => directory::decode_find(version, body).map(drop).ok(),
+            11 => membership::decode_join(version, body).map(drop).ok(),
+            13 => membership::decode_leave(version, body).map(drop).ok(),
+            14 => membership::decode_sync(version, body).map(drop).ok(),
+            47 => offset_delete::decode(body).map(drop).ok(),
+            _ => None,
+        }
+    };
+    good.iter().for_each(|input| assert!(decode(input).is_some(), "{input:?}"));
+    Target::new("kafka group requests", 3_000).damaged(&good, |input| {
+        let _ = decode(input);
+    });
+}
+
+#[test]
+fn fuzz_kafka_settings() {
+    let flexible = |key: u8, version: u8, body: &[u8]| {
+        [&[0, key, 0, version, 0, 0, 0, 0, 0, 1, b'c', 0][..], body].concat()
+    };
+    let good = [
+        flexible(32, 4, b"\x02\x02\x02t\x02\x02a\0\x01\x01\0"),
+        flexible(33, 2, b"\x02\x02\x02t\x02\x02a\x02b\0\0\0\0"),
+        flexible(44, 1, b"\x02\x04\x01\x02\x02a\x01\0\0\0\x01\0"),
+        b"\0\x21\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x01a\0\x01b\0".to_vec(),
+    ];
+    let decode = |input: &[u8]| {
+        let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
+        match header.row().key {
+            32 => configs::Description::decode(header.version, header.body()).map(drop).ok(),
+            key => configs::Alteration::decode(key == 33, header.body()).map(drop).ok(),
+        }
+    };
+    good.iter().for_each(|input| assert!(decode(input).is_some(), "{input:?}"));
+    Target::new("kafka settings", 2_000).damaged(&good, |input| {
+        let _ = decode(input);
+    });
+}
+
+#[test]
+fn fuzz_kafka_requests_about_partitions() {
+    let flexible = |key: u8, version: u8, body: &[&[u8]]| {
+        [&[0, key, 0, version, 0, 0, 0, 0, 0, 1, b'c', 0][..], &body.concat()].concat()
+    };
+    let (id, tagged) = (&[7; 16][..], &b"\x01\0\x02ab"[..]);
+    let good = [
+        flexible(0, 13, &[&[0; 7], b"\x02", id, b"\x02\0\0\0\0\x02r", tagged, b"\0\0"]),
+        flexible(1, 12, &[&[0; 25], b"\x02\x02t\x02", &[0; 34], b"\x01\x02z\0"]),
+        flexible(1, 18, &[&[0; 21], b"\x02", id, b"\x02", &[0; 34], b"\x02", id, b"\x01\0\x02z\0"]),
+        flexible(2, 11, &[&[0; 5], b"\x02\x02t\x02", &[0; 16], tagged, &[0; 6]]),
+        flexible(3, 13, &[b"\x03", id, b"\0\0", &[0; 16], b"\x02t\0\x01\0\0"]),
+        flexible(23, 4, &[&[0; 4], b"\x02\x02t\x02", &[0; 15]]),
+        flexible(35, 5, &[b"\x02\x02t\x02", &[0; 6]]),
+        flexible(60, 2, &[b"\0\x01\0\0"]),
+    ];
+    let decode = |input: &[u8]| {
+        let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
+        let (version, body) = (header.version, header.body());
+        match header.row().key {
+            0 => produce::Request::decode(version, body).map(drop).ok(),
+            1 => fetch::Request::decode(version, body).map(drop).ok(),
+            2 => list_offsets::decode(version, body).map(drop).ok(),
+            3 => metadata::decode(version, body).map(drop).ok(),
+            23 => list_offsets::decode_epochs(version, body).map(drop).ok(),
+            35 => cluster::decode_partitions(body).map(drop).ok(),
+            60 => cluster::decode_endpoint(version, body).map(drop).ok(),
+            _ => None,
+        }
+    };
+    good.iter().for_each(|input| assert!(decode(input).is_some(), "{input:?}"));
+    Target::new("kafka requests about partitions", 3_000).damaged(&good, |input| {
+        let _ = decode(input);
+    });
+}
+
+#[test]
+fn fuzz_kafka_changes_of_topics() {
+    let flexible = |key: u8, version: u8, body: &[&[u8]]| {
+        [&[0, key, 0, version, 0, 0, 0, 0, 0, 1, b'c', 0][..], &body.concat()].concat()
+    };
+    let good = [
+        flexible(
+            19,
+            7,
+            &[b"\x02\x02t", &[0xff; 6], b"\x02\0\0\0\0\x02\0\0\0\x01\0\x02\x02a\x02b\0\0"],
+        ),
+        flexible(20, 4, &[b"\x02\x02t"]),
+        flexible(20, 6, &[b"\x02\0", &[7; 16], b"\0"]),
+        flexible(21, 2, &[b"\x02\x02t\x02", &[0; 14]]),
+        flexible(37, 3, &[b"\x02\x02t\0\0\0\x02\x02\x02\0\0\0\x01\0\0"]),
+    ];
+    let decode = |input: &[u8]| {
+        let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
+        let (version, mut body) = (header.version, header.body());
+        match header.row().key {
+            19 => body.array(topics::new_topic).map(drop).ok(),
+            20 => body.array(|reader| topics::old_topic(version, reader)).map(drop).ok(),
+            21 => body.array(topics::trimmed_topic).map(drop).ok(),
+            37 => body.array(topics::growth).map(drop).ok(),
+            _ => None,
+        }
+    };
+    good.iter().for_each(|input| assert!(decode(input).is_some(), "{input:?}"));
+    Target::new("kafka changes of topics", 2_000).damaged(&good, |input| {
         let _ = decode(input);
     });
 }
@@ -160,11 +307,16 @@ async fn split(mut input: &[u8], memory: &Memory) -> Decoded<Vec<u8>> {
         let header = Header::decode(&frame.bytes)?;
         let request = produce::Request::decode(header.version, header.body())?;
         let (topic, partitions) = &request.topics[0];
-        let mut response = Writer { buffer: vec![0; 12], ..Writer::default() };
-        response.string(topic);
+        let is_flexible = header.version >= header.row().flexible;
+        let mut response = Writer { buffer: vec![0; 8], is_flexible, ..Writer::default() };
+        response.tags();
+        response.count(1);
+        topic.write(&mut response);
         response.count(1);
         response.i32(partitions[0].0);
+        response.tags();
         response.throttle();
+        response.tags();
         let response: Decoded<Response> = Ok(Response { bytes: response.buffer, _held: None });
         split.push(Box::pin(ready(response)));
     }
@@ -187,6 +339,13 @@ fn fuzz_kafka_split_requests() {
     let joined = [&b"\0\0\0\x1b\0\0\0\x09"[..], topic, b"\0\0\0\x05\0\0\0\x06\0\0\0\0"].concat();
     assert_eq!(run(&good[0]), Ok(joined));
     assert!(run(&good[1]).is_ok());
+    // Version 13, with a tagged field after the first batch.
+    let topic = [&b"\x02"[..], &[7; 16], b"\x03"].concat();
+    let head = b"\0\0\0\x0d\0\0\0\x09\0\x01c\0\0\xff\xff\0\0\0\0";
+    let batches = b"\0\0\0\x05\x02a\x01\0\x01x\0\0\0\x06\x02b\0\0\0";
+    let good = [&good[..], &[[&head[..], &topic, batches].concat()]].concat();
+    let joined = [&b"\0\0\0\x25\0\0\0\x09\0"[..], &topic, b"\0\0\0\x05\0\0\0\x06", &[0; 6]];
+    assert_eq!(run(&good[2]), Ok(joined.concat()));
     Target::new("kafka split requests", 3_000).damaged(&good, |input| {
         let _ = run(input);
     });

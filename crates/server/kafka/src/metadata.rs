@@ -1,32 +1,40 @@
 //! Metadata: the brokers, and topics with their partitions. It also creates missing topics.
 //!
 //! Any node serves any partition. Clients are sent to one node, usually the Raft leader, because that
-//! saves each batch a hop. Every broker counts as a replica in sync.
+//! saves each batch a hop. Every node is a replica of each partition, and is in sync while it is a broker.
 
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
-    context::Context,
+    context::{Context, TopicKey},
     errors::Code,
 };
-use quorate_api::{Call, Refusal};
+use quorate_api::{Call, Refusal, kafka::TopicInfo};
 use quorate_proto::{
     command::v1::{Reason, command::Op},
+    event::v1::{GetTopicDefaultsRequest, TopicDefault},
     kafka::v1::CreateTopicRequest,
 };
 
 /// The most topics that one request creates. Clients ask again for the others.
 const CREATED_MAX: usize = 32;
 
+/// Stands for the id of a topic that is named or missing.
+const NO_ID: [u8; 16] = [0; 16];
+
 /// Stands for operations that were not requested or are not known.
-const NO_OPERATIONS: i32 = i32::MIN;
+pub(crate) const NO_OPERATIONS: i32 = i32::MIN;
 
 /// The nodes that serve Kafka's clients.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    id: String,
+    pub(crate) id: String,
     pub(crate) brokers: Vec<Broker>,
     /// Leads all partitions, and coordinates all groups; `None` during an election.
     pub(crate) leader: Option<Broker>,
+    epoch: i32,
+    /// The brokers and the offline nodes, ordered by id.
+    replicas: Vec<i32>,
+    offline: Vec<i32>,
 }
 
 /// One of those nodes.
@@ -35,7 +43,19 @@ pub(crate) struct Broker {
     pub(crate) id: i32,
     pub(crate) host: String,
     pub(crate) port: i32,
-    zone: String,
+    pub(crate) zone: String,
+}
+
+impl Broker {
+    /// Writes the id, the host and the port, and the zone if the response has a field for it.
+    pub(crate) fn write(&self, has_zone: bool, response: &mut Writer) {
+        response.i32(self.id);
+        response.string(&self.host);
+        response.i32(self.port);
+        if has_zone {
+            response.nullable_string(Some(&*self.zone).filter(|zone| !zone.is_empty()));
+        }
+    }
 }
 
 /// The cluster as this node knows it, for an admitted caller.
@@ -49,22 +69,51 @@ pub(crate) async fn cluster(context: &Context) -> Result<Cluster, Refusal> {
     });
     let brokers: Vec<Broker> = brokers.collect();
     let leader = brokers.iter().find(|broker| Some(broker.id as u64) == known.leader).cloned();
-    Ok(Cluster { id: known.cluster_id, brokers, leader })
+    let offline: Vec<i32> = known.offline.iter().filter_map(|&id| id.try_into().ok()).collect();
+    let mut replicas: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();
+    replicas.extend(&offline);
+    replicas.sort_unstable();
+    Ok(Cluster { id: known.cluster_id, brokers, leader, epoch: known.epoch, replicas, offline })
 }
 
-/// The names of the topics, or `None` for all, and whether missing ones are created.
-pub(crate) fn decode(version: i16, mut request: Reader<'_>) -> Decoded<(Option<Vec<&str>>, bool)> {
-    let names = request.nullable_array(Reader::string)?;
-    let mut names = names.filter(|names| version > 0 || !names.is_empty());
-    if let Some(names) = &mut names {
-        names.sort_unstable();
-        names.dedup();
+/// The topics, or `None` for all, and whether missing ones are created.
+pub(crate) fn decode(
+    version: i16,
+    mut request: Reader<'_>,
+) -> Decoded<(Option<Vec<TopicKey<'_>>>, bool)> {
+    let keys = request.nullable_array(|topic| {
+        let id = if version >= 10 { topic.uuid()? } else { NO_ID };
+        let name = if version >= 10 { topic.nullable_string()? } else { Some(topic.string()?) };
+        topic.tags()?;
+        Ok(name.filter(|_| id == NO_ID).map_or(TopicKey::Id(id), TopicKey::Name))
+    })?;
+    let mut keys = keys.filter(|keys| version > 0 || !keys.is_empty());
+    if let Some(keys) = &mut keys {
+        keys.sort_unstable();
+        keys.dedup();
     }
-    Ok((names, version < 4 || request.bool()?))
+    Ok((keys, version < 4 || request.bool()?))
 }
 
-/// A topic as the client names it, and its number of partitions.
-type DescribedTopic = (String, Result<usize, Code>);
+/// A topic in a response.
+struct DescribedTopic {
+    /// Its name for the client; `None` if its id is unknown.
+    name: Option<String>,
+    id: [u8; 16],
+    partitions: Result<usize, Code>,
+}
+
+impl DescribedTopic {
+    fn of(context: &Context, info: &TopicInfo) -> Self {
+        let name = context.visible_name(&info.topic.name).map(str::to_owned);
+        Self { name, id: info.id, partitions: Ok(info.topic.bases.len()) }
+    }
+
+    fn failed(key: TopicKey<'_>, code: Code) -> Self {
+        let name = if let TopicKey::Name(name) = key { Some(name.to_owned()) } else { None };
+        Self { name, id: key.id().unwrap_or(NO_ID), partitions: Err(code) }
+    }
+}
 
 /// Handles Metadata.
 pub(crate) async fn handle(
@@ -76,7 +125,7 @@ pub(crate) async fn handle(
     let refused = |_| Malformed("this node cannot list the brokers and the topics now");
     let (version, call) = (context.version, context.call().map_err(refused)?);
     let topics = match decode(version, request)? {
-        (Some(names), creates) => named(context, &call, &names, creates).await,
+        (Some(keys), creates) => named(context, &call, &keys, creates).await,
         (None, _) => all(context, &call).await,
     };
     let (topics, cluster) = (topics.map_err(refused)?, cluster(context).await.map_err(refused)?);
@@ -84,12 +133,8 @@ pub(crate) async fn handle(
         response.throttle();
     }
     response.array(&cluster.brokers, |response, broker| {
-        response.i32(broker.id);
-        response.string(&broker.host);
-        response.i32(broker.port);
-        if version >= 1 {
-            response.nullable_string(Some(&*broker.zone).filter(|zone| !zone.is_empty()));
-        }
+        broker.write(version >= 1, response);
+        response.tags();
     });
     if version >= 2 {
         response.nullable_string(Some(&*cluster.id).filter(|id| !id.is_empty()));
@@ -97,9 +142,12 @@ pub(crate) async fn handle(
     if version >= 1 {
         response.i32(cluster.leader.as_ref().map_or(-1, |leader| leader.id));
     }
-    response.array(topics, |response, (name, partitions)| {
+    response.array(topics, |response, DescribedTopic { name, id, partitions }| {
         response.code(partitions.err().unwrap_or(Code::NONE));
-        response.string(&name);
+        response.nullable_string(name.as_deref().or((version < 12).then_some("")));
+        if version >= 10 {
+            response.uuid(id);
+        }
         if version >= 1 {
             // No topic is internal.
             response.bool(false);
@@ -110,10 +158,15 @@ pub(crate) async fn handle(
         if version >= 8 {
             response.i32(NO_OPERATIONS);
         }
+        response.tags();
     });
-    if version >= 8 {
+    if (8..=10).contains(&version) {
         response.i32(NO_OPERATIONS);
     }
+    if version >= 13 {
+        response.code(Code::NONE);
+    }
+    response.tags();
     Ok(())
 }
 
@@ -123,61 +176,85 @@ fn write_partition(version: i16, index: usize, cluster: &Cluster, response: &mut
     response.i32(index as i32);
     response.i32(leader.unwrap_or(-1));
     if version >= 7 {
-        // Without a leader epoch, clients do not look for a truncated log, which cannot occur.
-        response.i32(-1);
+        response.i32(cluster.epoch);
     }
-    for _replicas_and_those_in_sync in 0..2 {
-        response.array(&cluster.brokers, |response, broker| response.i32(broker.id));
-    }
+    response.array(&cluster.replicas, |response, id| response.i32(*id));
+    response.array(&cluster.brokers, |response, in_sync| response.i32(in_sync.id));
     if version >= 5 {
-        // No replica is offline.
-        response.count(0);
+        response.array(&cluster.offline, |response, id| response.i32(*id));
     }
+    response.tags();
 }
 
 async fn all(context: &Context, call: &Call) -> Result<Vec<DescribedTopic>, Refusal> {
-    let topics = context.api.kafka().all_topics(call).await?.into_iter();
-    let described = topics.filter_map(|info| {
-        Some((context.visible_name(&info.topic.name)?.to_owned(), Ok(info.topic.bases.len())))
-    });
-    Ok(described.collect())
+    let topics = context.api.kafka().all_topics(call).await?;
+    Ok(topics.iter().map(|info| DescribedTopic::of(context, info)).collect())
 }
 
 async fn named(
     context: &Context,
     call: &Call,
-    names: &[&str],
+    keys: &[TopicKey<'_>],
     creates: bool,
 ) -> Result<Vec<DescribedTopic>, Refusal> {
-    let legal: Vec<String> = names.iter().filter_map(|name| context.topic(name).ok()).collect();
-    let found =
-        if legal.is_empty() { vec![] } else { context.api.kafka().topics(legal, call).await? };
+    let (kafka, names) = (context.api.kafka(), context.full_names(keys).await);
+    let legal: Vec<String> = names.iter().flatten().cloned().collect();
+    let found = if legal.is_empty() { vec![] } else { kafka.topics(legal, call).await? };
+    // The node has just caught up if it reports a missing topic.
+    let (partitions, creates) = match creates && found.iter().any(Result::is_err) {
+        true => creation(&settings(context, true).await?),
+        false => (0, false),
+    };
     let (mut found, mut described, mut created) = (found.into_iter(), Vec::new(), 0);
-    for name in names {
-        let partitions = match context.topic(name) {
-            Err(failure) => Err(failure.code),
+    for (key, name) in keys.iter().zip(names) {
+        let creates = creates && key.id().is_none();
+        let info = match name {
+            Err(failure) => Err(retriable(failure.code)),
             Ok(topic) => match found.next().expect("each legal name has a result") {
-                Ok(info) => Ok(info.topic.bases.len()),
+                Ok(info) if key.id().is_some_and(|id| id != info.id) => Err(Code::UNKNOWN_TOPIC_ID),
+                Ok(info) => Ok(info),
                 Err(refusal) if refusal.reason() != Reason::TopicNotFound || !creates => {
                     Err(code_of(&refusal))
                 }
                 Err(_) if created == CREATED_MAX => Err(Code::LEADER_NOT_AVAILABLE),
                 Err(_) => {
                     created += 1;
-                    create(context, call, topic).await
+                    match create(context, call, topic.clone(), partitions).await {
+                        Ok(()) => {
+                            let info = kafka.topics(vec![topic], call).await?.remove(0);
+                            info.map_err(|_| Code::LEADER_NOT_AVAILABLE)
+                        }
+                        Err(code) => Err(code),
+                    }
                 }
             },
         };
-        described.push(((*name).to_owned(), partitions));
+        described.push(match info {
+            Ok(info) => DescribedTopic::of(context, &info),
+            Err(code) => DescribedTopic::failed(*key, code),
+        });
     }
     Ok(described)
 }
 
-/// Creates a topic, and returns its number of partitions.
-async fn create(context: &Context, call: &Call, name: String) -> Result<usize, Code> {
-    let request = CreateTopicRequest { name, partitions: 1, ..CreateTopicRequest::default() };
+/// The cluster's settings for topics.
+pub(crate) async fn settings(context: &Context, stale: bool) -> Result<Vec<TopicDefault>, Refusal> {
+    let request = GetTopicDefaultsRequest { stale };
+    Ok(context.api.read(request, context.call()?).await?.settings)
+}
+
+/// The partitions of a new topic, and whether Metadata creates missing topics.
+pub(crate) fn creation(cluster: &[TopicDefault]) -> (u32, bool) {
+    let value =
+        |name| cluster.iter().find(|setting| setting.name == name).map(|found| &*found.value);
+    let partitions = value("num.partitions").and_then(|count| count.parse().ok());
+    (partitions.unwrap_or(1), value("auto.create.topics.enable") != Some("false"))
+}
+
+async fn create(context: &Context, call: &Call, name: String, partitions: u32) -> Result<(), Code> {
+    let request = CreateTopicRequest { name, partitions, ..CreateTopicRequest::default() };
     match context.api.execute_retried(Op::CreateTopic(request), call.clone()).await {
-        Ok(_) => Ok(1),
+        Ok(_) => Ok(()),
         // A consumer that may only read waits until a producer creates the topic.
         Err(refusal) if refusal.reason() == Reason::PermissionDenied => {
             Err(Code::UNKNOWN_TOPIC_OR_PARTITION)
@@ -191,7 +268,12 @@ async fn create(context: &Context, call: &Call, name: String) -> Result<usize, C
 }
 
 fn code_of(refusal: &Refusal) -> Code {
-    match Code::of_topic(refusal) {
+    retriable(Code::of_topic(refusal))
+}
+
+/// Replaces transient codes by the one that clients expect of Metadata.
+const fn retriable(code: Code) -> Code {
+    match code {
         Code::NOT_LEADER_OR_FOLLOWER | Code::REQUEST_TIMED_OUT | Code::TOPIC_ALREADY_EXISTS => {
             Code::LEADER_NOT_AVAILABLE
         }

@@ -15,7 +15,7 @@ use tokio::{
 use crate::{
     batch,
     codec::{Decoded, Malformed, Reader, Writer},
-    context::{Context, offload_if},
+    context::{Context, TopicKey, offload_if},
     errors::{Code, Failure},
 };
 use quorate_api::{Call, Refusal, kafka::Kafka};
@@ -60,7 +60,7 @@ pub(crate) struct Request<'a> {
     acks: i16,
     timeout: Duration,
     /// The topics, each with its partitions and their records.
-    pub(crate) topics: Vec<(&'a str, Vec<(i32, Bytes)>)>,
+    pub(crate) topics: Vec<(TopicKey<'a>, Vec<(i32, Bytes)>)>,
 }
 
 impl<'a> Request<'a> {
@@ -70,10 +70,19 @@ impl<'a> Request<'a> {
             request.nullable_string()?;
         }
         let (acks, timeout_ms) = (request.i16()?, request.i32()?);
-        let partition = |reader: &mut Reader<'a>| {
-            Ok((reader.i32()?, reader.bytes().map(|all| reader.share(all))?))
+        // A part of a split request ends with its batch.
+        let tags = |reader: &mut Reader<'a>| match reader.rest() {
+            [] => Ok(()),
+            _ => reader.tags(),
         };
-        let topics = request.array(|topic| Ok((topic.string()?, topic.array(partition)?)))?;
+        let partition = |reader: &mut Reader<'a>| {
+            let batch = (reader.i32()?, reader.bytes().map(|all| reader.share(all))?);
+            tags(reader).map(|()| batch)
+        };
+        let topics = request.array(|topic| {
+            let batches = (TopicKey::decode(version >= 13, topic)?, topic.array(partition)?);
+            tags(topic).map(|()| batches)
+        })?;
         let timeout = Duration::from_millis(timeout_ms.max(0) as u64).max(TIMEOUT_MIN);
         Ok(Self { acks, timeout, topics })
     }
@@ -88,11 +97,18 @@ pub(crate) async fn admit_first(
 ) -> Result<(), Option<Instant>> {
     let first = Request::decode(version, body).ok().and_then(|request| {
         let (topic, partitions) = request.topics.iter().find(|(_, all)| !all.is_empty())?;
-        let (partition, records) = partitions.first().filter(|_| is_legal_topic(topic))?;
-        let topic = format!("{}{topic}", kafka.namespace(call));
-        Some((topic, partition.cast_unsigned(), batch::stated_count(records)))
+        let (partition, records) = partitions.first()?;
+        Some((*topic, partition.cast_unsigned(), batch::stated_count(records)))
     });
     let Some((topic, partition, count)) = first else { return Err(None) };
+    let topic = match topic {
+        TopicKey::Name(name) => is_legal_topic(name).then(|| kafka.namespace(call) + name),
+        TopicKey::Id(id) => {
+            let names = Box::pin(kafka.topic_names(vec![id], call)).await;
+            names.into_iter().flatten().flatten().next()
+        }
+    };
+    let Some(topic) = topic else { return Err(None) };
     let admitted = kafka.admit_batch((topic.as_str(), partition), count, call).await;
     admitted.map_err(|(_, retry)| retry)
 }
@@ -119,13 +135,13 @@ impl Batches {
     async fn propose(
         &mut self,
         (turn, context, call): (&ProposalPermit, &Context, &Call),
-        topic: &str,
+        topic: &Result<String, Failure>,
         (partition, records): &(i32, Bytes),
     ) -> Result<(), Failure> {
         if call.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Failure::new(Code::REQUEST_TIMED_OUT, "the request's time has passed"));
         }
-        let topic = context.topic(topic)?;
+        let topic = topic.clone()?;
         if !(context.has_admitted_batch && self.outcomes.is_empty()) {
             let at = (topic.as_str(), partition.cast_unsigned());
             let admitted = context.api.kafka().admit_batch(at, batch::stated_count(records), call);
@@ -144,8 +160,12 @@ impl Batches {
         // The events are made last, because they are large and are dropped when they are proposed.
         offload_if(bytes > INLINE_BYTES_MAX).await;
         let (events, sequence) = (batch::events(&batch)?, batch.sequence);
-        let request =
-            ProduceRequest { topic, partition: partition.cast_unsigned(), events, sequence };
+        let partition = partition.cast_unsigned();
+        let mut request =
+            ProduceRequest { topic, partition, events, sequence, ..Default::default() };
+        if context.api.kafka().has_level_2() {
+            (request.codec, request.sent_bytes) = (batch::codec(records), records.len() as u32);
+        }
         let outcome = context.api.kafka().produce(request, call).await;
         self.proposed.push(Proposed { index: self.outcomes.len(), outcome, _held });
         Ok(())
@@ -178,7 +198,8 @@ pub(crate) async fn handle(
         call.set_deadline(call.deadline().map(|deadline| deadline.min(Instant::now() + timeout)));
     }
     let mut batches = Batches::default();
-    for (topic, partitions) in &topics {
+    let keys: Vec<_> = topics.iter().map(|(key, _)| *key).collect();
+    for (topic, (_, partitions)) in context.full_names(&keys).await.iter().zip(&topics) {
         for partition in partitions {
             let proposed = match &call {
                 Ok(call) => batches.propose((&turn, context, call), topic, partition).await,
@@ -194,30 +215,34 @@ pub(crate) async fn handle(
     drop(turn);
     batches.await_outcomes().await;
     if acks == 0 {
-        let is_written = batches.outcomes.iter().all(Result::is_ok);
-        return if is_written { Ok(()) } else { Err(ACKS_ZERO_FAILED) };
+        let Some(failure) = batches.outcomes.into_iter().find_map(Result::err) else {
+            return Ok(());
+        };
+        context.log_refusal("Produce", &failure);
+        return Err(ACKS_ZERO_FAILED);
     }
     let mut outcomes = batches.outcomes.into_iter();
     response.array(&topics, |response, (topic, partitions)| {
-        response.string(topic);
+        topic.write(response);
         response.array(partitions.iter().zip(&mut outcomes), |response, ((index, _), outcome)| {
             response.i32(*index);
             write_outcome(context.version, &outcome, response);
         });
+        response.tags();
     });
     if context.version >= 1 {
         response.throttle();
     }
+    response.tags();
     Ok(())
 }
 
 pub(crate) fn write_outcome(version: i16, outcome: &BatchOutcome, response: &mut Writer) {
     let (written, failure) = (outcome.as_ref().ok(), outcome.as_ref().err());
-    response.code(failure.map_or(Code::NONE, |failure| failure.code));
+    response.code_of(outcome);
     response.i64(written.map_or(-1, |written| written.base_offset.cast_signed()));
     if version >= 2 {
-        // The records keep the producer's timestamps.
-        response.i64(-1);
+        response.i64(written.and_then(|written| written.append_time_ms).unwrap_or(-1));
     }
     if version >= 5 {
         // After -1, the Java client repeats the batch of an unknown producer until it expires.
@@ -229,6 +254,7 @@ pub(crate) fn write_outcome(version: i16, outcome: &BatchOutcome, response: &mut
         response.count(0);
         response.nullable_string(failure.map(|failure| &*failure.message));
     }
+    response.tags();
 }
 
 /// Handles InitProducerId. A producer that had an id gets a new one too.

@@ -16,11 +16,14 @@ use crate::{
     frames::{Frame, RETRY_DELAY},
     groups::Groups,
     produce,
+    refusals::RefusalLog,
 };
 use quorate_api::{Api, Arrival, Call, Kind, Memory, Principal, Refusal, Ticket};
 use quorate_metrics::MethodMetrics;
 use quorate_net::{Caller, Permit};
 use quorate_proto::{command::v1::Reason, status};
+use quorate_resilience::log_limit::LogLimit;
+use quorate_runtime::Clock;
 
 /// The deadline of a request that does not wait. Clients give up after 30 s by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -28,6 +31,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a Produce request waits for admission, under overload or above its namespace's rate. If it
 /// were refused at once, the requests behind it could overtake it.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How much of a client's id is logged, in bytes.
+const LOGGED_ID_BYTES_MAX: usize = 128;
 
 /// The gRPC code of a request that got no response.
 const CANCELLED: usize = 1;
@@ -43,6 +49,9 @@ pub(crate) struct ListenerShared {
     address: Arc<str>,
     /// The metrics of each row of [`APIS`].
     metrics: Vec<MethodMetrics>,
+    /// Limits the log of requests that are not served.
+    unserved: (LogLimit, Clock),
+    pub(crate) refusals: Arc<RefusalLog>,
 }
 
 impl ListenerShared {
@@ -50,7 +59,33 @@ impl ListenerShared {
         let name = |row: &'static Row| row.operation.name.trim_start_matches("/kafka/");
         let metrics = APIS.iter().map(|row| api.metrics().method("kafka", name(row))).collect();
         let groups = Groups::new(Arc::clone(&api));
-        Self { api, groups, address: address.into(), metrics }
+        let unserved = (LogLimit::new(1, 20), Clock::start());
+        let refusals = Arc::new(RefusalLog::new());
+        Self { api, groups, address: address.into(), metrics, unserved, refusals }
+    }
+
+    /// Logs a request whose API or version is not served. Its client only sees the connection end.
+    pub(crate) fn log_if_unserved(&self, frame: &Bytes, caller: &Caller) {
+        let mut reader = Reader::new(frame, false);
+        let (Ok(key), Ok(version), Ok(_)) = (reader.i16(), reader.i16(), reader.i32()) else {
+            return;
+        };
+        let row = APIS.iter().find(|row| row.key == key);
+        if !row.is_some_and(|row| row.versions.contains(&version))
+            && let Some(omitted) = self.unserved.0.pass(self.unserved.1.now())
+        {
+            let client_id = reader.nullable_string().ok().flatten().unwrap_or_default();
+            tracing::warn!(
+                api_key = key,
+                api = row.map(|row| row.operation.name.trim_start_matches("/kafka/")),
+                version,
+                served = row.map(|row| tracing::field::debug(&row.versions)),
+                client_id = ?&client_id[..client_id.floor_char_boundary(LOGGED_ID_BYTES_MAX)],
+                from = caller.address().map(tracing::field::display),
+                omitted,
+                "unsupported Kafka request"
+            );
+        }
     }
 }
 
@@ -129,7 +164,7 @@ impl Drop for OpenRequest {
 pub(crate) struct Request {
     pub(crate) header: Header,
     pub(crate) context: Context,
-    response: Writer,
+    pub(crate) response: Writer,
     /// The size of the response's header, in bytes.
     header_bytes: usize,
     ticket: Option<Ticket>,
@@ -168,6 +203,7 @@ impl Request {
             prefix: admitted.as_ref().map(|call| api.kafka().namespace(call)).unwrap_or_default(),
             admitted,
             has_admitted_batch,
+            refusals: Arc::clone(&shared.refusals),
         };
         let mut response = Writer::default();
         response.begin_sized();
@@ -189,6 +225,10 @@ impl Request {
     pub(crate) fn finish(mut self) -> Decoded<Response> {
         let mut response = self.response;
         self.open.end(response.error.reason());
+        if let Some(failure) = &response.refused {
+            let api = self.header.row().operation.name.trim_start_matches("/kafka/");
+            self.context.log_refusal(api, failure);
+        }
         if response.buffer.len() == self.header_bytes {
             return Ok(Response::default());
         }

@@ -4,14 +4,15 @@
 //! franz-go by default sends a batch of up to 1 MB for each partition in one request. Kafka promises
 //! nothing across the batches of a request, so clients cannot see the difference.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem::take};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::{
     batch,
     codec::{Decoded, ELEMENTS_MAX, Malformed, Writer},
+    errors::Failure,
     frames::{self, BROKEN, Frame},
     produce::{ACKS_ZERO_FAILED, write_outcome},
     request::{NO_MEMORY, Response, ResponseFuture},
@@ -21,6 +22,10 @@ use quorate_net::Permit;
 
 /// The most pieces of a response that wait for an earlier one.
 const PENDING_MAX: usize = 64;
+
+/// The first flexible version of Produce, and the first with topic ids.
+const FLEXIBLE: u8 = 9;
+const WITH_IDS: i16 = 13;
 
 /// A piece of the response.
 enum Piece {
@@ -38,13 +43,18 @@ pub(crate) struct Split {
     partitions_left: usize,
     version: i16,
     has_response: bool,
+    /// Whether the tagged fields that end the current partition and topic are still to be read.
+    is_in_partition: bool,
+    is_in_topic: bool,
     /// The start of each smaller request, up to its topics.
     head: Vec<u8>,
-    /// The name of the current topic, after its length.
+    /// The current topic as it is encoded: its name or its id.
     topic: Vec<u8>,
     pending: VecDeque<Piece>,
     response: Writer,
     held: Option<Permit>,
+    /// Why a batch was skipped, for the node's log.
+    pub(crate) refused: Option<Failure>,
 }
 
 impl Split {
@@ -52,18 +62,24 @@ impl Split {
     pub(crate) async fn begin(input: &mut (impl AsyncRead + Unpin), size: usize) -> Decoded<Self> {
         let mut split = Self { bytes_left: size, elements_left: ELEMENTS_MAX, ..Self::default() };
         let header: [u8; 8] = split.fixed(input).await?;
-        let [0, 0, 0, version @ 3..=8, correlation_id @ ..] = header else {
+        let [0, 0, 0, version @ 3..=13, correlation_id @ ..] = header else {
             return Err(Malformed("a request is too large"));
         };
-        for _client_and_transaction in 0..2 {
-            split.string(input).await?;
-        }
+        // The client's id has the old form in all versions.
+        let _client = split.string(input).await?;
+        (split.version, split.response.is_flexible) = (version.into(), version >= FLEXIBLE);
+        split.tags(input).await?;
+        let _transaction = split.string(input).await?;
         let acks_and_timeout: [u8; 6] = split.fixed(input).await?;
-        split.head = [&header[..], &[0xff; 4], &acks_and_timeout].concat();
-        (split.version, split.has_response) = (version.into(), acks_and_timeout[..2] != [0, 0]);
+        let mut head = split.writer([&header[..], &[0xff; 2]].concat());
+        head.tags();
+        head.nullable_string(None);
+        split.head = [&head.buffer[..], &acks_and_timeout].concat();
+        split.has_response = acks_and_timeout[..2] != [0, 0];
         split.topics_left = split.count(input).await?;
         split.response.begin_sized();
         split.response.buffer.extend_from_slice(&correlation_id);
+        split.response.tags();
         split.response.count(split.topics_left);
         Ok(split)
     }
@@ -74,31 +90,44 @@ impl Split {
         input: &mut (impl AsyncRead + Unpin),
         memory: &Memory,
     ) -> Decoded<Option<Frame>> {
-        while self.topics_left + self.partitions_left > 0 {
+        while self.topics_left > 0 || self.is_in_topic {
             self.join(PENDING_MAX, memory).await?;
-            let mut known = Writer::default();
-            if self.partitions_left == 0 {
-                self.topics_left -= 1;
-                self.topic = self.string(input).await?;
+            let mut known = self.writer(Vec::new());
+            if take(&mut self.is_in_partition) {
+                self.tags(input).await?;
+            }
+            if self.partitions_left == 0 && take(&mut self.is_in_topic) {
+                self.tags(input).await?;
+                known.tags();
+            } else if self.partitions_left == 0 {
+                (self.topics_left, self.is_in_topic) = (self.topics_left - 1, true);
+                self.topic = if self.version >= WITH_IDS {
+                    self.fixed::<16>(input).await?.to_vec()
+                } else {
+                    self.string(input).await?
+                };
                 self.partitions_left = self.count(input).await?;
                 known.buffer.extend_from_slice(&self.topic);
                 known.count(self.partitions_left);
             } else {
-                self.partitions_left -= 1;
+                (self.partitions_left, self.is_in_partition) = (self.partitions_left - 1, true);
                 let index: [u8; 4] = self.fixed(input).await?;
-                let size = i32::from_be_bytes(self.fixed(input).await?).max(0);
-                self.spend(size as usize)?;
-                if size as usize <= memory.message_bytes_max() {
-                    let (one, length) = (1_i32.to_be_bytes(), size.to_be_bytes());
-                    let start = [&self.head[..], &one, &self.topic, &one, &index, &length].concat();
-                    return frames::body(input, start, size as usize, memory).await.map(Some);
+                let size = self.length::<4>(input).await?;
+                self.spend(size)?;
+                if size <= memory.message_bytes_max() {
+                    let mut start = self.writer(self.head.clone());
+                    self.write_topic(&mut start);
+                    start.buffer.extend_from_slice(&index);
+                    start.count(size);
+                    return frames::body(input, start.buffer, size, memory).await.map(Some);
                 }
                 if !self.has_response {
                     return Err(ACKS_ZERO_FAILED);
                 }
-                skip(input, size as usize).await?;
+                skip(input, size).await?;
                 known.buffer.extend_from_slice(&index);
                 let failure = batch::too_many_bytes(memory.message_bytes_max());
+                self.refused = Some(failure.clone());
                 write_outcome(self.version, &Err(failure), &mut known);
             }
             self.pending.push_back(Piece::Known(known.buffer));
@@ -107,8 +136,23 @@ impl Split {
     }
 
     pub(crate) fn push(&mut self, response: ResponseFuture) {
-        // The size, the correlation id, and two counts.
-        self.pending.push_back(Piece::Batch(response, 16 + self.topic.len()));
+        // The size and the correlation id come first.
+        let mut before = self.writer(vec![0; 8]);
+        before.tags();
+        self.write_topic(&mut before);
+        self.pending.push_back(Piece::Batch(response, before.buffer.len()));
+    }
+
+    /// A writer of this request's version, which continues these bytes.
+    fn writer(&self, buffer: Vec<u8>) -> Writer {
+        Writer { buffer, is_flexible: self.response.is_flexible, ..Writer::default() }
+    }
+
+    /// Writes an array of the current topic alone, up to its only partition.
+    fn write_topic(&self, out: &mut Writer) {
+        out.count(1);
+        out.buffer.extend_from_slice(&self.topic);
+        out.count(1);
     }
 
     /// Waits for the remaining responses.
@@ -118,18 +162,20 @@ impl Split {
             return Ok(Response::default());
         }
         self.response.throttle();
+        self.response.tags();
         self.response.end_sized(size_of::<i32>());
         Ok(Response { bytes: self.response.buffer, _held: self.held })
     }
 
     /// Adds pieces to the response until at most `kept` are pending.
     async fn join(&mut self, kept: usize, memory: &Memory) -> Decoded<()> {
+        // The throttle time follows the partition, between the tags of the topic and of the response.
+        let after = if self.response.is_flexible { 6 } else { 4 };
         while self.pending.len() > kept {
             let piece = match self.pending.pop_front().expect("it is not empty") {
                 Piece::Known(bytes) => Bytes::from(bytes),
                 Piece::Batch(response, start) => match Bytes::from(response.await?.bytes) {
-                    // The throttle time follows the partition.
-                    bytes if self.has_response => bytes.slice(start..bytes.len() - 4),
+                    bytes if self.has_response => bytes.slice(start..bytes.len() - after),
                     empty => empty,
                 },
             };
@@ -156,17 +202,63 @@ impl Split {
         Ok(bytes)
     }
 
-    async fn count(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<usize> {
-        let count = i32::from_be_bytes(self.fixed(input).await?).max(0) as usize;
+    async fn varint(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<usize> {
+        let mut value = 0;
+        for shift in (0..32).step_by(7) {
+            let [byte] = self.fixed(input).await?;
+            value |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(value);
+            }
+        }
+        Err(Malformed("a varint is too long"))
+    }
+
+    /// A length that has `N` bytes unless the version is flexible; null counts as 0.
+    async fn length<const N: usize>(
+        &mut self,
+        input: &mut (impl AsyncRead + Unpin),
+    ) -> Decoded<usize> {
+        if self.response.is_flexible {
+            return Ok(self.varint(input).await?.saturating_sub(1));
+        }
+        let bytes: [u8; N] = self.fixed(input).await?;
+        Ok((&bytes[..]).get_int(N).max(0) as usize)
+    }
+
+    fn spend_elements(&mut self, count: usize) -> Decoded<usize> {
         let left = self.elements_left.checked_sub(count);
         self.elements_left = left.ok_or(Malformed("the request has too many elements"))?;
         Ok(count)
     }
 
+    async fn count(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<usize> {
+        let count = self.length::<4>(input).await?;
+        self.spend_elements(count)
+    }
+
+    /// Skips the tagged fields at the end of a structure.
+    async fn tags(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<()> {
+        let count = if self.response.is_flexible { self.varint(input).await? } else { 0 };
+        for _ in 0..self.spend_elements(count)? {
+            let (_tag, size) = (self.varint(input).await?, self.varint(input).await?);
+            self.spend(size)?;
+            skip(input, size).await?;
+        }
+        Ok(())
+    }
+
     /// A string after its length.
     async fn string(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<Vec<u8>> {
-        let length: [u8; 2] = self.fixed(input).await?;
-        let (mut string, size) = (length.to_vec(), i16::from_be_bytes(length).max(0) as usize);
+        let size = self.length::<2>(input).await?;
+        let short = i16::try_from(size).map_err(|_| Malformed("a string is too long"))?;
+        let mut length = self.writer(Vec::new());
+        if length.is_flexible {
+            length.count(size)
+        } else {
+            length.i16(short)
+        }
+        let mut string = length.buffer;
         self.spend(size)?;
         let read = input.take(size as u64).read_to_end(&mut string).await;
         if read.is_ok_and(|read| read == size) { Ok(string) } else { Err(BROKEN) }

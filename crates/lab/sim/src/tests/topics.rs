@@ -30,9 +30,13 @@ macro_rules! planted {
 planted! {
     a_repeated_batch_that_is_appended_again: ProducerRetryAppended by "producer-once";
     a_batch_that_overtakes_another: ProducerGapAccepted by "producer-order";
+    a_batch_above_the_limit_of_its_topic: BatchSizeNotChecked by "batch-size-limit";
     a_commit_of_an_earlier_generation: OffsetCommitNotFenced by "commit-fenced";
     a_former_coordinator_that_saves_its_group: GroupSaveNotFenced by "coordinator-fenced";
+    a_deletion_of_offsets_after_a_rebalance: OffsetDeletionNotFenced by "offset-deletion-fenced";
     a_new_topic_with_the_offsets_of_the_old: RecreatedTopicKeepsOffsets by "offsets-of-the-model";
+    a_new_topic_with_the_id_of_the_old: RecreatedTopicKeepsId by "topic-id";
+    a_grown_topic_that_loses_its_first_stream: GrownTopicLosesFirstStream by "partitions-stay";
     a_compaction_that_removes_the_latest_event: CompactionRemovesLatest by "compaction-keeps-latest";
     a_tombstone_that_is_removed_early: TombstoneRemovedEarly by "tombstone-stays";
     a_redaction_that_keeps_the_headers: RedactionKeepsHeaders by "redaction-of-the-model";
@@ -40,7 +44,7 @@ planted! {
     an_erasure_that_skips_a_member: ErasureSkipsMember by "erased-from-disks";
 }
 
-const REACHED: [&str; 19] = [
+const REACHED: [&str; 21] = [
     "Kafka groups deleted",
     "Kafka groups saved",
     "batches appended",
@@ -53,12 +57,14 @@ const REACHED: [&str; 19] = [
     "events redacted",
     "names erased",
     "offsets committed",
+    "offsets deleted",
     "payloads erased",
     "records deleted",
     "snapshots installed",
     "tombstones removed",
     "topics changed",
     "topics deleted",
+    "topics grown",
     "topics recreated",
 ];
 

@@ -4,6 +4,10 @@
 //! here, such as `CreateTopic` and `CommitOffsets`, go to [`Api::execute_retried`].
 //! A node that lags never reports that a topic or an offset does not exist.
 
+mod brokers;
+mod ids;
+mod partitions;
+
 use core::{future::poll_fn, task::Poll};
 use std::sync::Arc;
 
@@ -12,11 +16,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::{call::Call, node::Api, operation::Permission, peers::Pending, retry::RETRY_TIMEOUT};
 use quorate_net::Tenant;
 use quorate_proto::{
-    KAFKA_ADDRESS_KEY, NODE_SERVICE,
     auth::v1::{Access, Kind},
     cluster::v1::MemberState,
     command::v1::{Reason, Refusal, command::Op, outcome},
-    discovery::v1::{Instance, InstanceState, ResolveRequest},
     kafka::v1::{Group, Offset, ProduceRequest, ProduceResponse, SaveGroupRequest},
     refusal,
 };
@@ -24,8 +26,12 @@ use quorate_replica::{Needs, to_refusal};
 use quorate_state_machine::{self as machine, Names, RequiredAccess, Requirement, Selection, View};
 use quorate_types::{Duration, Position};
 
+pub use brokers::{Broker, Brokers};
+pub use partitions::{FoundOffset, OffsetAt};
+pub use quorate_state_machine::Epochs;
 pub use quorate_state_machine::{
     GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, StoredEvent, TopicInfo,
+    validate,
 };
 
 /// The maximum number of topics or partitions that one read may name.
@@ -40,29 +46,6 @@ const SHORT_EVENTS_MAX: u64 = 256;
 
 /// How long a node tries to catch up before it responds from its own state, or gives up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-
-/// The nodes that serve Kafka's clients, as this node knows them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Brokers {
-    /// The cluster's id; empty before its founding.
-    pub cluster_id: String,
-    /// The nodes, ordered by id. This node is always among them.
-    pub nodes: Vec<Broker>,
-    /// The broker that leads all partitions and coordinates all groups: the Raft leader, or else
-    /// the first. `None` while there is no Raft leader.
-    pub leader: Option<u64>,
-}
-
-/// A node that serves Kafka's clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broker {
-    /// The node's id.
-    pub id: u64,
-    /// The broker's advertised address, `host:port`.
-    pub address: String,
-    /// The broker's zone; may be empty.
-    pub zone: String,
-}
 
 /// A request for the records of partitions.
 #[derive(Clone, Debug, Default)]
@@ -83,6 +66,8 @@ pub struct Fetch {
 pub struct FetchFrom {
     /// The topic.
     pub topic: String,
+    /// The id that the topic must have.
+    pub topic_id: Option<[u8; 16]>,
     /// The partition.
     pub partition: u32,
     /// The first offset.
@@ -98,26 +83,8 @@ pub struct Fetched {
     pub partition: Partition,
     /// The events. Compaction leaves gaps between their versions.
     pub events: Vec<StoredEvent>,
-}
-
-/// Selects an offset in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OffsetAt {
-    /// The first retained offset.
-    Start,
-    /// The offset of the next record.
-    End,
-    /// The first record whose timestamp is not before this one, in milliseconds since 1970.
-    Time(i64),
-}
-
-/// An offset, and its record's timestamp if a time was searched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FoundOffset {
-    /// The offset.
-    pub offset: u64,
-    /// In milliseconds since 1970.
-    pub time_ms: Option<i64>,
+    /// Kafka's number for the codec to send them with; 0 is none.
+    pub codec: u32,
 }
 
 /// One result for each topic or partition of a request, in its order.
@@ -145,37 +112,10 @@ impl Kafka<'_> {
         home.map(|home| format!("{}/", home.name)).unwrap_or_default()
     }
 
-    /// The brokers. `own_address` is this node's advertised address, which is known before the node
-    /// has registered.
-    ///
-    /// # Errors
-    /// If the state cannot be read.
-    pub async fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
-        self.api.node.read_intact(None, || self.read_brokers(own_address)).await
-    }
-
-    fn read_brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
-        let (own, raft_leader) = (self.node_id(), self.api.node.leader().map(|id| id.value()));
-        let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
-        let instances = self.api.node.view().resolve(&request).map_err(to_refusal)?;
-        let broker = |mut node: Instance| {
-            let id = node.instance_id.strip_prefix("node-")?.parse().ok()?;
-            let serves = node.state() != InstanceState::Draining || raft_leader == Some(id);
-            let address = node.metadata.remove(KAFKA_ADDRESS_KEY).filter(|_| serves)?;
-            Some(Broker { id, address, zone: node.zone })
-        };
-        let mut nodes: Vec<Broker> = instances.instances.into_iter().filter_map(broker).collect();
-        match nodes.iter_mut().find(|node| node.id == own) {
-            Some(node) => own_address.clone_into(&mut node.address),
-            None => {
-                nodes.push(Broker { id: own, address: own_address.into(), zone: String::new() })
-            }
-        }
-        nodes.sort_by_key(|node| node.id);
-        let listens = |id: u64| nodes.iter().any(|node| node.id == id);
-        let leader = raft_leader.map(|id| if listens(id) { id } else { nodes[0].id });
-        let cluster_id = self.api.node.directory().cluster_id().map(|id| id.to_string());
-        Ok(Brokers { cluster_id: cluster_id.unwrap_or_default(), nodes, leader })
+    /// Whether this node knows that the cluster has feature level 2.
+    #[must_use]
+    pub fn has_level_2(self) -> bool {
+        self.api.node.status().feature_level >= 2
     }
 
     /// How many nodes have synced a record when it is acknowledged: a majority of the voters.
@@ -253,15 +193,15 @@ impl Kafka<'_> {
     /// Batches enter the log in the order in which these calls return. Nothing is retried.
     ///
     /// The future fails as [`Api::execute`] does, and with `TOPIC_NOT_FOUND`, `OUT_OF_SEQUENCE`,
-    /// `UNKNOWN_PRODUCER` or `PRODUCER_FENCED`. Above [`RECORDS_MAX`] records or
-    /// [`COMMAND_BYTES_MAX`](crate::COMMAND_BYTES_MAX) it fails with `TOO_LARGE`.
+    /// `UNKNOWN_PRODUCER` or `PRODUCER_FENCED`. Above [`RECORDS_MAX`] records, or the size
+    /// of a record or of a batch, it fails with `TOO_LARGE`.
     pub async fn produce(
         self,
         request: ProduceRequest,
         call: &Call,
     ) -> Pending<'static, Result<ProduceResponse, Refusal>> {
         let op = Op::Produce(request);
-        let rights = match machine::validate(&op) {
+        let rights = match machine::validate(&op).and_then(|()| self.api.check_level(&op)) {
             Ok(()) => self.api.authorize(call, &op).await,
             Err(refused) => Err(refused),
         };
@@ -357,29 +297,6 @@ impl Kafka<'_> {
             .reads
             .run(call.tenant, view, move |view| read_records(view, &fetch, locate(view, &fetch)))
             .await
-    }
-
-    /// Finds an offset for each topic, partition and [`OffsetAt`], after everything that was
-    /// acknowledged before the call. The offset is `None` if no record is as late as the time. A
-    /// partition's result may be `TOPIC_NOT_FOUND` or `PERMISSION_DENIED`.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMES_MAX`] partitions.
-    pub async fn offsets(
-        self,
-        places: Vec<(String, u32, OffsetAt)>,
-        call: &Call,
-    ) -> Result<Each<Option<FoundOffset>>, Refusal> {
-        check_count(places.len())?;
-        self.api.barrier(call.deadline).await?;
-        let places = Arc::new(places);
-        let attempt = || {
-            let places = Arc::clone(&places);
-            self.api.scan_as(call, &Permission::Credential, move |view| {
-                Ok((places.iter().map(|place| find_offset(view, place)).collect(), ()))
-            })
-        };
-        Ok(self.report_denial(self.api.run_each_intact(call, attempt).await?.0, call))
     }
 
     /// Checks that the caller may be a member of a group.
@@ -514,6 +431,11 @@ fn check_count(count: usize) -> Result<(), Refusal> {
     Err(refusal(Reason::TooLarge, message).with("limit", NAMES_MAX))
 }
 
+fn unknown_id() -> Refusal {
+    refusal(Reason::TopicNotFound, "no topic has this id: request the metadata again")
+        .with("by", "id")
+}
+
 fn unexpected_result() -> Refusal {
     refusal(Reason::Internal, "the state machine returned a result of another kind")
 }
@@ -526,7 +448,15 @@ fn replace_unconfirmed<T>(results: Each<T>, is_current: &Result<(), Refusal>) ->
 
 /// The partitions of a fetch, each with its first offset, which is within its bounds.
 fn locate(view: &View, fetch: &Fetch) -> Each<(Partition, u64)> {
+    let mut confirmed = None;
     let locate = |from: &FetchFrom| {
+        // The topic may have been created again while the fetch waited.
+        if let Some(id) = from.topic_id.filter(|id| confirmed != Some(*id)) {
+            if !view.has_topic_id(&from.topic, id).map_err(to_refusal)? {
+                return Err(unknown_id());
+            }
+            confirmed = Some(id);
+        }
         let partition = view.partition(&from.topic, from.partition).map_err(to_refusal)?;
         let (start, end) = (partition.start, partition.end);
         let reason = match u64::try_from(from.offset) {
@@ -562,25 +492,14 @@ fn read_records(
                 events = page.events;
             }
         }
-        Ok(Fetched { partition, events })
+        let codec = match events.is_empty() {
+            true => 0,
+            false => view.fetch_codec(&from.topic, &partition, offset).map_err(to_refusal)?,
+        };
+        Ok(Fetched { partition, events, codec })
     };
     let found = located.into_iter().zip(&fetch.partitions).map(|(at, from)| read(at?, from));
     let found = found.collect();
     let position = view.head().map_err(to_refusal)?.position;
     Ok((found, (position, is_full || bytes >= fetch.bytes_min.min(bytes_max))))
-}
-
-fn find_offset(
-    view: &View,
-    (topic, partition, at): &(String, u32, OffsetAt),
-) -> Result<Option<FoundOffset>, Refusal> {
-    let partition = view.partition(topic, *partition).map_err(to_refusal)?;
-    Ok(match *at {
-        OffsetAt::Start => Some(FoundOffset { offset: partition.start, time_ms: None }),
-        OffsetAt::End => Some(FoundOffset { offset: partition.end, time_ms: None }),
-        OffsetAt::Time(time_ms) => view
-            .offset_since(&partition, time_ms)
-            .map_err(to_refusal)?
-            .map(|(offset, time_ms)| FoundOffset { offset, time_ms: Some(time_ms) }),
-    })
 }

@@ -5,4 +5,5 @@ pub(crate) mod overload;
 pub(crate) mod quotas;
 pub(crate) mod sql_memory;
 pub(crate) mod tenants;
+pub(crate) mod topic_names;
 pub(crate) mod turns;

@@ -68,16 +68,18 @@ impl Node {
     pub(crate) async fn run_kafka(&mut self) {
         let apis = self.measure_kafka("ApiVersions", [18, 0], &[], 0).await;
         self.measure_kafka("Metadata", [3, 1], b"\0\0\0\x01\0\x01t", 0).await;
-        let (tiny, large) = (record(0, 0), record(1_000_000, 0).repeat(4));
+        let edit = b"\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x11max.message.bytes\0\0\x0899999999\0";
+        self.measure_kafka("IncrementalAlterConfigs", [44, 0], edit, 0).await;
+        let (tiny, large) = (record(0, 0), record(2_600_000, 0));
         for (what, codec, count, records, copies, code) in [
-            ("largest", 0, 4, large.clone(), 1, NONE),
-            ("largest with zstd", 4, 4, zstd(&large, 0), 1, NONE),
+            ("largest", 0, 4, record(2_000_000, 0).repeat(4), 1, NONE),
+            ("largest with zstd", 4, 4, zstd(&large.repeat(4), 0), 1, NONE),
             ("most records", 0, RECORDS_MAX, tiny.repeat(RECORDS_MAX), 1, NONE),
             ("too many records", 0, 500_000, tiny.repeat(500_000), 1, TOO_LARGE),
             ("huge count", 0, usize::MAX >> 33, tiny.clone(), 1, INVALID_RECORD),
             ("most headers", 0, 512, record(0, 256).repeat(512), 1, NONE),
             ("too many headers", 0, 7_000, record(0, 256).repeat(7_000), 1, TOO_LARGE),
-            ("too large", 0, 12, large.repeat(3), 2, TOO_LARGE),
+            ("too large", 0, 5, large.repeat(5), 2, TOO_LARGE),
             ("many batches", 0, 1, tiny.clone(), 2_000, NONE),
             (
                 "snappy that states 4 GiB",
@@ -114,6 +116,14 @@ impl Node {
             let response = self.measure_kafka("Fetch", [1, 4], &request.concat(), 0).await;
             assert!(response.len() > 200_000, "{offset}: only {} bytes", response.len());
         }
+        self.run_kafka_partitions().await;
+        self.run_kafka_groups().await;
+        // Each topic and broker has all its settings, with synonyms and documentation.
+        for resource in [b"\x02\0\x01t\0\0\0\0", b"\x04\0\x011\0\0\0\0"] {
+            let request = [&int(1_000)[..], &resource.repeat(1_000), &[1, 1]].concat();
+            let response = self.measure_kafka("DescribeConfigs", [32, 3], &request, 0).await;
+            assert!(response.len() > 2 << 20, "only {} bytes", response.len());
+        }
         // Zeros are valid for each field, and make the shortest elements. One of the places is that of
         // the request's first array.
         for api in apis[10..].chunks(6) {
@@ -125,6 +135,56 @@ impl Node {
                 let what = format!("{count} after {place} bytes");
                 self.measure_kafka(&what, [api[1], api[5]], &request, 0).await;
             }
+        }
+    }
+
+    /// The most topics or partitions in the flexible versions. Each body begins with the header's tags.
+    async fn run_kafka_partitions(&mut self) {
+        let many = |element: &dyn Fn(usize) -> Vec<u8>| {
+            // The varint of 10,001.
+            [vec![0x91, 0x4e], (0..10_000).flat_map(element).collect()].concat()
+        };
+        let id = |number: usize| [int(0), int(number), int(1), int(1)].concat();
+        let of_t = |bytes: usize| [&b"\x02\x02t"[..], &many(&|_| vec![0; bytes])].concat();
+        let by_id = |rest: &'static [u8]| many(&|number| [&id(number)[..], rest].concat());
+        for (api, before, topics) in [
+            ([0, 13], vec![0, 0, 0, 1, 0, 0, 0, 0], by_id(b"\x02\0\0\0\0\0\0\0")),
+            ([1, 17], vec![0; 22], by_id(b"\x01\0")),
+            ([1, 12], vec![0; 26], of_t(33)),
+            ([2, 11], vec![0; 6], of_t(17)),
+            ([3, 13], vec![0], by_id(b"\0\0")),
+            ([23, 4], vec![0; 5], of_t(13)),
+            ([35, 5], vec![0], of_t(4)),
+        ] {
+            let request = [before, topics, vec![0; 8]].concat();
+            let response = self.measure_kafka("most partitions", api, &request, 0).await;
+            assert!(response.len() > 100_000, "{api:?}: only {} bytes", response.len());
+        }
+    }
+
+    /// The most elements in the requests about groups, with the least size of each response.
+    async fn run_kafka_groups(&mut self) {
+        // The varint of 10,001.
+        let many =
+            |before: &[u8], each: &[u8]| [before, &[0x91, 0x4e], &each.repeat(10_000)].concat();
+        let offset = [&[0; 16][..], b"\x01\0"].concat();
+        let deletion = [&b"\0\x01g\0\0\0\x01\0\x01t"[..], &int(10_000), &[0; 40_000]].concat();
+        for (api, request, least) in [
+            ([8, 9], many(b"\0\x02g\xff\xff\xff\xff\x01\0\x02\x02t", &offset), 70_000),
+            ([8, 10], many(b"\0\x02g\xff\xff\xff\xff\x01\0", &offset), 180_000),
+            ([9, 7], many(b"\0\x02g\x02\x02t", &[0; 4]), 20),
+            ([9, 10], many(b"\0", b"\x02g\0\0\0\0\0\0\0"), 60_000),
+            ([10, 4], many(b"\0\0", b"\x01"), 100_000),
+            ([11, 9], many(b"\0\x02g\0\0\x10\0\0\0\0\0\x01\0\x02c", b"\x01\x01\0"), 10),
+            ([13, 5], many(b"\0\x02g", b"\x01\0\0\0"), 50_000),
+            ([14, 5], many(b"\0\x02g\0\0\0\0\x01\0\0\0", b"\x01\x01\0"), 10),
+            ([15, 6], many(b"\0", b"\x01"), 100_000),
+            ([47, 0], deletion, 60_000),
+            ([42, 3], many(b"\0", b"\x01"), 100_000),
+        ] {
+            let request = [request, vec![0; 8]].concat();
+            let response = self.measure_kafka("most elements", api, &request, 0).await;
+            assert!(response.len() >= least, "{api:?}: only {} bytes", response.len());
         }
     }
 
@@ -146,7 +206,7 @@ impl Node {
         let call = async {
             tcp.write_all(&frame).await?;
             // This ends a request that waits, or that gets no response.
-            if api[0] == 0 || api == [1, 11] {
+            if api[0] == 0 || api == [1, 18] {
                 tcp.shutdown().await?;
             }
             let mut response = vec![0; tcp.read_u32().await? as usize];

@@ -2,6 +2,7 @@
 
 mod calls;
 pub(crate) mod clock;
+pub(crate) mod epochs;
 mod identity;
 pub(crate) mod members;
 pub(crate) mod roster;

@@ -5,6 +5,7 @@
 
 mod erasures;
 mod groups;
+mod ids;
 mod partitions;
 mod shadow;
 mod step;

@@ -4,7 +4,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    erasures::Erasures, groups::KafkaGroups, partitions::Partitions, step::Step, streams::Streams,
+    erasures::Erasures, groups::KafkaGroups, ids::TopicIds, partitions::Partitions, step::Step,
+    streams::Streams,
 };
 use crate::{
     Counts,
@@ -25,6 +26,7 @@ pub(crate) struct Topics {
     pub(in crate::invariants) shadow: Shadow,
     pub(crate) streams: Streams,
     partitions: Partitions,
+    ids: TopicIds,
     pub(crate) groups: KafkaGroups,
     pub(crate) erasures: Erasures,
     producer_ids: BTreeSet<u64>,
@@ -36,6 +38,7 @@ impl Topics {
             shadow: Shadow::new(Arc::new(MemoryStore::default()), config),
             streams: Streams::default(),
             partitions: Partitions::default(),
+            ids: TopicIds::default(),
             groups: KafkaGroups::default(),
             erasures: Erasures::default(),
             producer_ids: BTreeSet::new(),
@@ -66,21 +69,23 @@ impl Topics {
         let rows = self.shadow.machine.store().snapshot();
         let view = View::new(Arc::clone(&rows));
         let step = &mut Step { applied: &applied, view: &view, call, counts };
-        let Self { streams, partitions, groups, erasures, producer_ids, .. } = self;
+        let Self { streams, partitions, ids, groups, erasures, producer_ids, .. } = self;
         if timer.is_some_and(|due| due <= applied.head.time) {
             streams.touch_compacted();
         }
         // Timers precede the command.
         for name in erasures.advance(step, streams, rows.as_ref())? {
             streams.erase(&name);
+            ids.erase(&name);
             partitions.erase(&name, groups);
         }
         if let Some((_, Done::InitProducer(producer))) = call {
             let is_new = producer_ids.insert(producer.producer_id);
             step.require(is_new, "producer-once", || "the id was given out before".to_owned())?;
         }
-        streams.follow(step)?;
+        streams.follow(step, &|stream| partitions.is_beside_topic(stream))?;
         partitions.follow(step, streams, groups)?;
+        ids.follow(step)?;
         groups.follow(step, &|topic| partitions.of(topic, streams).len())?;
         streams.compare(step)?;
         erasures.follow(step, streams)

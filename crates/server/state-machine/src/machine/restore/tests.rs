@@ -12,7 +12,7 @@ use crate::{
     testing::{Harness, MapStore, changes, put, range},
 };
 use quorate_proto::{
-    command::v1::{FoundCluster, Reason, RegisterMember, command::Op, outcome},
+    command::v1::{FoundCluster, RaiseStateFormat, Reason, RegisterMember, command::Op, outcome},
     discovery::v1::RegisterRequest,
     event::v1::{AppendRequest, Event},
     lock::v1::{AcquireRequest, ReleaseRequest},
@@ -126,6 +126,31 @@ fn nothing_that_the_old_cluster_gave_out_after_the_backup_is_given_out_again() {
         assert!(new.put("k", &value) > old.put("k", &value) + LEAP_WITHOUT_CLOCK);
     }
     assert!(token(&mut new, "last") < 1 << 53, "a number that JavaScript can hold");
+}
+
+#[test]
+fn a_leader_epoch_rises_with_each_restore_also_from_level_1_and_with_a_wrong_clock() {
+    let epoch_after = |from: &Harness, now_ms| {
+        let mut h = restored(from);
+        h.now_ms = now_ms;
+        h.apply(found(OTHER));
+        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+        let first = h.view().epochs().unwrap().current();
+        h.term += 10;
+        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+        assert_eq!(h.view().epochs().unwrap().current(), first + 10);
+        (first, h)
+    };
+    let old = old();
+    let (first, mut h) = epoch_after(&old, TODAY_MS);
+    let (again, _) = epoch_after(&old, TODAY_MS + 60_000);
+    let (without_clock, _) = epoch_after(&old, 2_000);
+    assert!(first > 1 << 20 && again > first + 10 && without_clock > 1 << 16);
+    let between = position(&mut h);
+    let (second, mut h) = epoch_after(&h, TODAY_MS);
+    assert!(second > first + 10);
+    let (last, epochs) = (position(&mut h), h.view().epochs().unwrap());
+    assert_eq!([1, between, last].map(|position| epochs.of_position(position)), [0, first, second]);
 }
 
 #[test]

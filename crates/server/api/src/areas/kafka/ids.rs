@@ -1,0 +1,63 @@
+//! Finds topics by their ids. The node remembers the names that it has found, and confirms each in its
+//! state, so a fetch reads one row more and never sees an earlier topic or another namespace's.
+
+use std::collections::BTreeMap;
+
+use super::{Each, Kafka, SHORT_PARTITIONS_MAX, check_count, replace_unconfirmed, unknown_id};
+use crate::{call::Call, operation::Permission};
+use quorate_proto::command::v1::Refusal;
+use quorate_replica::to_refusal;
+use quorate_state_machine::View;
+
+impl Kafka<'_> {
+    /// The full names of the topics with these ids. A result is `TOPIC_NOT_FOUND` unless the topic is in
+    /// the caller's namespace and the caller may read or write it, or `NO_QUORUM` if this node cannot
+    /// confirm that.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMES_MAX`](super::NAMES_MAX) ids.
+    pub async fn topic_names(
+        self,
+        ids: Vec<[u8; 16]>,
+        call: &Call,
+    ) -> Result<Each<String>, Refusal> {
+        check_count(ids.len())?;
+        let (api, prefix) = (self.api, self.namespace(call));
+        let known = api.topic_names.recall(&ids, &prefix);
+        if ids.iter().all(|id| known.contains_key(id)) {
+            let found = if ids.len() <= SHORT_PARTITIONS_MAX {
+                let view = || api.authorized_view(api.node.view(), call, &Permission::Credential);
+                api.node.read_intact(call.deadline, || confirm(&view()?, &ids, &known)).await?
+            } else {
+                let (ids, known) = (ids.clone(), known.clone());
+                let read = move |view: &View| confirm(view, &ids, &known);
+                api.scan_as(call, &Permission::Credential, read).await?
+            };
+            if found.iter().all(Result::is_ok) {
+                return Ok(found);
+            }
+        }
+        let (is_current, wanted) = (self.try_catch_up(call).await, ids.clone());
+        let read = move |view: &View| {
+            let missing = wanted.iter().filter(|id| !known.contains_key(*id)).copied().collect();
+            let mut names = view.find_topic_ids(&prefix, missing).map_err(to_refusal)?;
+            names.extend(known.clone());
+            confirm(view, &wanted, &names)
+        };
+        let found = api.scan_as(call, &Permission::Credential, read).await?;
+        api.topic_names.remember(&ids, &found);
+        Ok(replace_unconfirmed(found, &is_current))
+    }
+}
+
+fn confirm(
+    view: &View,
+    ids: &[[u8; 16]],
+    names: &BTreeMap<[u8; 16], String>,
+) -> Result<Each<String>, Refusal> {
+    let confirmed = |id: &[u8; 16]| match names.get(id) {
+        Some(name) if view.has_topic_id(name, *id).map_err(to_refusal)? => Ok(Ok(name.clone())),
+        _ => Ok(Err(unknown_id())),
+    };
+    ids.iter().map(confirmed).collect()
+}

@@ -1,0 +1,136 @@
+//! Kafka's leader epochs: they rise with each Raft term, and leap at a restore (decision 68).
+//!
+//! Only a restore removes committed events, so only restores are stored. An event has the first epoch
+//! after the last restore before it. The epoch comes from applied entries, so no election that has
+//! failed can raise it.
+
+use prost::Message as _;
+
+use crate::core::{
+    Key, Table, View, WriteBuffer,
+    rows::{head, write_buffer::load},
+};
+use quorate_store::StoreError;
+
+/// A restore sets the epoch to the seconds since this time, the start of 2025. A cluster holds less
+/// than one election a second, so a later restore has higher epochs, also from the same backup.
+const ORIGIN_SECONDS: u64 = 1_735_689_600;
+
+/// A clock that would give a higher epoch is wrong. This leaves 100 million terms.
+const CLOCK_EPOCH_MAX: u64 = 2_000_000_000;
+
+/// How far the epoch leaps if the clock is wrong.
+const LEAP_WITHOUT_CLOCK: u64 = 1 << 16;
+
+/// How many restores are remembered.
+const RESTORES_MAX: usize = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct Restore {
+    /// The position of the last event before it.
+    #[prost(uint64, tag = "1")]
+    position: u64,
+    /// The first term after it.
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    /// The epoch of that term.
+    #[prost(uint64, tag = "3")]
+    epoch: u64,
+    /// `Counters::id_base` after it, which identifies it.
+    #[prost(uint64, tag = "4")]
+    id_base: u64,
+}
+
+/// The restores that have led to this state, oldest first.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct Restores {
+    #[prost(message, repeated, tag = "1")]
+    all: Vec<Restore>,
+}
+
+impl Restores {
+    fn epoch_in(&self, term: u64) -> u64 {
+        self.all.last().map_or(term, |last| last.epoch + term.saturating_sub(last.term))
+    }
+}
+
+fn key() -> Key {
+    Key::of(Table::Cluster).raw(b"restores")
+}
+
+fn narrow(epoch: u64) -> i32 {
+    epoch.try_into().unwrap_or(i32::MAX)
+}
+
+/// Stores the last restore, unless it is stored. The backup may have level 1 although the old cluster
+/// has reached level 2, so this also runs when the level is raised.
+pub(super) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let id_base = buffer.counters.id_base;
+    if id_base == 0 || !buffer.has_level(2) {
+        return Ok(());
+    }
+    let mut restores = buffer.load::<Restores>(&key())?.unwrap_or_default();
+    let previous = restores.all.last().copied().unwrap_or_default();
+    if previous.id_base == id_base {
+        return Ok(());
+    }
+    let (term, position) = (buffer.head.term.value(), buffer.head.position.value());
+    let clock = (buffer.now.as_millis() / 1_000).saturating_sub(ORIGIN_SECONDS);
+    let is_usable = (previous.epoch.max(1)..=CLOCK_EPOCH_MAX).contains(&clock);
+    let last = restores.epoch_in(term);
+    let epoch = if is_usable { clock.max(last + 1) } else { last + LEAP_WITHOUT_CLOCK };
+    if restores.all.len() == RESTORES_MAX {
+        restores.all.remove(0);
+    }
+    restores.all.push(Restore { position, term, epoch, id_base });
+    buffer.put(key(), restores.encode_to_vec());
+    Ok(())
+}
+
+/// The leader epochs of a state. Below feature level 2, each is [`Epochs::NONE`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Epochs {
+    current: i32,
+    restores: Vec<Restore>,
+}
+
+impl Epochs {
+    /// Stands for an epoch that is unknown.
+    pub const NONE: i32 = -1;
+
+    /// The epoch of the leader of the last applied entry.
+    #[must_use]
+    pub const fn current(&self) -> i32 {
+        self.current
+    }
+
+    /// The epoch of the event at a position.
+    #[must_use]
+    pub fn of_position(&self, position: u64) -> i32 {
+        let restore = self.restores.iter().rfind(|restore| restore.position < position);
+        restore.map_or(0, |restore| narrow(restore.epoch)).min(self.current)
+    }
+
+    /// The last position that a reader of this epoch has in common with this state; `None` if no
+    /// restore has followed the epoch.
+    pub(crate) fn last_position_of(&self, epoch: i32) -> Option<u64> {
+        let next = self.restores.iter().find(|restore| narrow(restore.epoch) > epoch);
+        next.map(|restore| restore.position)
+    }
+}
+
+impl View {
+    /// The leader epochs.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn epochs(&self) -> Result<Epochs, StoreError> {
+        let reader = self.reader().as_ref();
+        let (head, counters) = head::load(reader)?;
+        let stored = if counters.id_base == 0 { None } else { load::<Restores>(reader, &key())? };
+        let restores = stored.unwrap_or_default();
+        let epoch = narrow(restores.epoch_in(head.term.value()));
+        let current = if counters.format >= 2 { epoch } else { Epochs::NONE };
+        Ok(Epochs { current, restores: restores.all })
+    }
+}
