@@ -38,7 +38,7 @@ pub struct LimitsArgs {
     /// Maximum total size of events: 65536, 64KiB, 10GiB; none removes the limit
     #[arg(long, value_name = "BYTES|none", value_parser = parse_bytes_or_none)]
     max_bytes: Option<u64>,
-    /// Delete an event once a later one has its key; excludes limits of count and bytes
+    /// Delete an event once a later one has its key; excludes a limit of count
     #[arg(long)]
     compact: bool,
     /// Stop compacting

@@ -26,13 +26,13 @@ async fn settings_become_limits_and_none_is_ignored() {
     let checked = kafka.call(CREATE_TOPICS, json!([[["t", 2, 3, [], []]], 30_000, 1])).await;
     assert_eq!(checked[1], json!([["t", 0, null]]));
     for (name, value) in
-        [("preallocate", "true"), ("retention.ms", "soon"), ("min.insync.replicas", "2")]
+        [("remote.storage.enable", "true"), ("retention.ms", "soon"), ("min.insync.replicas", "2")]
     {
         let refused = kafka.create("t", 2, json!([[name, value]])).await;
         assert!(refused[1] == 40 && refused[2].as_str().unwrap().contains(name), "{refused}");
     }
     assert_eq!(kafka.create("a/b", 1, json!([])).await[1], 17, "INVALID_TOPIC_EXCEPTION");
-    assert_eq!(kafka.create("t", 257, json!([])).await[1], 37, "INVALID_PARTITIONS");
+    assert_eq!(kafka.create("t", 1_025, json!([])).await[1], 37, "INVALID_PARTITIONS");
     let configs = json!([["retention.ms", "60000"], ["segment.bytes", "52428800"]]);
     assert_eq!(kafka.create("t", 2, configs.clone()).await[1], 0);
     assert_eq!(kafka.create("t", 2, json!([])).await[1], 36, "TOPIC_ALREADY_EXISTS");
@@ -50,7 +50,7 @@ async fn settings_become_limits_and_none_is_ignored() {
     // The operations are 0 for set, 1 for delete, 2 for append and 3 for subtract.
     let changes = json!([["cleanup.policy", 2, "compact"], ["segment.bytes", 1, null]]);
     assert_eq!(kafka.call(ALTER_CONFIGS, json!([[[2, "t", changes]], 0])).await[1][0][0], 0);
-    let configs = json!([["cleanup.policy", "compact,delete"], ["retention.ms", "60000"]]);
+    let configs = json!([["cleanup.policy", "delete,compact"], ["retention.ms", "60000"]]);
     assert_eq!((own_configs(&mut kafka).await, limits().await), (configs, (Some(60), true)));
     let changes = json!([["cleanup.policy", 3, "delete"]]);
     assert_eq!(kafka.call(ALTER_CONFIGS, json!([[[2, "t", changes]], 0])).await[1][0][0], 0);
@@ -66,10 +66,16 @@ async fn a_setting_overrides_the_prefix_and_changes_no_other_setting() {
     assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
     let (age, bytes) = (json!(["retention.ms", "60000"]), json!(["retention.bytes", "9000"]));
     assert_eq!(own_configs(&mut kafka).await, json!([age]));
+    let unlimited = json!([["retention.bytes", "-1"], ["retention.ms", "-1"]]);
+    let compacted = json!([
+        ["cleanup.policy", 0, "compact"],
+        ["retention.bytes", 1, null],
+        ["retention.ms", 1, null]
+    ]);
     for (changes, expected) in [
         (json!([["retention.bytes", 0, "9000"]]), json!([bytes, age])),
-        (json!([["retention.bytes", 0, "-1"], ["retention.ms", 0, "-1"]]), json!([])),
-        (json!([["cleanup.policy", 0, "compact"]]), json!([["cleanup.policy", "compact"]])),
+        (json!([["retention.bytes", 0, "-1"], ["retention.ms", 0, "-1"]]), unlimited),
+        (compacted, json!([["cleanup.policy", "compact"]])),
         (json!([["cleanup.policy", 1, null]]), json!([age])),
     ] {
         assert_eq!(kafka.call(ALTER_CONFIGS, json!([[[2, "t", changes]], 0])).await[1][0][0], 0);
@@ -77,7 +83,7 @@ async fn a_setting_overrides_the_prefix_and_changes_no_other_setting() {
     }
     kafka.call(DELETE_TOPICS, json!([["t"], 30_000])).await;
     assert_eq!(kafka.create("t", 1, json!([["retention.ms", "-1"]])).await[1], 0);
-    assert_eq!(own_configs(&mut kafka).await, json!([]));
+    assert_eq!(own_configs(&mut kafka).await, json!([["retention.ms", "-1"]]));
 }
 
 #[tokio::test]

@@ -1,52 +1,37 @@
-//! Maps the settings of a topic to the limits of its streams, and back.
+//! Maps the settings of a topic to the limits of its streams, and back (decision 69).
 //!
-//! The limits are authoritative, because the native API changes them too. A topic stores only what
-//! they cannot express: sizes of segments, and a retention that its `cleanup.policy` suspends.
+//! A topic stores each setting that it was given. The limits override those that they express, because
+//! the native API changes them too. The state machine carries out the other settings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::errors::{Code, Failure};
+use super::catalog::{
+    AGE, BYTES, LAG_MAX, LAG_MIN, POLICY, REMOTE, REPLICAS, SETTINGS, Setting, TOMBSTONE_AGE,
+    invalid, items,
+};
+use crate::{
+    codec::Writer,
+    errors::{Code, Failure},
+};
 use quorate_api::kafka::TopicInfo;
-use quorate_proto::event::v1::StreamLimits;
-
-const POLICY: &str = "cleanup.policy";
-const TOMBSTONE_AGE: &str = "delete.retention.ms";
-const COMPRESSION: &str = "compression.type";
-const BATCH_BYTES: &str = "max.message.bytes";
-const REPLICAS: &str = "min.insync.replicas";
-const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
-const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const LAG: &str = "min.compaction.lag.ms";
-const BYTES: &str = "retention.bytes";
-const AGE: &str = "retention.ms";
-
-/// All settings with their defaults. Kafka Streams sets those of segments, which only make a broker's
-/// retention more exact; here it is exact anyway. Likewise, each batch is synced anyway.
-const DEFAULTS: [(&str, &str); 14] = [
-    (POLICY, "delete"),
-    (COMPRESSION, "uncompressed"),
-    (TOMBSTONE_AGE, "86400000"),
-    ("flush.messages", "1"),
-    ("flush.ms", "0"),
-    (BATCH_BYTES, "4259840"),
-    (TIMESTAMP_TYPE, "CreateTime"),
-    (LAG, "600000"),
-    (REPLICAS, "1"),
-    (BYTES, "-1"),
-    (AGE, "-1"),
-    ("segment.bytes", "1073741824"),
-    ("segment.ms", "604800000"),
-    (UNCLEAN_ELECTION, "false"),
-];
+use quorate_proto::event::v1::{StreamLimits, TopicDefault};
 
 /// The `max_count` that exempts a stream from the limits of its prefix, as `--keep-all` does.
 const KEEP_ALL: u64 = u64::MAX;
 
+/// The lag of a stream that has none of its own, in milliseconds.
+const LAG_DEFAULT_MS: i128 = 600_000;
+
 /// The operations of IncrementalAlterConfigs.
 pub(super) const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+
+/// The sources of values.
+const SOURCE_TOPIC: i8 = 1;
+pub(super) const SOURCE_CLUSTER: i8 = 3;
+pub(super) const SOURCE_DEFAULT: i8 = 5;
 
 /// A setting's name, an operation, and its value.
 pub(crate) type Edit<'a> = (&'a str, i8, Option<&'a str>);
@@ -54,71 +39,204 @@ pub(crate) type Edit<'a> = (&'a str, i8, Option<&'a str>);
 /// What a command needs to change a topic: limits, and settings to store.
 pub(super) type Change = (StreamLimits, BTreeMap<String, String>);
 
-/// The settings of a topic that are not defaults.
+/// A value of a setting: the name under which it is set, the value, and its source.
+pub(super) type Value<'a> = (&'a str, &'a str, i8);
+
+/// What the cluster can promise.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Abilities {
+    /// How many nodes sync a record.
+    pub(super) majority: usize,
+    pub(super) has_level_2: bool,
+}
+
+/// The settings that are set: those of the topic by their names, and those of the cluster by theirs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings(BTreeMap<String, String>);
 
-fn invalid(message: String) -> Failure {
-    Failure::new(Code::INVALID_CONFIG, message)
+fn span(millis: u64) -> Option<prost_types::Duration> {
+    let (seconds, nanos) = (millis / 1_000, (millis % 1_000) as i32 * 1_000_000);
+    Some(prost_types::Duration { seconds: seconds.cast_signed(), nanos })
 }
 
-/// Refuses edits that ask for more copies of a record than a majority of the voters makes.
-pub(super) fn check_replicas(edits: &[Edit<'_>], majority: usize) -> Result<(), Failure> {
-    let values = edits.iter().filter(|(name, operation, _)| (*name, *operation) == (REPLICAS, SET));
-    match values.filter_map(|(_, _, value)| (*value)?.trim().parse::<usize>().ok()).max() {
-        Some(count) if count > majority => Err(invalid(format!(
-            "{REPLICAS} cannot be {count}: use at most {majority}, a majority of the voters"
-        ))),
-        _ => Ok(()),
+/// The limits that settings express, by their names; 0 is none.
+fn numbers(limits: StreamLimits) -> [(&'static str, u64); 4] {
+    let millis = |span: Option<prost_types::Duration>| {
+        let span = span.unwrap_or_default();
+        span.seconds
+            .cast_unsigned()
+            .saturating_mul(1_000)
+            .saturating_add(span.nanos as u64 / 1_000_000)
+    };
+    [
+        (AGE, millis(limits.max_age)),
+        (BYTES, limits.max_bytes()),
+        (LAG_MIN, millis(limits.compaction_lag)),
+        (TOMBSTONE_AGE, millis(limits.tombstone_age)),
+    ]
+}
+
+/// The fields of `new` that differ from `old`.
+fn difference(new: StreamLimits, old: StreamLimits) -> StreamLimits {
+    let differs = |index: usize| numbers(new)[index] != numbers(old)[index];
+    StreamLimits {
+        max_age: new.max_age.filter(|_| differs(0)),
+        max_count: None,
+        max_bytes: new.max_bytes.filter(|_| differs(1)),
+        compact: new.compact.filter(|_| new.compact() != old.compact()),
+        compaction_lag: new.compaction_lag.filter(|_| differs(2)),
+        tombstone_age: new.tombstone_age.filter(|_| differs(3)),
     }
 }
 
 impl Settings {
+    /// The settings of a topic, as its limits are now.
     pub(super) fn of(info: &TopicInfo) -> Self {
-        let (limits, mut all) = (info.limits, info.topic.configs.clone());
-        let deletes = all.remove(POLICY).is_some() || limits.max_age.is_some();
-        if limits.compact() {
-            all.insert(POLICY.into(), if deletes { "compact,delete" } else { "compact" }.into());
+        let stored = info.topic.configs.iter();
+        let mut all =
+            Self(stored.map(|(name, value)| (name.clone(), value.trim().into())).collect());
+        let limits = info.limits;
+        if limits.compact() && all.get(POLICY).is_none() {
+            all.set(POLICY, "compact");
         }
-        if deletes || !limits.compact() {
-            all.retain(|name, _| name != AGE && name != BYTES);
+        let deletes =
+            all.has_policy("delete") || limits.max_age.is_some() || limits.max_bytes() > 0;
+        if (all.has_policy("compact"), all.has_policy("delete")) != (limits.compact(), deletes) {
+            let policies = [("compact", limits.compact()), ("delete", deletes)].into_iter();
+            let policies = policies.filter_map(|(policy, applies)| applies.then_some(policy));
+            all.set(POLICY, &Vec::from_iter(policies).join(","));
         }
-        let millis = |span: Option<prost_types::Duration>| {
-            span.map(|span| i128::from(span.seconds) * 1_000 + i128::from(span.nanos / 1_000_000))
-        };
-        for (name, value) in [
-            (AGE, millis(limits.max_age)),
-            (BYTES, limits.max_bytes.map(i128::from)),
-            (LAG, millis(limits.compaction_lag)),
-            (TOMBSTONE_AGE, millis(limits.tombstone_age)),
-        ] {
-            all.extend(value.map(|value| (name.to_owned(), value.to_string())));
+        for (index, (name, actual)) in numbers(limits).into_iter().enumerate() {
+            let differs = |all: &Self| numbers(all.limits())[index].1 != actual;
+            if differs(&all) {
+                all.0.remove(name);
+            }
+            if differs(&all) && (actual > 0 || name != LAG_MIN) {
+                all.set(name, &if actual > 0 { actual.to_string() } else { "-1".to_owned() });
+            } else if differs(&all) {
+                all.0.remove(LAG_MAX);
+            }
         }
-        Self(all)
+        all
     }
 
-    /// Each setting with its value, and whether that is the default.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str, bool)> {
-        DEFAULTS.into_iter().map(|(name, default)| {
-            self.get(name).map_or((name, default, true), |value| (name, value, false))
-        })
+    /// Adds the cluster's settings. An existing topic keeps the retention that it has copied.
+    pub(super) fn with_cluster(mut self, cluster: &[TopicDefault], is_new: bool) -> Self {
+        for setting in cluster.iter().filter(|setting| setting.is_set) {
+            if is_new || !setting.name.starts_with("log.retention.") {
+                self.set(&setting.name, &setting.value);
+            }
+        }
+        self
+    }
+
+    /// The values of a setting. The first one applies.
+    pub(super) fn values(&self, setting: &Setting) -> impl Iterator<Item = Value<'_>> + use<'_> {
+        let Setting { name, synonym, default, .. } = *setting;
+        let own = self.get(name).map(|value| (name, value, SOURCE_TOPIC));
+        let cluster = self.get(synonym).filter(|_| synonym != name);
+        let cluster = cluster.map(|value| (synonym, value, SOURCE_CLUSTER));
+        own.into_iter().chain(cluster).chain(default.map(|value| (synonym, value, SOURCE_DEFAULT)))
+    }
+
+    /// Writes the settings as CreateTopics returns them.
+    pub(super) fn write(&self, response: &mut Writer) {
+        let all = SETTINGS
+            .iter()
+            .filter_map(|setting| Some((setting.name, self.values(setting).next()?)));
+        response.array(Vec::from_iter(all), |response, (name, (_, value, source))| {
+            response.string(name);
+            response.string(value);
+            // Read-only, the source, and sensitive.
+            response.bool(false);
+            response.i8(source);
+            response.bool(false);
+            response.tags();
+        });
     }
 
     fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
+    fn set(&mut self, name: &str, value: &str) {
+        self.0.insert(name.to_owned(), value.to_owned());
+    }
+
+    fn number(&self, name: &str) -> Option<i128> {
+        self.get(name)?.parse().ok()
+    }
+
+    fn has_policy(&self, policy: &str) -> bool {
+        self.get(POLICY).unwrap_or("delete").contains(policy)
+    }
+
+    /// All limits, with 0 for none. So a setting of 0 becomes 1.
+    fn limits(&self) -> StreamLimits {
+        let limit = |number: Option<i128>| {
+            number.and_then(|number| u64::try_from(number).ok()).map_or(0, |number| number.max(1))
+        };
+        let retention = |name: &str| {
+            let number = self.number(name).or_else(|| self.number(&format!("log.{name}")));
+            limit(number.filter(|_| self.has_policy("delete")))
+        };
+        // A round of compaction follows the lag within a quarter of it.
+        let half = self.number(LAG_MAX).map(|max| max / 2).filter(|half| *half < LAG_DEFAULT_MS);
+        StreamLimits {
+            max_age: span(retention(AGE)),
+            max_count: None,
+            max_bytes: Some(retention(BYTES)),
+            compact: Some(self.has_policy("compact")),
+            compaction_lag: span(limit(self.number(LAG_MIN).or(half))),
+            tombstone_age: span(limit(self.number(TOMBSTONE_AGE))),
+        }
+    }
+
+    /// The settings as a topic stores them. An empty value would remove one, so it becomes a space.
+    fn stored(&self) -> BTreeMap<String, String> {
+        // Release 0.1 takes any stored policy to include `delete`.
+        let all = self.0.iter().filter(|(name, value)| *name != POLICY || *value != "compact");
+        all.map(|(name, value)| (name.clone(), format!("{value:1}"))).collect()
+    }
+
+    /// What a new topic with these settings needs. At level 2, the limits also say which of its prefix
+    /// or the cluster it does without.
+    pub(super) fn creation(&self, has_level_2: bool) -> Change {
+        let all = self.limits();
+        let mut limits = difference(all, StreamLimits::default());
+        if has_level_2 {
+            let is_given = |name| self.get(name).is_some() || !self.has_policy("delete");
+            limits.max_age = all.max_age.filter(|_| is_given(AGE));
+            limits.max_bytes = all.max_bytes.filter(|_| is_given(BYTES));
+            limits.compact = all.compact.filter(|_| self.get(POLICY).is_some());
+            limits.max_count = (all.compact() || !self.has_policy("delete")).then_some(0);
+        }
+        (limits, self.stored())
+    }
+
     /// The change that makes these edits to a topic. A stream follows its own limits or those of its
     /// prefix, never both. So the topic copies what it inherits, and keeps all if it is set to no limit.
-    pub(super) fn alter(info: &TopicInfo, edits: &[Edit<'_>]) -> Result<Change, Failure> {
+    pub(super) fn alter(
+        info: &TopicInfo,
+        edits: &[Edit<'_>],
+        abilities: Abilities,
+    ) -> Result<Change, Failure> {
         let old = Self::of(info);
-        let (changed, stored) = old.change(edits)?;
-        if changed == StreamLimits::default() {
+        let new = old.edited(edits, abilities)?;
+        let mut stored = new.stored();
+        for name in info.topic.configs.keys() {
+            stored.entry(name.clone()).or_default();
+        }
+        // Only what differs is sent, so that changes of different settings do not undo each other.
+        stored.retain(|name, value| info.topic.configs.get(name) != Some(value));
+        let (all, none) = (new.limits(), StreamLimits::default());
+        let changed = difference(all, info.limits);
+        if changed == none && (info.is_inherited || old.get(AGE) == new.get(AGE)) {
             return Ok((changed, stored));
         }
-        let (all, _) = old.edited(edits)?.split();
-        let is_set = edits.iter().any(|(_, operation, _)| *operation != DELETE);
-        let keeps_all = is_set && all == Self::default().split().0;
+        let mut set = edits.iter().filter(|(_, operation, _)| *operation != DELETE);
+        let is_set = set.any(|(name, ..)| [AGE, BYTES, POLICY].contains(name));
+        let keeps_all = (is_set || new.get(AGE).is_some()) && difference(all, none) == none;
         let count = info.limits.max_count.filter(|count| *count != KEEP_ALL);
         let count = count.or(keeps_all.then_some(KEEP_ALL));
         let mut limits = if info.is_inherited { all } else { changed };
@@ -128,107 +246,73 @@ impl Settings {
         Ok((limits, stored))
     }
 
-    fn edited(&self, edits: &[Edit<'_>]) -> Result<Self, Failure> {
+    /// The settings after these edits.
+    pub(super) fn edited(&self, edits: &[Edit<'_>], abilities: Abilities) -> Result<Self, Failure> {
         let mut next = self.clone();
-        edits.iter().try_for_each(|edit| next.edit(*edit))?;
+        edits.iter().try_for_each(|edit| next.edit(*edit, abilities))?;
+        let is_edited = |names: &[&str]| edits.iter().any(|(name, ..)| names.contains(name));
+        if let (Some(min), Some(max)) = (next.number(LAG_MIN), next.number(LAG_MAX))
+            && min > max
+            && is_edited(&[LAG_MIN, LAG_MAX])
+        {
+            return Err(invalid(format!("{LAG_MIN} is {min}: use at most {LAG_MAX}, {max}")));
+        }
+        let limits = next.limits();
+        if !abilities.has_level_2 && limits.compact() && limits.max_bytes() > 0 {
+            return Err(needs_upgrade(&format!("{BYTES} of a compacted topic")));
+        }
         Ok(next)
     }
 
-    /// The change that makes these edits, whatever the limits of a prefix are.
-    pub(super) fn change(&self, edits: &[Edit<'_>]) -> Result<Change, Failure> {
-        let ((old, was_stored), (new, mut stored)) = (self.split(), self.edited(edits)?.split());
-        if new.compact() && new.max_bytes() > 0 {
-            return Err(invalid(format!("a compacted topic can have no {BYTES}: use {AGE}")));
+    fn edit(
+        &mut self,
+        (name, operation, text): Edit<'_>,
+        abilities: Abilities,
+    ) -> Result<(), Failure> {
+        let setting = Setting::named(name);
+        if operation == DELETE {
+            // Any other name is that of no setting, or of the cluster's.
+            if setting.is_ok() {
+                self.0.remove(name);
+            }
+            return Ok(());
         }
-        let limits = StreamLimits {
-            max_age: new.max_age.filter(|_| new.max_age != old.max_age),
-            max_count: None,
-            max_bytes: new.max_bytes.filter(|_| new.max_bytes != old.max_bytes),
-            compact: new.compact.filter(|_| new.compact != old.compact),
-            compaction_lag: new.compaction_lag.filter(|_| new.compaction_lag != old.compaction_lag),
-            tombstone_age: new.tombstone_age.filter(|_| new.tombstone_age != old.tombstone_age),
+        let setting = setting?;
+        let text = text.ok_or_else(|| invalid(format!("{name} is null: give a value")))?;
+        let old = self.get(name).or(setting.default).unwrap_or_default();
+        let value = match operation {
+            SET => setting.parse(text)?,
+            APPEND | SUBTRACT if setting.kind.is_list() => {
+                let given = BTreeSet::from_iter(items(text));
+                let had = BTreeSet::from_iter(items(old));
+                let kept = items(old).filter(|item| operation == APPEND || !given.contains(item));
+                let added = items(text).filter(|item| operation == APPEND && !had.contains(item));
+                setting.parse(&Vec::from_iter(kept.chain(added)).join(","))?
+            }
+            APPEND | SUBTRACT => {
+                return Err(invalid(format!("{name} is not a list: set or delete it")));
+            }
+            _ => {
+                let message = format!("{operation} is not an operation on {name}: use 0 to 3");
+                return Err(Failure::new(Code::INVALID_REQUEST, message));
+            }
         };
-        for name in was_stored.into_keys() {
-            stored.entry(name).or_default();
+        let Abilities { majority, has_level_2 } = abilities;
+        if name == REPLICAS && value.parse().is_ok_and(|count: usize| count > majority) {
+            let hint = format!("use at most {majority}, a majority of the voters");
+            return Err(invalid(format!("{name} cannot be {value}: {hint}")));
+        } else if name == REMOTE && value == "true" {
+            return Err(invalid(format!("{name} cannot be true: there is no tiered storage")));
+        } else if !has_level_2 && setting.needs_level_2(&value) {
+            return Err(needs_upgrade(&format!("{name}={value}")));
         }
-        Ok((limits, stored))
-    }
-
-    fn edit(&mut self, (name, operation, value): Edit<'_>) -> Result<(), Failure> {
-        let Some((_, default)) = DEFAULTS.into_iter().find(|(known, _)| *known == name) else {
-            let known = DEFAULTS.map(|(name, _)| name).join(", ");
-            return Err(invalid(format!("{name:.80} is not supported: use only {known}")));
-        };
-        let text = value.unwrap_or_default().trim();
-        let wrong = |hint| invalid(format!("{name} cannot be {text:.80?}: use {hint}"));
-        let value = match (name, operation) {
-            (_, DELETE) => None,
-            (POLICY, SET | APPEND | SUBTRACT) => {
-                let policy = policy(self.get(POLICY).unwrap_or("delete"), operation, text);
-                let policy = policy.ok_or_else(|| wrong("compact, delete, or both"))?;
-                (policy != "delete").then(|| policy.to_owned())
-            }
-            (COMPRESSION | BATCH_BYTES | TIMESTAMP_TYPE | UNCLEAN_ELECTION, SET) => {
-                if text != default {
-                    return Err(wrong(default));
-                }
-                None
-            }
-            (AGE | BYTES, SET) if text == "-1" => None,
-            (_, SET) => {
-                let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
-                // In limits, 0 means none.
-                Some(number.ok_or_else(|| wrong("a number from 0"))?.max(1).to_string())
-            }
-            _ => return Err(invalid(format!("{name} is not a list: set or delete it"))),
-        };
-        self.0.remove(name);
-        self.0.extend(value.map(|value| (name.to_owned(), value)));
+        self.set(name, &value);
         Ok(())
-    }
-
-    /// All limits, with 0 for none, and the settings that remain.
-    fn split(&self) -> Change {
-        let (policy, mut rest) = (self.get(POLICY), self.0.clone());
-        let deletes = policy != Some("compact");
-        if !deletes {
-            rest.remove(POLICY);
-        }
-        let mut take = |name: &str, applies: bool| -> u64 {
-            let value = if applies { rest.remove(name) } else { None };
-            value.and_then(|value| value.parse().ok()).unwrap_or(0)
-        };
-        let span = |millis: u64| {
-            let (seconds, nanos) = (millis / 1_000, (millis % 1_000) as i32 * 1_000_000);
-            Some(prost_types::Duration { seconds: seconds.cast_signed(), nanos })
-        };
-        let limits = StreamLimits {
-            max_age: span(take(AGE, deletes)),
-            max_count: None,
-            max_bytes: Some(take(BYTES, deletes)),
-            compact: Some(policy.is_some()),
-            compaction_lag: span(take(LAG, true)),
-            tombstone_age: span(take(TOMBSTONE_AGE, true)),
-        };
-        (limits, rest)
     }
 }
 
-/// The `cleanup.policy` after an operation; `None` if it would be empty or unknown.
-fn policy(old: &str, operation: i8, list: &str) -> Option<&'static str> {
-    let (parts, items) = (["compact", "delete"], || list.split(',').map(str::trim));
-    let has = |part: &str| match (operation, items().any(|item| item == part)) {
-        (APPEND, is_named) => old.contains(part) || is_named,
-        (SUBTRACT, is_named) => old.contains(part) && !is_named,
-        (_, is_named) => is_named,
-    };
-    let policy = match parts.map(has) {
-        [true, true] => "compact,delete",
-        [true, false] => "compact",
-        [false, true] => "delete",
-        [false, false] => return None,
-    };
-    items().all(|item| parts.contains(&item)).then_some(policy)
+fn needs_upgrade(what: &str) -> Failure {
+    invalid(format!("{what} needs feature level 2: finish the upgrade of all members"))
 }
 
 #[cfg(test)]
@@ -236,55 +320,87 @@ mod tests {
     use super::*;
     use quorate_proto::kafka::v1::Topic;
 
-    fn create(configs: &[(&str, &str)]) -> Result<Change, Failure> {
+    const CURRENT: Abilities = Abilities { majority: 2, has_level_2: true };
+
+    fn given(configs: &[(&str, &str)], abilities: Abilities) -> Result<Settings, Failure> {
         let edits = configs.iter().map(|(name, value)| (*name, SET, Some(*value)));
-        Settings::default().change(&Vec::from_iter(edits))
+        Settings::default().edited(&Vec::from_iter(edits), abilities)
+    }
+
+    /// A topic that was created with these settings.
+    fn topic(settings: &Settings) -> TopicInfo {
+        let (limits, configs) = settings.creation(false);
+        TopicInfo { topic: Topic { configs, ..Topic::default() }, limits, ..TopicInfo::default() }
     }
 
     #[test]
-    fn a_repartition_topic_of_kafka_streams_has_no_limits() {
-        let configs = [
-            (POLICY, "delete"),
-            (AGE, "-1"),
-            (TIMESTAMP_TYPE, "CreateTime"),
-            ("segment.bytes", "9"),
-        ];
-        let (limits, stored) = create(&configs).unwrap();
-        assert_eq!((limits, stored.len()), (StreamLimits::default(), 1));
+    fn each_default_is_accepted_at_both_levels_and_reported_as_set() {
+        let defaults = SETTINGS.iter().filter_map(|setting| Some((setting.name, setting.default?)));
+        let defaults = Vec::from_iter(defaults);
+        for has_level_2 in [false, true] {
+            let settings = given(&defaults, Abilities { has_level_2, ..CURRENT }).unwrap();
+            let reported = Settings::of(&topic(&settings));
+            for (name, default) in &defaults {
+                let value = reported.values(Setting::named(name).unwrap()).next();
+                assert_eq!(value, Some((*name, *default, SOURCE_TOPIC)));
+            }
+        }
     }
 
     #[test]
     fn retention_is_suspended_while_a_topic_is_only_compacted() {
-        let (limits, configs) = create(&[(AGE, "1500"), (POLICY, "compact")]).unwrap();
-        assert_eq!(limits, StreamLimits { compact: Some(true), ..StreamLimits::default() });
-        let topic = Topic { configs, ..Topic::default() };
-        let info = TopicInfo { topic, limits, is_inherited: false };
-        let (limits, stored) = Settings::of(&info).change(&[(POLICY, DELETE, None)]).unwrap();
-        let age = prost_types::Duration { seconds: 1, nanos: 500_000_000 };
-        assert_eq!((limits.max_age, limits.compact, &*stored[AGE]), (Some(age), Some(false), ""));
+        let info = topic(&given(&[(AGE, "1500"), (POLICY, "compact")], CURRENT).unwrap());
+        assert_eq!(info.limits, StreamLimits { compact: Some(true), ..StreamLimits::default() });
+        let (limits, _) = Settings::alter(&info, &[(POLICY, DELETE, None)], CURRENT).unwrap();
+        assert_eq!((limits.max_age, limits.compact), (span(1_500), Some(false)));
     }
 
     #[test]
-    fn what_holds_anyway_is_accepted() {
-        let limit = quorate_api::COMMAND_BYTES_MAX.to_string();
-        let configs = [(BATCH_BYTES, &*limit), (COMPRESSION, "uncompressed"), (REPLICAS, "2")];
-        assert_eq!(create(&configs).unwrap().0, StreamLimits::default());
-        let edits = [(REPLICAS, SET, Some("2"))];
-        assert!(check_replicas(&edits, 2).is_ok() && check_replicas(&edits, 1).is_err());
+    fn the_lag_is_the_minimum_or_else_within_the_maximum() {
+        let lag = |configs: &[_]| given(configs, CURRENT).unwrap().limits().compaction_lag;
+        assert_eq!(lag(&[(LAG_MAX, "4000")]), span(2_000));
+        assert_eq!(lag(&[(LAG_MAX, "4000"), (LAG_MIN, "3000")]), span(3_000));
+        assert_eq!(lag(&[(LAG_MAX, "86400000")]), span(0));
     }
 
     #[test]
-    fn what_cannot_be_honoured_is_refused_by_name() {
+    fn native_limits_override_the_stored_settings() {
+        let mut info = topic(&given(&[(AGE, "1500"), (BYTES, "9")], CURRENT).unwrap());
+        info.topic.configs.insert("log.retention.ms".into(), "7".into());
+        info.limits =
+            StreamLimits { max_bytes: Some(5), compact: Some(true), ..Default::default() };
+        let settings = Settings::of(&info);
+        let values = [AGE, BYTES, POLICY].map(|name| settings.get(name).unwrap());
+        assert_eq!(values, ["-1", "5", "compact,delete"]);
+    }
+
+    #[test]
+    fn a_wrong_value_or_a_promise_that_cannot_be_kept_is_refused_by_name() {
         for configs in [
-            &[(TIMESTAMP_TYPE, "LogAppendTime")][..],
+            &[("message.format.version", "3.0")][..],
             &[(POLICY, "compact,archive")],
-            &[(LAG, "-1")],
-            &[(COMPRESSION, "producer")],
-            &[(BATCH_BYTES, "1000")],
-            &[(UNCLEAN_ELECTION, "true")],
+            &[(LAG_MIN, "-1")],
+            &[(LAG_MIN, "2"), (LAG_MAX, "1")],
+            &[("compression.gzip.level", "0")],
+            &[("min.cleanable.dirty.ratio", "1.5")],
+            &[("leader.replication.throttled.replicas", "*,0:1")],
+            &[(REPLICAS, "3")],
+            &[(REMOTE, "TRUE")],
+        ] {
+            let message = given(configs, CURRENT).unwrap_err().message;
+            assert!(message.contains(configs[0].0), "{message}");
+        }
+    }
+
+    #[test]
+    fn level_1_refuses_what_it_would_ignore() {
+        for configs in [
+            &[("message.timestamp.type", "LogAppendTime")][..],
+            &[("max.message.bytes", "1000")],
             &[(BYTES, "1"), (POLICY, "delete, compact")],
         ] {
-            assert!(create(configs).unwrap_err().message.contains(configs[0].0), "{configs:?}");
+            let refused = given(configs, Abilities { has_level_2: false, ..CURRENT }).unwrap_err();
+            assert!(refused.message.contains("level 2") && given(configs, CURRENT).is_ok());
         }
     }
 }

@@ -93,11 +93,12 @@ impl LimitsRow {
     }
 
     /// Checks that the limits of a stream or prefix agree with each other.
-    pub(crate) fn check(self, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn check(self, buffer: &WriteBuffer<'_>, name: &str) -> Result<(), Refusal> {
         if self.compact && name == AUDIT_STREAM {
             return Err(invalid("`$audit` has no keys and cannot be compacted; set `max_age`"));
         }
-        for (field, limit) in [("max_count", self.max_count), ("max_bytes", self.max_bytes)] {
+        let max_bytes = if buffer.has_level(2) { 0 } else { self.max_bytes };
+        for (field, limit) in [("max_count", self.max_count), ("max_bytes", max_bytes)] {
             if self.compact && limit > 0 {
                 let limit =
                     if limit == u64::MAX { "\"keep all\"".into() } else { limit.to_string() };
@@ -108,6 +109,17 @@ impl LimitsRow {
             }
         }
         Ok(())
+    }
+
+    /// Whether one of the other limits is raised or removed in these.
+    pub(crate) fn keeps_more_than(self, other: Self) -> bool {
+        // 0 is unlimited, and so is the highest number.
+        let ranks = |limits: Self| {
+            [limits.max_age_ms, limits.max_count, limits.max_bytes]
+                .map(|limit| limit.checked_sub(1).unwrap_or(u64::MAX).min(u64::MAX - 1))
+        };
+        let is_raised = ranks(self).into_iter().zip(ranks(other)).any(|(new, old)| new > old);
+        is_raised || (other.compact && !self.compact)
     }
 
     /// How old an event must be to supersede an earlier one.

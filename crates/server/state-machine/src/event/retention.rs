@@ -89,7 +89,7 @@ impl Command for SetStreamLimitsRequest {
         let mut row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
         let was_unswept = row.has_unswept_rows();
         let own = LimitsRow::own(&row).changed(self.limits);
-        own.check(name).and(row.check_not_erasing(name))?;
+        own.check(buffer, name).and(row.check_not_erasing(name))?;
         own.assign(&mut row);
         enforce(buffer, name, &mut row)?;
         let stream = Some(describe(buffer, name, &row)?);
@@ -335,10 +335,14 @@ pub(crate) fn not_found(name: &str) -> Refusal {
 
 /// The last version to remove so that the rest is within the limits of count and bytes.
 fn trim_point_by_size(
-    buffer: &WriteBuffer<'_>,
+    buffer: &mut WriteBuffer<'_>,
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
+    if compact::measures(buffer, row, limits) {
+        return compact::trim_point(buffer, row, limits);
+    }
+    let buffer = &*buffer;
     if row.exempt_count > 0 {
         return trim_point_without_exempt(buffer, row, (limits.max_count, limits.max_bytes));
     }
@@ -398,13 +402,22 @@ fn clear_age_timer(buffer: &mut WriteBuffer<'_>, name: &str, row: &mut StreamRow
     }
 }
 
-/// Sets a timer for the oldest event if the stream has an age limit and no timer.
+/// Sets a timer for the oldest event if the stream has an age limit and no timer. It also continues to
+/// trim a compacted stream that is too large.
 fn arm_age_timer(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     row: &mut StreamRow,
     limits: LimitsRow,
 ) -> Result<(), StoreError> {
+    if compact::measures(buffer, row, limits) && compact::is_too_large(row, limits) {
+        let due = buffer.now.after(10 * SWEEP_INTERVAL);
+        if !(1..=due.as_millis()).contains(&row.age_due_ms) {
+            clear_age_timer(buffer, name, row);
+            row.age_due_ms = due.as_millis();
+            buffer.set_timer(due, TimerKind::EventAge, name.as_bytes());
+        }
+    }
     if limits.max_age_ms == 0 || row.age_due_ms > 0 || row.trimmed == row.version {
         return Ok(());
     }

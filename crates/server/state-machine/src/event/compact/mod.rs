@@ -7,9 +7,11 @@
 
 mod keys;
 mod round;
+mod size;
 
 pub(super) use keys::{arm, forget};
 pub(crate) use round::step;
+pub(super) use size::{is_too_large, measures, trim_point};
 
 #[cfg(test)]
 mod tests;

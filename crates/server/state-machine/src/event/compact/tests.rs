@@ -9,7 +9,7 @@ use quorate_proto::{
     AUDIT_STREAM,
     command::v1::{command::Op, outcome::Result as Answer},
     event::v1::{
-        AppendRequest, DeleteStreamRequest, Event, EventFilter, RedactEventRequest,
+        AppendRequest, DeleteStreamRequest, DescribeStreamRequest, Event, EventFilter, RedactEventRequest,
         SetPrefixLimitsRequest, SetStreamLimitsRequest, StreamLimits, TrimStreamRequest,
         trim_stream_request::Before,
     },
@@ -322,4 +322,36 @@ fn an_entry_reads_a_bounded_part_of_a_large_stream_and_no_stream_starves() {
         entries += 1;
     }
     assert!(entries < 5 && tick(&mut h), "{entries}");
+}
+
+#[test]
+fn a_limit_of_bytes_counts_only_what_compaction_has_left() {
+    let limits = Limits { keys: 400, ..Limits::default() };
+    let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
+    let bytes = |h: &Harness| {
+        let request = DescribeStreamRequest { stream: "s".into(), stale: false };
+        h.view().describe_stream(&request).unwrap().stream.unwrap().bytes
+    };
+    ok(&mut h, limit("s", compacted()));
+    ok(&mut h, append("s", vec![event("a"), event("b")]));
+    ok(&mut h, append("s", vec![event("c"); 100]));
+    rest(&mut h);
+    let max_bytes = Some(bytes(&h));
+    for compact in [Some(false), Some(true)] {
+        ok(&mut h, limit("s", StreamLimits { max_bytes, compact, ..Default::default() }));
+        rest(&mut h);
+        assert_eq!(versions(&h), [1, 2, 102]);
+    }
+    ok(&mut h, append("s", vec![event("d")]));
+    assert_eq!(versions(&h), [2, 102, 103]);
+
+    // One entry cannot remove so many, and the timer continues.
+    ok(&mut h, limit("s", StreamLimits { max_bytes: Some(0), ..Default::default() }));
+    for key in 0..40 {
+        ok(&mut h, append("s", vec![event(&key.to_string())]));
+    }
+    ok(&mut h, limit("s", StreamLimits { max_bytes: Some(1), ..Default::default() }));
+    assert!(versions(&h).len() > 1);
+    rest(&mut h);
+    assert_eq!(versions(&h), [143], "the newest event stays");
 }

@@ -1,0 +1,51 @@
+//! The limit of bytes of a compacted stream. Its spans count the events that compaction has removed,
+//! so the blocks are read instead.
+
+use crate::{
+    core::WriteBuffer,
+    event::{
+        limits::LimitsRow,
+        span::span_at,
+        stream::StreamRow,
+        sweep::{is_spent, spend},
+    },
+};
+use quorate_store::StoreError;
+
+/// Whether this file keeps a stream's limit of bytes: also after compaction is turned off, until its
+/// gaps are trimmed.
+pub(in crate::event) fn measures(buffer: &WriteBuffer<'_>, row: &StreamRow, limits: LimitsRow) -> bool {
+    limits.compact || (row.has_gaps() && limits.max_count == 0 && buffer.has_level(2))
+}
+
+/// Whether such a stream may have more to remove for that limit.
+pub(in crate::event) fn is_too_large(row: &StreamRow, limits: LimitsRow) -> bool {
+    (1..row.bytes()).contains(&limits.max_bytes) && row.events_stored > 1
+}
+
+/// The last version to remove for that limit, as far as the entry's share of work reaches. The size is
+/// exact only after the sweep, so nothing is removed before that.
+pub(in crate::event) fn trim_point(
+    buffer: &mut WriteBuffer<'_>,
+    row: &StreamRow,
+    limits: LimitsRow,
+) -> Result<u64, StoreError> {
+    let (mut to, mut bytes) = (row.trimmed, row.bytes_stored);
+    if !is_too_large(row, limits) || row.has_unswept_rows() {
+        return Ok(to);
+    }
+    let mut next = to + 1;
+    while next < row.version && bytes > limits.max_bytes && !is_spent(buffer) {
+        let span = span_at(buffer, row, next)?;
+        let block = span.block(buffer)?;
+        spend(buffer, block.stored_bytes());
+        // The newest event stays, however large it is.
+        for event in block.events().filter(|event| event.version < row.version) {
+            if bytes > limits.max_bytes {
+                (to, bytes) = (event.version, bytes.saturating_sub(event.size() as u64));
+            }
+        }
+        next = span.last + 1;
+    }
+    Ok(to)
+}
