@@ -174,6 +174,11 @@ impl Shop {
 
     /// The stream is compacted, and has a key twice.
     fn append_tagged(&mut self, name: &str) {
+        if let Some(Answer::Refusal(_)) =
+            self.append(name, vec![with!(Event { r#type: "T".into() })])
+        {
+            return;
+        }
         let limits = Some(with!(StreamLimits { compact: Some(true) }));
         self.run(Op::SetStreamLimits(with!(event::SetStreamLimitsRequest {
             stream: name.into(),

@@ -69,7 +69,8 @@ fn no_feature_stores_much_more_than_its_usage_or_its_quota_and_a_tenant_frees_it
         shop.h.view().recount().unwrap();
         let (usage, stored) = (shop.usage().bytes, shop.stored(is_measured) - before);
         println!("{feature:<12} usage {usage:>7} stored {stored:>7}");
-        let limit = if feature == &"checkpoints" { QUOTA - reserved_bytes(QUOTA) } else { QUOTA };
+        let adds_events = ["events", "checkpoints"].contains(feature);
+        let limit = if adds_events { QUOTA - reserved_bytes(QUOTA) } else { QUOTA };
         assert!((limit * 9 / 10..4 * QUOTA).contains(&usage), "{feature} counts {usage}");
         assert!(stored <= 4 * usage, "{feature} counts {usage} and stores {stored}");
         filled.extend(shop.h.state().keys().map(|key| key[0]));
@@ -238,13 +239,13 @@ fn a_full_quota_refuses_a_new_waiter_but_neither_its_retry_nor_its_grant() {
 
 #[test]
 fn the_names_of_deleted_streams_count_until_their_tenant_erases_them() {
-    let mut shop = Shop::new(8_000);
+    let mut shop = Shop::new(8_888);
     for number in 0..100 {
         let stream = name_of("deleted", number);
         shop.append(&stream, vec![with!(Event { r#type: "T".into() })]);
         shop.delete_stream(&stream);
     }
-    let large = || put("shop/k", &"x".repeat(500));
+    let large = || put("shop/k", &"x".repeat(500 + reserved_bytes(8_888) as usize));
     assert!(shop.h.refused(large()).message.contains("deleted streams that are not erased"));
     let deleted =
         shop.h.view().streams(&with!(ListStreamsRequest { deleted: true })).unwrap().streams;
