@@ -16,6 +16,7 @@ fn exported() -> BTreeSet<(String, String)> {
     named.add_kafka_truncation(false);
     named.add_shard_set("a set", 0, 0, 0);
     named.add_apply_failure(0, "");
+    named.add_rejects_events("shop", false);
     named.add_quota("shop", "keys", Some(0), 1);
     quorate_net::Meter::certificate_expires(&metrics, "client", "ca", 0);
     let health = quorate::health::Health::new();

@@ -99,7 +99,7 @@ pub struct Named {
 impl Named {
     /// Adds a consumer group.
     pub fn add_group(&self, name: &str, counts: GroupCounts) {
-        let labels = vec![("group", escaped(name))];
+        let labels = vec![("group", name.to_owned())];
         set(&self.lag, &labels, counts.lag);
         set(&self.parked, &labels, counts.parked);
         self.missed.get_or_create(&labels).inc_by(counts.missed);
@@ -107,7 +107,7 @@ impl Named {
 
     /// Adds a group of Kafka's clients.
     pub fn add_kafka_group(&self, name: &str, lag: u64, members: u32) {
-        let labels = vec![("group", escaped(name))];
+        let labels = vec![("group", name.to_owned())];
         set(&self.kafka_lag, &labels, lag);
         set(&self.kafka_members, &labels, members.into());
     }
@@ -184,11 +184,6 @@ impl Named {
         encode_registry(&mut text, &registry).expect("writing to a string does not fail");
         text
     }
-}
-
-/// A name as the value of a label. The encoder does not escape it, and clients choose it.
-fn escaped(name: &str) -> String {
-    name.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
 fn set(gauges: &Family<Labels, Gauge>, labels: &Labels, value: u64) {
