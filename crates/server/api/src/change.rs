@@ -143,7 +143,7 @@ impl Api {
     }
 
     /// Refuses a command that needs the limits of level 2, which a member of release 0.1 may not decode.
-    fn check_level(&self, op: &Op) -> Result<(), Refusal> {
+    pub(crate) fn check_level(&self, op: &Op) -> Result<(), Refusal> {
         match check_first_level(op) {
             Err(mut refusal) if self.node.status().feature_level == 1 => {
                 refusal.message += ", until the cluster has feature level 2";

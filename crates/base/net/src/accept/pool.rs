@@ -55,8 +55,8 @@ pub(crate) const QUEUE_STEP: Duration = Duration::from_millis(5);
 const PROBES_MAX: Size = Size { connections: 64, bytes: 4 << 20 };
 
 /// The memory for connections to the peer port that are not known to be peers. It fits the first
-/// message of a peer.
-const PEER_BYTES_MAX: usize = BUFFER_WEIGHT * (8 << 20);
+/// message of a peer, which may hold the largest batch of Kafka's clients.
+const PEER_BYTES_MAX: usize = BUFFER_WEIGHT * (16 << 20);
 
 /// The memory for each connection of a listener without credentials, on average.
 const PUBLIC_BYTES_EACH: usize = 64 << 10;

@@ -94,7 +94,30 @@ impl Streams<'_> {
         Ok(suggest(name, names.iter().map(String::as_str)))
     }
 
-    /// A note for each selection without a stream.
+    /// A note if the selections have only a part of a topic that began with one partition.
+    fn grown_topic_note(
+        &self,
+        (stream, prefix): (&str, bool),
+        all: &[Selection],
+    ) -> Result<Option<String>, StoreError> {
+        let topic = if prefix { stream.strip_suffix(':') } else { Some(stream) };
+        let Some(topic) = topic else { return Ok(None) };
+        let is_read = |name: &str| {
+            all.iter().any(|of| of.stream == name || (of.prefix && name.starts_with(&of.stream)))
+        };
+        if is_read(topic) && is_read(&format!("{topic}:")) {
+            return Ok(None);
+        }
+        let found = catch_refusal(self.view.topics(&[topic.to_owned()]))?.unwrap_or_default();
+        Ok(found.iter().flatten().any(|info| info.topic.grown).then(|| {
+            format!(
+                "this reads only a part of the topic `{topic}`: combine the stream `{topic}` and the \
+                 prefix `{topic}:` with UNION ALL"
+            )
+        }))
+    }
+
+    /// A note for each selection without a stream, or with only a part of a topic.
     pub(super) fn missing_notes(
         &self,
         selections: &[Selection],
@@ -104,7 +127,9 @@ impl Streams<'_> {
             selections.iter().map(|selection| (&selection.stream, selection.prefix)),
         );
         for (stream, prefix) in distinct.into_iter().filter(|(stream, _)| self.may_read(stream)) {
-            if prefix && self.names(stream, 100)?.is_empty() {
+            if let Some(note) = self.grown_topic_note((stream, prefix), selections)? {
+                notes.push(note);
+            } else if prefix && self.names(stream, 100)?.is_empty() {
                 notes.push(format!("no stream begins with `{stream}` yet"));
             } else if !prefix && !self.has(stream)? {
                 let is_early = notes.len() < CHECKED_STREAMS_MAX;

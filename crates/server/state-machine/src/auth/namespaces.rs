@@ -15,7 +15,7 @@ use crate::{
         Requirement, Retry, Table, WriteBuffer, decode,
         rows::pending::Pending,
         tenant::{
-            rows::{NamespaceRow, namespace_key, role_key},
+            rows::{NamespaceRow, QUOTA_BYTES_DEFAULT, namespace_key, role_key},
             usage::save_namespace,
         },
         text,
@@ -42,6 +42,10 @@ const DEFAULT_QUOTAS: Quotas = Quotas {
     sessions: Some(1_000),
     writes_per_second: Some(2_000),
 };
+
+/// The defaults from level 2 on, which ordinary topics do not reach (decision 70).
+const LARGER_QUOTAS: Quotas =
+    Quotas { bytes: Some(QUOTA_BYTES_DEFAULT), writes_per_second: Some(100_000), ..DEFAULT_QUOTAS };
 
 fn merge(old: Quotas, new: Option<Quotas>) -> Quotas {
     let new = new.unwrap_or_default();
@@ -91,9 +95,10 @@ impl Command for CreateNamespaceRequest {
         let numbers = numbers.map(|row| decode::<NamespaceRow>(row?.1).map(|row| row.number));
         let numbers: BTreeSet<u32> = numbers.collect::<Result<_, _>>()?;
         check_count("the list of namespaces", numbers.len() + 1, NAMESPACES_MAX)?;
+        let defaults = if buffer.has_level(2) { LARGER_QUOTAS } else { DEFAULT_QUOTAS };
         let mut row = NamespaceRow {
             number: (1..).find(|number| !numbers.contains(number)).expect("they are few"),
-            quotas: merge(DEFAULT_QUOTAS, self.quotas),
+            quotas: merge(defaults, self.quotas),
             ..NamespaceRow::default()
         };
         counting::start_counting(buffer, name, &mut row)?;

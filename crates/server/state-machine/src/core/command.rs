@@ -13,7 +13,7 @@ use crate::core::{
     access::requirement::{Require, Requires},
     audit::Record,
     error::Error,
-    limits::{COMMAND_BYTES_MAX, too_large},
+    limits::{BATCH_COMMAND_BYTES_MAX, COMMAND_BYTES_MAX, check_size},
     policy::Policy,
     request_id::RequestId,
     rows::write_buffer::WriteBuffer,
@@ -140,10 +140,9 @@ pub(crate) fn done(response: impl Into<Outcome>) -> Result<Option<Outcome>, Erro
 /// # Errors
 /// The refusal of the request.
 pub fn validate(op: &Op) -> Result<(), Refusal> {
-    let bytes = op.encoded_len();
-    if bytes > COMMAND_BYTES_MAX {
-        return Err(too_large("the request", bytes, COMMAND_BYTES_MAX));
-    }
+    let is_batch = matches!(op, Op::Produce(_));
+    let bytes_max = if is_batch { BATCH_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
+    check_size("the request", op.encoded_len(), bytes_max)?;
     let command = of(op);
     let request_id = command.policy().request_id();
     if !request_id.is_empty() {

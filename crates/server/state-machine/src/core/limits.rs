@@ -20,6 +20,10 @@ pub(crate) const VALUE_BYTES_MAX: usize = 3 << 19;
 /// The largest command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 
+/// The largest batch of Kafka's clients as a command, in bytes. With the 2 MiB that may precede it, it
+/// fits a message between peers (decision 70).
+pub(crate) const BATCH_COMMAND_BYTES_MAX: usize = 13 << 20;
+
 /// The largest result of a command, in bytes, since it is stored for retries.
 pub(crate) const RESULT_BYTES_MAX: usize = 2 << 20;
 

@@ -38,7 +38,7 @@ pub(super) fn keeps(
         return Ok(true);
     }
     let Some((_, row)) = home(buffer)? else { return Ok(true) };
-    Ok(match (id, row.quotas.bytes()) {
+    Ok(match (id, row.share_bytes()) {
         (_, 0) => true,
         (RequestId::Uuid(_), quota) => window_bytes + bytes <= quota.max(WINDOW_BYTES_MIN),
         (RequestId::Sequence { .. }, _) => bytes <= row.free_bytes(),

@@ -1,6 +1,7 @@
 //! Delivers events to consumers, and ends deliveries after their timeout.
 
 use bytes::Bytes;
+use ring::digest::{SHA256, digest};
 
 use crate::{
     core::{
@@ -9,7 +10,10 @@ use crate::{
         limits::{check_text, too_many},
         rows::tables::last_number,
     },
-    event::stream::{Lookup, Trims},
+    event::{
+        append::EVENT_KEY_BYTES_MAX,
+        stream::{Lookup, Trims},
+    },
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -169,8 +173,9 @@ impl Group {
                     Strategy::OrderedByKey => event.key().filter(|key| !key.is_empty()),
                     _ => None,
                 };
-                credit = credit.saturating_sub(entry_bytes(key));
-                self.admit(buffer, position.value(), None, key.map(Bytes::copy_from_slice))?;
+                let key = key.map(order_key);
+                credit = credit.saturating_sub(entry_bytes(key.as_deref()));
+                self.admit(buffer, position.value(), None, key)?;
             }
             if credit == 0 || count + row_work(lookup.read_bytes) >= work_max {
                 scanned.through = place;
@@ -180,6 +185,15 @@ impl Group {
         self.row.pass(scanned.through);
         Ok(())
     }
+}
+
+/// What orders the events with this key. It becomes part of the keys of rows, so the hash replaces a key
+/// that only Kafka's clients can write.
+fn order_key(key: &[u8]) -> Bytes {
+    if key.len() <= EVENT_KEY_BYTES_MAX {
+        return Bytes::copy_from_slice(key);
+    }
+    Bytes::copy_from_slice(digest(&SHA256, key).as_ref())
 }
 
 /// Handles the timer of a group: ends deliveries and delays.

@@ -5,12 +5,18 @@
 //! of a group are coordinated outside the log; the state machine only stores each generation, and
 //! fences the others.
 
+mod codecs;
+mod defaults;
 mod groups;
+mod ids;
 mod offsets;
 mod produce;
 mod producers;
+mod progress;
 mod read;
 mod rows;
+mod search;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -18,11 +24,13 @@ mod topics;
 pub use groups::GROUP_BYTES_MAX;
 pub(crate) use groups::expire_group;
 pub use produce::RECORDS_MAX;
+pub(crate) use produce::check_first_level_batch;
 pub(crate) use producers::expire_producers;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use producers::recount;
 pub use read::{GroupSummary, TopicInfo};
+pub use rows::PARTITIONS_MAX;
 pub use rows::Partition;
 pub(crate) use rows::require_partitions;
-pub use topics::PARTITIONS_MAX;
+pub(crate) use topics::check_first_level_topic;
 pub(crate) use topics::erase;

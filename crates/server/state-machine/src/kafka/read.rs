@@ -15,10 +15,10 @@ use crate::{
     },
     kafka::{
         groups::GroupRow,
-        offsets,
+        ids, offsets,
         rows::{
             Partition, check_topic, denial, find_topic, group_key, implicit_topic, load_partition,
-            load_stream, not_found, require_partitions, streams, topic_key,
+            load_stream, not_found, require_partitions, streams, streams_of, topic_key,
         },
     },
 };
@@ -31,20 +31,24 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 
-/// The maximum number of partitions in a list of topics, and the most groups in theirs.
+/// The maximum number of streams in a list of topics that were not created as topics.
 const LISTED_MAX: usize = 10_000;
+/// The maximum number of partitions in a list of topics, and the most groups in theirs.
+const LONG_LIST_MAX: usize = 100_000;
 /// A list of topics examines at most this many rows of topics, and of streams.
-const EXAMINED_MAX: usize = 200_000;
+pub(super) const EXAMINED_MAX: usize = 200_000;
 /// A search by time reads at most this many pages, of this many events and bytes.
-const SEARCHED_PAGES_MAX: usize = 32;
-const PAGE_EVENTS: usize = 1_024;
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const SEARCHED_PAGES_MAX: usize = 32;
+pub(super) const PAGE_EVENTS: usize = 1_024;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
 
 /// A topic with its limits.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TopicInfo {
     /// The topic; it has one base for each partition.
     pub topic: Topic,
+    /// The topic's id.
+    pub id: [u8; 16],
     /// The limits of the topic's first partition.
     pub limits: StreamLimits,
     /// Whether the limits come from a prefix rule.
@@ -77,8 +81,8 @@ impl View {
             size += topic
                 .as_ref()
                 .map_or(0, |found| found.topic.bases.len() + found.topic.configs.len());
-            if size > 10 * LISTED_MAX {
-                return Err(too_many("the list of partitions", size, 10 * LISTED_MAX).into());
+            if size > LONG_LIST_MAX {
+                return Err(too_many("the list of partitions", size, LONG_LIST_MAX).into());
             }
             found.push(topic);
         }
@@ -89,18 +93,23 @@ impl View {
         check_topic(name)?;
         let found = find_topic(self.reader().as_ref(), name)?;
         let is_visible = match &found {
-            Some(topic) => self.may_see(name, topic.bases.len()),
-            None => self.may_see(name, 1) || self.may_see(name, 2),
+            Some(topic) => self.may_see(streams_of(topic)),
+            None => self.may_see(streams(name, 1).chain(streams(name, 2))),
         };
         if let Some(rights) = self.restricted().filter(|_| !is_visible) {
             return Err(denial(rights, Access::Read, name).into());
         }
         let topic = found.ok_or_else(|| not_found(name))?;
-        let stream = streams(name, topic.bases.len()).next().unwrap_or_default();
+        let stream = streams_of(&topic).next().unwrap_or_default();
         let reader = self.reader().as_ref();
         let first = describe(reader, &stream, &load_stream(reader, &stream)?)?;
         let is_inherited = first.limits_prefix.is_some();
-        Ok(TopicInfo { topic, limits: first.limits.unwrap_or_default(), is_inherited })
+        Ok(TopicInfo {
+            id: ids::of_topic(&topic),
+            topic,
+            limits: first.limits.unwrap_or_default(),
+            is_inherited,
+        })
     }
 
     /// The topics whose names are a prefix and a legal name, ordered by name and without their
@@ -110,10 +119,11 @@ impl View {
         let (mut found, mut partitions, mut is_cut) = (BTreeMap::new(), 0, false);
         for (is_created, key) in [(true, topic_key(prefix)), (false, stream_key(prefix))] {
             let range = key.prefix();
+            let limit = if is_created { LONG_LIST_MAX } else { partitions + LISTED_MAX };
             for (examined, row) in
                 self.reader().scan(&range.start, range.end.as_deref()).enumerate()
             {
-                if examined == EXAMINED_MAX || partitions >= LISTED_MAX {
+                if examined == EXAMINED_MAX || partitions >= limit {
                     is_cut = true;
                     break;
                 }
@@ -123,16 +133,17 @@ impl View {
                     continue;
                 } else if is_created {
                     Topic { configs: BTreeMap::new(), ..decode(value)? }
-                } else if decode::<StreamRow>(value)?.exists()
+                } else if let Some(row) = Some(decode(value)?).filter(StreamRow::exists)
                     && self.reader().get(&topic_key(&name))?.is_none()
                 {
-                    implicit_topic(&name)
+                    implicit_topic(&name, &row)
                 } else {
                     continue;
                 };
-                if self.may_see(&name, topic.bases.len()) {
+                if self.may_see(streams_of(&topic)) {
                     partitions += topic.bases.len();
-                    found.insert(name, TopicInfo { topic, ..TopicInfo::default() });
+                    let id = ids::of_topic(&topic);
+                    found.insert(name, TopicInfo { topic, id, ..TopicInfo::default() });
                 }
             }
         }
@@ -198,8 +209,8 @@ impl View {
     pub fn kafka_groups(&self, prefix: &str) -> Result<Vec<GroupSummary>, Error> {
         let mut found = Vec::new();
         for row in self.scan_visible(Kind::Group, group_key(""), group_key(prefix).prefix()) {
-            if found.len() == LISTED_MAX {
-                return Err(too_many("the list of groups", LISTED_MAX + 1, LISTED_MAX).into());
+            if found.len() == LONG_LIST_MAX {
+                return Err(too_many("the list of groups", LONG_LIST_MAX + 1, LONG_LIST_MAX).into());
             }
             let Group { name, protocol_type, members, assigned, .. } =
                 decode::<GroupRow>(row?.1)?.group;
@@ -243,9 +254,9 @@ impl View {
         self.viewer().filter(|rights| rights.is_restricted())
     }
 
-    fn may_see(&self, topic: &str, partitions: usize) -> bool {
+    pub(super) fn may_see(&self, mut streams: impl Iterator<Item = String>) -> bool {
         let Some(rights) = self.restricted() else { return true };
-        streams(topic, partitions).any(|stream| {
+        streams.any(|stream| {
             let wanted = |access| RequiredAccess::new(access, Kind::Stream, Names::exact(&stream));
             rights.allows(&wanted(Access::Read)) || rights.allows(&wanted(Access::Write))
         })

@@ -1,5 +1,7 @@
 //! Finds the streams of a topic, and stores the rows that count towards a namespace's quota.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 
 use crate::{
@@ -8,6 +10,7 @@ use crate::{
         access::names::NAMESPACE_BYTES_MAX, invalid, limits::check_text, rows::write_buffer::load,
     },
     event::stream::{StreamRow, stream_key},
+    kafka::ids,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -17,6 +20,10 @@ use quorate_proto::{
     partition_stream, refusal,
 };
 use quorate_store::{Reader, StoreError};
+use quorate_types::plant;
+
+/// The maximum number of partitions of a topic. Each batch and each partition of a fetch decode all bases.
+pub const PARTITIONS_MAX: u32 = 1_024;
 
 /// The longest name of a group, in bytes.
 const GROUP_NAME_BYTES_MAX: usize = 512;
@@ -32,6 +39,8 @@ pub struct Partition {
     pub start: u64,
     /// The offset of the next record.
     pub end: u64,
+    /// Whether the topic has `message.timestamp.type=LogAppendTime`.
+    pub has_append_time: bool,
 }
 
 impl Partition {
@@ -47,11 +56,15 @@ impl Partition {
     }
 }
 
-/// The one field of a [`Topic`] that each batch and fetch decodes.
+/// The fields of a [`Topic`] that each batch and fetch decodes.
 #[derive(Clone, PartialEq, Message)]
 struct Bases {
     #[prost(uint64, repeated, tag = "2")]
     bases: Vec<u64>,
+    #[prost(btree_map = "string, string", tag = "3")]
+    configs: BTreeMap<String, String>,
+    #[prost(bool, tag = "7")]
+    grown: bool,
 }
 
 pub(super) fn topic_key(name: &str) -> Key {
@@ -92,18 +105,38 @@ pub(super) fn load_topic(reader: &dyn Reader, name: &str) -> Result<Topic, Error
 /// The same, but `None` if there is no such topic.
 pub(super) fn find_topic(reader: &dyn Reader, name: &str) -> Result<Option<Topic>, StoreError> {
     Ok(match load(reader, &topic_key(name))? {
-        None if load_stream(reader, name)?.exists() => Some(implicit_topic(name)),
+        None => {
+            let row = load_stream(reader, name)?;
+            row.exists().then(|| implicit_topic(name, &row))
+        }
         found => found,
     })
 }
 
-pub(super) fn implicit_topic(stream: &str) -> Topic {
-    Topic { name: stream.to_owned(), bases: vec![0], ..Topic::default() }
+pub(super) fn implicit_topic(stream: &str, row: &StreamRow) -> Topic {
+    let id = ids::of_stream(stream, row).to_vec().into();
+    Topic { name: stream.to_owned(), bases: vec![0], id, ..Topic::default() }
 }
 
-/// The streams of a topic with this many partitions.
+/// The stream of a partition. A stream cannot be renamed, so the first one stays if a topic grows.
+fn stream_at(topic: &str, index: u32, (partitions, is_grown): (usize, bool)) -> String {
+    plant!(GrownTopicLosesFirstStream => let is_grown = false);
+    if is_grown && index == 0 {
+        topic.to_owned()
+    } else {
+        partition_stream(topic, index, partitions)
+    }
+}
+
+/// The streams of a new topic with this many partitions.
 pub(super) fn streams(topic: &str, partitions: usize) -> impl Iterator<Item = String> {
     (0..).take(partitions).map(move |partition| partition_stream(topic, partition, partitions))
+}
+
+/// The streams of a topic.
+pub(super) fn streams_of(topic: &Topic) -> impl Iterator<Item = String> {
+    let shape = (topic.bases.len(), topic.grown);
+    (0..).take(shape.0).map(move |index| stream_at(&topic.name, index, shape))
 }
 
 /// A partition with the row of its stream. The topic's name has been checked.
@@ -114,7 +147,8 @@ pub(super) fn load_partition(
 ) -> Result<(Partition, StreamRow), Error> {
     let created = load::<Bases>(reader, &topic_key(topic))?;
     let bases = created.as_ref().map_or(&[0][..], |row| &row.bases[..]);
-    let stream = partition_stream(topic, index, bases.len());
+    let is_grown = created.as_ref().is_some_and(|row| row.grown);
+    let stream = stream_at(topic, index, (bases.len(), is_grown));
     let row = load_stream(reader, &stream)?;
     if created.is_none() && !row.exists() {
         return Err(not_found(topic).into());
@@ -125,7 +159,9 @@ pub(super) fn load_partition(
         return Err(refusal(Reason::TopicNotFound, message).with("topic", topic).into());
     };
     let (start, end) = (row.trimmed.saturating_sub(base), row.version.saturating_sub(base));
-    Ok((Partition { stream, base, start, end }, row))
+    let timestamps = created.as_ref().and_then(|row| row.configs.get("message.timestamp.type"));
+    let has_append_time = timestamps.is_some_and(|kind| kind == "LogAppendTime");
+    Ok((Partition { stream, base, start, end, has_append_time }, row))
 }
 
 /// Checks an access to the stream of one partition, or of all, whatever the mode is. The denial is
@@ -140,8 +176,11 @@ pub(crate) fn require_partitions(
         rights.allows(&RequiredAccess::new(access, Kind::Stream, Names::exact(stream)))
     };
     let is_allowed = match (load::<Bases>(reader, &topic_key(topic))?, partition) {
-        (Some(row), Some(index)) => allows(&partition_stream(topic, index, row.bases.len())),
-        (Some(row), None) => streams(topic, row.bases.len()).all(|stream| allows(&stream)),
+        (Some(row), _) => {
+            let shape = (row.bases.len(), row.grown);
+            let allows_at = |index| allows(&stream_at(topic, index, shape));
+            partition.map_or_else(|| (0..).take(shape.0).all(&allows_at), &allows_at)
+        }
         (None, _) if allows(topic) => true,
         // The caller may learn that the topic with several partitions is missing.
         (None, _) => {

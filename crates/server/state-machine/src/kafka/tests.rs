@@ -1,5 +1,8 @@
 //! Topics, producers, groups and their permissions. The simulator searches further.
 
+mod compression;
+mod limits;
+
 use crate::{
     RECORDS_MAX,
     core::Table,
@@ -45,7 +48,7 @@ fn delete(name: &str) -> Op {
 
 fn batch(topic: &str, partition: u32, count: usize) -> ProduceRequest {
     let events = vec![Event::default(); count];
-    ProduceRequest { topic: topic.into(), partition, events, sequence: None }
+    ProduceRequest { topic: topic.into(), partition, events, ..Default::default() }
 }
 
 /// The base offset, and whether the batch was a duplicate.
@@ -298,6 +301,27 @@ fn only_the_stored_generation_commits_and_only_the_last_coordinator_saves() {
 }
 
 #[test]
+fn offsets_are_deleted_only_if_the_checked_members_are_still_those_of_the_group() {
+    let mut h = Harness::new();
+    let deletion = |expected_revision, partition| {
+        let partitions = vec![TopicPartition { topic: "t".into(), partition }];
+        let request = DeleteOffsetsRequest { partitions, expected_revision, ..Default::default() };
+        Op::DeleteOffsets(DeleteOffsetsRequest { group: "g".into(), ..request })
+    };
+    ok(&mut h, create("t", 2));
+    assert_eq!(refusal(&mut h, deletion(0, 0)), Some(Reason::GroupNotFound));
+    let first = save(&mut h, 0, 1, &["a"]).unwrap();
+    ok(&mut h, commit("g", Some((1, "a")), &[("t", 0), ("t", 1)]));
+    let second = save(&mut h, first, 2, &["a", "b"]).unwrap();
+    assert_eq!(refusal(&mut h, deletion(first, 0)), Some(Reason::WrongGeneration));
+    ok(&mut h, deletion(second, 0));
+    assert_eq!(committed(&h), ["t1"]);
+    save(&mut h, second, 3, &[]).unwrap();
+    ok(&mut h, deletion(first, 1));
+    assert_eq!(rows_of(&h, &[Table::KafkaOffsets, Table::KafkaGroupTopic]), Map::new());
+}
+
+#[test]
 fn offsets_end_with_their_topic_or_after_seven_days_without_members_and_commits() {
     let mut h = Harness::new();
     let all = [("native", 0), ("t", 0), ("u", 0)];
@@ -321,7 +345,7 @@ fn offsets_end_with_their_topic_or_after_seven_days_without_members_and_commits(
     assert_eq!((committed(&h), h.view().kafka_group("g").unwrap()), (vec![], None));
 }
 
-fn enforce(h: &mut Harness) {
+pub(super) fn enforce(h: &mut Harness) {
     let secret = Some(auth::Secret { sha256: vec![1; 32].into(), scram: None });
     ok(h, Op::InitAuth(auth::InitRequest { secret, ttl: None, mode: auth::Mode::Enforce.into() }));
 }

@@ -9,13 +9,17 @@ use crate::{
         Command, Disk, Error, Mention, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, WriteBuffer, done, invalid, limits::check_metadata,
     },
-    event::limits::limits_detail,
+    event::{
+        limits::{LimitsRow, limits_detail},
+        stream::StreamRow,
+    },
     kafka::{
-        offsets, producers,
+        ids, offsets, producers,
         rows::{
-            check_topic, find_topic, load_partition, load_stream, load_topic,
-            partitions_requirement, store, streams, topic_key,
+            self, check_topic, find_topic, load_partition, load_stream, load_topic,
+            partitions_requirement, store, streams, streams_of, topic_key,
         },
+        settings::first_limits,
     },
 };
 use quorate_proto::{
@@ -26,16 +30,28 @@ use quorate_proto::{
         trim_stream_request::Before,
     },
     kafka::v1::{
-        AlterTopicRequest, CreateTopicRequest, DeleteRecordsRequest, DeleteRecordsResponse,
-        DeleteTopicRequest, Topic,
+        AlterTopicRequest, CreatePartitionsRequest, CreateTopicRequest, DeleteRecordsRequest,
+        DeleteRecordsResponse, DeleteTopicRequest, Topic,
     },
     partition_stream, refusal,
 };
 use quorate_store::StoreError;
 use quorate_types::plant;
 
-/// The maximum number of partitions of a topic.
-pub const PARTITIONS_MAX: u32 = 256;
+/// The maximum number of partitions of a topic at level 1; later it is [`rows::PARTITIONS_MAX`].
+const PARTITIONS_MAX: u32 = 256;
+
+/// Checks a new topic against the limit of level 1.
+pub(crate) fn check_first_level_topic(topic: &CreateTopicRequest) -> Result<(), Refusal> {
+    check_partitions(topic.partitions, PARTITIONS_MAX)
+}
+
+fn check_partitions(count: u32, limit: u32) -> Result<(), Refusal> {
+    if (1..=limit).contains(&count) {
+        return Ok(());
+    }
+    Err(invalid(format!("`partitions` is {count}; use 1 to {limit}")))
+}
 
 impl Command for CreateTopicRequest {
     fn policy(&self) -> Policy<'_> {
@@ -51,13 +67,14 @@ impl Command for CreateTopicRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        // A producer may create the topic that it writes. Limits delete records, so they need more.
-        let access = if self.limits.unwrap_or_default() == Default::default() {
+        // A producer may create the topic that it writes. With `as_writer`, `first_limits` decides which
+        // limits need more.
+        let access = if self.as_writer || self.limits.unwrap_or_default() == Default::default() {
             Access::Write
         } else {
             Access::Admin
         };
-        for partition in 0..self.partitions.min(PARTITIONS_MAX) {
+        for partition in 0..self.partitions.min(rows::PARTITIONS_MAX) {
             let stream = partition_stream(&self.name, partition, self.partitions as usize);
             require(Requirement::over(
                 access,
@@ -68,7 +85,7 @@ impl Command for CreateTopicRequest {
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // Without limits, self is ordinary work of a producer.
+        // Without limits, this is ordinary work of a producer.
         if self.limits.unwrap_or_default() == StreamLimits::default() {
             return Vec::new();
         }
@@ -76,35 +93,107 @@ impl Command for CreateTopicRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        if !(1..=PARTITIONS_MAX).contains(&self.partitions) {
-            let count = self.partitions;
-            return Err(invalid(format!("`partitions` is {count}; use 1 to {PARTITIONS_MAX}")));
-        }
+        check_partitions(self.partitions, rows::PARTITIONS_MAX)?;
         check_settings(&self.name, self.limits, &self.configs)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
-        let exists =
-            |message| Err(refusal(Reason::TopicExists, message).with("topic", name).into());
         if find_topic(buffer, name)?.is_some() {
-            return exists(format!("topic {name:?} exists: use it, or delete it first"));
+            let message = format!("topic {name:?} exists: use it, or delete it first");
+            return Err(refusal(Reason::TopicExists, message).with("topic", name).into());
         }
-        let mut topic = Topic { name: name.clone(), ..Topic::default() };
+        let id = ids::of_created(name, buffer.entry_number()).to_vec().into();
+        let mut topic = Topic { name: name.clone(), id, ..Topic::default() };
         for stream in streams(name, self.partitions as usize) {
-            let row = load_stream(buffer, &stream)?;
-            if row.exists() {
-                return exists(format!("stream {stream:?} exists: choose another name"));
-            }
-            // The end of the erasure would delete the topic.
-            row.check_not_erasing(&stream)?;
-            topic.bases.push(row.version);
+            topic.bases.push(unused_stream(buffer, name, &stream)?.version);
         }
         // The stream of this name may have been deleted with the call for streams.
         forget(buffer, name)?;
-        configure(buffer, call, topic, self.limits, &self.configs)?;
+        let mut limits = self.limits;
+        if buffer.has_level(2) {
+            for stream in streams(name, topic.bases.len()) {
+                let first = first_limits(buffer, self, &stream, &mut topic.configs)?;
+                if given(first).is_some() {
+                    set_limits(stream, first).apply(buffer, call)?;
+                }
+            }
+            limits = None;
+        }
+        configure(buffer, call, topic, limits, &self.configs)?;
         done(Done {})
     }
+}
+
+impl Command for CreatePartitionsRequest {
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            subject: self.name.as_bytes(),
+            retry: Retry::ByNode(&self.request_id),
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams: &[Mention::AuditObject("CreatePartitions")],
+        }
+    }
+
+    fn grants<'a>(&'a self, require: Require<'_, 'a>) {
+        require(partitions_requirement(Access::Admin, (&self.name, None), 1));
+        for partition in 1..self.partitions.min(rows::PARTITIONS_MAX) {
+            let stream = partition_stream(&self.name, partition, self.partitions as usize);
+            let names = Names::Exact(stream.into_bytes().into());
+            require(Requirement::over(Access::Admin, Kind::Stream, names));
+        }
+    }
+
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("CreatePartitions", &self.name, format!("{} partitions", self.partitions))]
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_topic(&self.name)?;
+        check_partitions(self.partitions, rows::PARTITIONS_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
+        let (name, wanted) = (&self.name, self.partitions as usize);
+        let mut topic = load_topic(buffer, name)?;
+        let count = topic.bases.len();
+        if wanted <= count {
+            let message = format!("topic {name:?} has {count} partitions: ask for more than that");
+            return Err(invalid(message).into());
+        }
+        let (first, row) = load_partition(buffer, name, 0)?;
+        // An erasure removes the name of a topic only if that has one partition.
+        row.check_not_erasing(&first.stream)?;
+        let limits = LimitsRow::own(&row).to_wire();
+        for stream in streams(name, wanted).skip(count) {
+            let row = unused_stream(buffer, name, &stream)?;
+            topic.bases.push(row.version);
+            if row.is_limited() {
+                set_limits(stream.clone(), Some(no_limits())).apply(buffer, call)?;
+            }
+            if limits.is_some() {
+                set_limits(stream, limits).apply(buffer, call)?;
+            }
+        }
+        topic.grown |= count == 1;
+        store(buffer, name, topic_key(name), Some(topic.encode_to_vec()))?;
+        done(Done {})
+    }
+}
+
+/// The row of a stream that is to become a partition of this topic.
+fn unused_stream(buffer: &WriteBuffer<'_>, topic: &str, stream: &str) -> Result<StreamRow, Error> {
+    let row = load_stream(buffer, stream)?;
+    if row.exists() {
+        let message = format!("stream {stream:?} exists: delete it, or choose another name");
+        return Err(refusal(Reason::TopicExists, message).with("topic", topic).into());
+    }
+    // The end of the erasure would delete the topic.
+    row.check_not_erasing(stream)?;
+    Ok(row)
 }
 
 impl Command for AlterTopicRequest {
@@ -166,7 +255,10 @@ impl Command for DeleteTopicRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
         let topic = load_topic(buffer, &self.name)?;
-        for stream in streams(&self.name, topic.bases.len()) {
+        if !self.id.is_empty() && self.id[..] != ids::of_topic(&topic) {
+            return Err(rows::not_found(&self.name).into());
+        }
+        for stream in streams_of(&topic) {
             let row = load_stream(buffer, &stream)?;
             if row.exists() {
                 let deletion = DeleteStreamRequest { stream, ..Default::default() };
@@ -265,11 +357,14 @@ fn configure(
     limits: Option<StreamLimits>,
     configs: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
+    if !buffer.has_level(2) {
+        topic.id.clear();
+    }
     topic.configs.extend(configs.clone());
     topic.configs.retain(|_, value| !value.is_empty());
     check_metadata(&topic.configs)?;
     if given(limits).is_some() {
-        for stream in streams(&topic.name, topic.bases.len()) {
+        for stream in streams_of(&topic) {
             set_limits(stream, limits).apply(buffer, call)?;
         }
     }
@@ -293,7 +388,7 @@ pub(crate) fn erase(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<(), St
     };
     let count = topic.bases.len();
     let matches_stream =
-        |index: &u32| streams(name, count).nth(*index as usize).as_deref() == Some(stream);
+        |index: &u32| streams_of(&topic).nth(*index as usize).as_deref() == Some(stream);
     let Some(index) = number.parse().ok().filter(matches_stream) else { return Ok(()) };
     topic.bases[index as usize] = 0;
     store(buffer, name, topic_key(name), (count > 1).then(|| topic.encode_to_vec()))?;

@@ -15,7 +15,7 @@ use quorate_proto::{
 ///
 /// # Errors
 /// The refusal of release 0.1.
-pub fn check_first_level(op: &Op) -> Result<(), Refusal> {
+pub(crate) fn check_first_level(op: &Op) -> Result<(), Refusal> {
     let deletion = |range: &DeleteRangeRequest| {
         check_bounds("range", (&range.key, &range.range_end), KEY_BYTES_MAX)
     };

@@ -4,6 +4,7 @@ mod apply;
 pub(crate) mod authorize;
 mod caller;
 mod failure;
+pub(crate) mod first_level;
 #[cfg(test)]
 mod handle_tests;
 #[cfg(test)]

@@ -133,7 +133,7 @@ pub(super) fn check_histories(
         return Ok(());
     }
     let quota =
-        NamespaceRow::load(buffer, namespace.as_bytes())?.map_or(0, |row| row.quotas.bytes());
+        NamespaceRow::load(buffer, namespace.as_bytes())?.map_or(0, |row| row.share_bytes());
     let limit = buffer.config.shares.decisions.max(quota / HISTORY_BYTES);
     if quota == 0 || count < limit {
         return Ok(());

@@ -1,13 +1,16 @@
 //! The model of topics and of idempotent producers. It predicts each outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{groups::KafkaGroups, step::Step, streams::Streams};
 use crate::invariants::Broken;
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome::Result as Done},
     event::v1::StreamLimits,
-    kafka::v1::{CreateTopicRequest, DeleteRecordsRequest, ProduceRequest, ProduceResponse},
+    kafka::v1::{
+        CreatePartitionsRequest, CreateTopicRequest, DeleteRecordsRequest, ProduceRequest,
+        ProduceResponse,
+    },
     partition_stream,
 };
 
@@ -20,6 +23,11 @@ const BATCHES_KEPT: usize = 5;
 pub(super) struct Partitions {
     /// The bases of the topics that were created.
     created: BTreeMap<String, Vec<u64>>,
+    /// Their settings, and the cluster's `message.max.bytes`.
+    configs: BTreeMap<String, BTreeMap<String, String>>,
+    batch_bytes_max: Option<u32>,
+    /// Those that began with one partition, which has kept its stream.
+    grown: BTreeSet<String>,
     /// By stream, base and id.
     producers: BTreeMap<(String, u64, u64), Producer>,
 }
@@ -41,7 +49,22 @@ impl Partitions {
     pub(super) fn of(&self, topic: &str, streams: &Streams) -> Vec<(String, u64)> {
         let implicit = || Vec::from_iter(streams.exists(topic).then_some(0));
         let bases = self.created.get(topic).cloned().unwrap_or_else(implicit);
-        streams_of(topic, bases.len()).into_iter().zip(bases).collect()
+        self.names(topic, bases.len()).into_iter().zip(bases).collect()
+    }
+
+    fn names(&self, topic: &str, count: usize) -> Vec<String> {
+        let mut names = streams_of(topic, count);
+        if self.grown.contains(topic) {
+            topic.clone_into(&mut names[0]);
+        }
+        names
+    }
+
+    /// Whether the name of a stream suggests a partition of a topic with several, but is none.
+    pub(super) fn is_beside_topic(&self, stream: &str) -> bool {
+        let topic = stream.strip_suffix(":0").unwrap_or(stream);
+        let count = self.created.get(topic).map_or(0, Vec::len);
+        count > 1 && self.names(topic, count)[0] != stream
     }
 
     /// Follows the erasure of a stream's name, after which its versions start again.
@@ -49,7 +72,7 @@ impl Partitions {
         self.producers.retain(|(name, ..), _| name != stream);
         let topic = stream.split(':').next().unwrap_or(stream);
         let count = self.created.get(topic).map_or(1, Vec::len);
-        let Some(index) = streams_of(topic, count).iter().position(|name| name == stream) else {
+        let Some(index) = self.names(topic, count).iter().position(|name| name == stream) else {
             return;
         };
         groups.drop_offsets(topic, Some(index as u32));
@@ -65,16 +88,24 @@ impl Partitions {
         streams: &mut Streams,
         groups: &mut KafkaGroups,
     ) -> Result<(), Broken> {
+        self.configs.retain(|name, _| self.created.contains_key(name));
         match step.call {
+            Some((Op::SetTopicDefaults(request), Done::SetTopicDefaults(_))) => {
+                let bytes = request.settings.get("message.max.bytes");
+                self.batch_bytes_max = bytes.and_then(|bytes| bytes.parse().ok());
+            }
             Some((Op::Produce(request), _)) => self.produce(request, step, streams)?,
             Some((Op::DeleteRecords(request), _)) => self.delete_records(request, step, streams)?,
             Some((Op::CreateTopic(request), _)) => self.create(request, step, streams, groups)?,
+            Some((Op::CreatePartitions(request), _)) => self.grow(request, step, streams)?,
             Some((Op::AlterTopic(request), _)) => {
                 let (names, bases): (Vec<_>, Vec<_>) =
                     self.of(&request.name, streams).into_iter().unzip();
                 let refusal = names.is_empty().then_some(Reason::TopicNotFound);
                 if configure(&names, request.limits, refusal, step, streams)? {
                     self.created.insert(request.name.clone(), bases);
+                    let configs = self.configs.entry(request.name.clone()).or_default();
+                    configs.extend(request.configs.clone());
                     step.counts.count("topics changed");
                 }
             }
@@ -83,6 +114,7 @@ impl Partitions {
                 if step.expect(RULE, partitions.is_empty().then_some(Reason::TopicNotFound))? {
                     partitions.iter().for_each(|(stream, _)| streams.delete(stream));
                     self.created.remove(&request.name);
+                    self.grown.remove(&request.name);
                     groups.drop_offsets(&request.name, None);
                     step.counts.count("topics deleted");
                 }
@@ -101,18 +133,55 @@ impl Partitions {
     ) -> Result<(), Broken> {
         let names = streams_of(&request.name, request.partitions as usize);
         let exists = (!self.of(&request.name, streams).is_empty()).then_some(Reason::TopicExists);
-        // The end of an erasure deletes the topic of its stream, so none is created meanwhile.
-        let obstacle = names.iter().find_map(|name| match streams.touch(name) {
-            stream if stream.exists => Some(Reason::TopicExists),
-            stream => stream.is_name_erased.then_some(Reason::ErasureRunning),
-        });
+        let obstacle = obstacle(&names, streams);
         if configure(&names, request.limits, exists.or(obstacle), step, streams)? {
             let bases: Vec<u64> = names.iter().map(|name| streams.version(name)).collect();
             step.counts.add_events("topics recreated", u64::from(bases[0] > 0));
             self.created.insert(request.name.clone(), bases);
+            self.configs.insert(request.name.clone(), request.configs.clone());
             groups.drop_offsets(&request.name, None);
         }
         Ok(())
+    }
+
+    /// Whether a batch exceeds the limit of its topic, and whether the topic stamps its records.
+    fn settings(&self, request: &ProduceRequest) -> (bool, bool) {
+        let setting = |name| self.configs.get(&request.topic)?.get(name);
+        let own = setting("max.message.bytes").and_then(|bytes| bytes.parse().ok());
+        let is_too_large = own.or(self.batch_bytes_max).is_some_and(|max| request.sent_bytes > max);
+        (is_too_large, setting("message.timestamp.type").is_some())
+    }
+
+    fn grow(
+        &mut self,
+        CreatePartitionsRequest { name, partitions, .. }: &CreatePartitionsRequest,
+        step: &mut Step<'_>,
+        streams: &mut Streams,
+    ) -> Result<(), Broken> {
+        let (old, mut bases): (Vec<_>, Vec<_>) = self.of(name, streams).into_iter().unzip();
+        let added =
+            Vec::from_iter(streams_of(name, *partitions as usize).into_iter().skip(old.len()));
+        let refusal = match old.first() {
+            None => Some(Reason::TopicNotFound),
+            Some(_) if added.is_empty() => Some(Reason::InvalidArgument),
+            Some(first) if streams.touch(first).is_name_erased => Some(Reason::ErasureRunning),
+            Some(_) => obstacle(&added, streams),
+        };
+        if !step.expect(RULE, refusal)? {
+            return Ok(());
+        }
+        let compacts = streams.touch(&old[0]).compacts;
+        for stream in &added {
+            streams.touch(stream).compacts = compacts;
+            bases.push(streams.version(stream));
+        }
+        self.created.insert(name.clone(), bases);
+        self.grown.extend((old.len() == 1).then(|| name.clone()));
+        step.counts.count("topics grown");
+        let found = (0..*partitions).filter_map(|index| step.view.partition(name, index).ok());
+        let found = Vec::from_iter(found.map(|partition| (partition.stream, partition.base)));
+        let holds = found == self.of(name, streams);
+        step.require(holds, "partitions-stay", || format!("the partitions are {found:?}"))
     }
 
     fn delete_records(
@@ -154,7 +223,12 @@ impl Partitions {
             return step.expect("erasure-refuses-appends", Some(Reason::ErasureRunning)).map(drop);
         }
         let (start_offset, end) = (stream.trimmed - base, stream.version - base);
-        let mut expected = ProduceResponse { base_offset: end, start_offset, duplicate: false };
+        let (is_too_large, is_stamped) = self.settings(request);
+        // Only batches without a sequence have a size here.
+        if is_too_large {
+            return step.expect("batch-size-limit", Some(Reason::TooLarge)).map(drop);
+        }
+        let mut expected = ProduceResponse { base_offset: end, start_offset, ..Default::default() };
         if let Some(batch) = request.sequence {
             // It may continue after its last batch in a deleted topic, with any number of partitions.
             let follows = |name: &str, base: u64| {
@@ -197,12 +271,29 @@ impl Partitions {
             ("producer-once", "batches repeated")
         } else {
             streams.append(&name, &request.events, step.applied.head.time);
+            let (view, topic) = (&step.view, &request.topic);
+            let partition = view.partition(topic, request.partition).ok();
+            let codec = partition.and_then(|found| view.fetch_codec(topic, &found, end).ok());
+            let holds = codec == Some(request.codec);
+            step.require(holds, "fetch-codec", || format!("it is fetched with codec {codec:?}"))?;
             ("producer-offsets", "batches appended")
         };
         step.counts.count(what);
-        let holds = matches!(step.call, Some((_, Done::Produce(done))) if *done == expected);
+        // The time of a repeated batch is unknown once it is trimmed.
+        let has_time = is_stamped && expected.base_offset >= start_offset;
+        let holds = matches!(step.call, Some((_, Done::Produce(done)))
+            if ProduceResponse { append_time_ms: None, ..*done } == expected
+                && done.append_time_ms.is_some() == has_time);
         step.require(holds, rule, || format!("the model answers {expected:?}"))
     }
+}
+
+/// Why these streams cannot become partitions. The end of an erasure would delete their topic.
+fn obstacle(names: &[String], streams: &mut Streams) -> Option<Reason> {
+    names.iter().find_map(|name| match streams.touch(name) {
+        stream if stream.exists => Some(Reason::TopicExists),
+        stream => stream.is_name_erased.then_some(Reason::ErasureRunning),
+    })
 }
 
 /// Follows a command that sets the limits of these streams. Returns whether it took effect.

@@ -125,12 +125,24 @@ impl Streams {
     }
 
     /// Follows a native command.
-    pub(super) fn follow(&mut self, step: &mut Step<'_>) -> Result<(), Broken> {
+    pub(super) fn follow(
+        &mut self,
+        step: &mut Step<'_>,
+        is_beside_topic: &dyn Fn(&str) -> bool,
+    ) -> Result<(), Broken> {
         match step.call {
             Some((Op::Append(append), _)) => {
-                let refusal =
-                    self.touch(&append.stream).is_name_erased.then_some(Reason::ErasureRunning);
-                if step.expect("erasure-refuses-appends", refusal)? {
+                let stream = self.touch(&append.stream);
+                let is_new = !stream.exists && step.applied.feature_level >= 2;
+                let (rule, refusal) = match stream.is_name_erased {
+                    false if is_new && is_beside_topic(&append.stream) => {
+                        ("topic-of-the-model", Some(Reason::TopicExists))
+                    }
+                    is_erased => {
+                        ("erasure-refuses-appends", is_erased.then_some(Reason::ErasureRunning))
+                    }
+                };
+                if step.expect(rule, refusal)? {
                     self.append(&append.stream, &append.events, step.applied.head.time);
                 }
             }

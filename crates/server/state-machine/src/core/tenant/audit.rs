@@ -34,7 +34,8 @@ pub(crate) enum Use {
 
 /// The share and its used part, in bytes; `None` if the namespace has no quota of bytes.
 fn balance(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<(u64, u64)> {
-    let share = row.quotas.bytes.filter(|quota| *quota > 0)?.max(buffer.config.shares.audit_bytes);
+    let share =
+        Some(row.share_bytes()).filter(|quota| *quota > 0)?.max(buffer.config.shares.audit_bytes);
     let elapsed_ms = buffer.now.as_millis().saturating_sub(row.audited_ms);
     let refilled = u128::from(share) * u128::from(elapsed_ms) / REFILL_MS;
     let counted = row.audit_bytes.min(share.saturating_mul(COUNTED_SHARES_MAX));

@@ -17,7 +17,8 @@ use quorate_types::{Duration, LogTime, Revision};
 const HISTORY_KEPT: Duration = Duration::from_secs(60);
 
 fn limit(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<u64> {
-    Some(row.quotas.bytes.filter(|quota| *quota > 0)?.max(buffer.config.shares.history_bytes))
+    let quota = row.share_bytes();
+    (quota > 0).then(|| quota.max(buffer.config.shares.history_bytes))
 }
 
 /// The limit, if a history is beyond it. Without a timer it counts as within: a refused command

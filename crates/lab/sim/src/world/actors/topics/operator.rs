@@ -16,12 +16,14 @@ use quorate_proto::{
     command::v1::command::Op,
     event::v1::{
         AppendRequest, DeleteStreamRequest, EraseStreamRequest, EventFilter, RedactEventRequest,
-        SetPrefixLimitsRequest, StreamLimits, TrimStreamRequest, trim_stream_request::Before,
+        SetPrefixLimitsRequest, SetTopicDefaultsRequest, StreamLimits, TrimStreamRequest,
+        trim_stream_request::Before,
     },
     group::v1::{FetchRequest, Group},
     kafka::v1::{
-        AlterTopicRequest, CommitOffsetsRequest, CreateTopicRequest, DeleteGroupRequest,
-        DeleteRecordsRequest, DeleteTopicRequest, ProduceRequest,
+        AlterTopicRequest, CommitOffsetsRequest, CreatePartitionsRequest, CreateTopicRequest,
+        DeleteGroupRequest, DeleteOffsetsRequest, DeleteRecordsRequest, DeleteTopicRequest,
+        ProduceRequest, TopicPartition,
     },
     partition_stream,
 };
@@ -107,14 +109,33 @@ fn on_topics(outbox: &mut Outbox, model: &Topics) -> Op {
     let ((name, partition), partitions) = (outbox.partition(), outbox.pick(&[1, 1, 2]));
     let stream = partition_stream(&name, partition, partitions as usize);
     let group = outbox.pick(&KAFKA_GROUPS).to_owned();
+    let setting = match (group == KAFKA_GROUPS[0], partition) {
+        (true, _) => ("max.message.bytes", "1"),
+        (false, 0) => ("message.timestamp.type", "LogAppendTime"),
+        (false, _) => ("max.message.bytes", ""),
+    };
+    let configs = [(setting.0.to_owned(), setting.1.to_owned())].into();
     match outbox.rng.below(100) {
-        0..28 => {
+        0..4 => {
+            let partitions = partitions + 1;
+            Op::CreatePartitions(CreatePartitionsRequest { name, partitions, ..Default::default() })
+        }
+        4..28 => {
             let limits = limits(outbox).filter(|_| name == TOPICS[1]);
-            Op::CreateTopic(CreateTopicRequest { name, partitions, limits, ..Default::default() })
+            Op::CreateTopic(CreateTopicRequest {
+                name,
+                partitions,
+                limits,
+                configs,
+                ..Default::default()
+            })
         }
-        28..33 => {
-            Op::AlterTopic(AlterTopicRequest { name, limits: limits(outbox), ..Default::default() })
-        }
+        28..33 => Op::AlterTopic(AlterTopicRequest {
+            name,
+            limits: limits(outbox),
+            configs,
+            ..Default::default()
+        }),
         33..37 => Op::DeleteTopic(DeleteTopicRequest { name, ..Default::default() }),
         37..39 => Op::DeleteStream(DeleteStreamRequest { stream, ..Default::default() }),
         39..42 => erase(stream),
@@ -129,9 +150,25 @@ fn on_topics(outbox: &mut Outbox, model: &Topics) -> Op {
         64..68 => Op::Append(append(stream, outbox)),
         68..80 => {
             let events = outbox.events(&[""]);
-            Op::Produce(ProduceRequest { topic: name, partition, events, sequence: None })
+            // Each record counts as one byte.
+            let (topic, sent_bytes) = (name, events.len() as u32);
+            let codec = sent_bytes % 5;
+            let batch = ProduceRequest { topic, partition, events, ..Default::default() };
+            Op::Produce(ProduceRequest { sent_bytes, codec, ..batch })
         }
-        80..86 => Op::DeleteKafkaGroup(DeleteGroupRequest { name: group, ..Default::default() }),
+        80 => {
+            let settings = [("message.max.bytes".to_owned(), (partitions + 1).to_string())].into();
+            Op::SetTopicDefaults(SetTopicDefaultsRequest { settings, ..Default::default() })
+        }
+        81..86 => Op::DeleteKafkaGroup(DeleteGroupRequest { name: group, ..Default::default() }),
+        96.. => {
+            // Half of them have checked an earlier generation.
+            let expected_revision =
+                model.groups.revision(&group).saturating_sub(outbox.rng.below(2));
+            let partitions = vec![TopicPartition { topic: name, partition }];
+            let request = DeleteOffsetsRequest { group, partitions, ..Default::default() };
+            Op::DeleteOffsets(DeleteOffsetsRequest { expected_revision, ..request })
+        }
         _ => {
             let offsets = outbox.offsets();
             Op::CommitOffsets(CommitOffsetsRequest { group, offsets, ..Default::default() })

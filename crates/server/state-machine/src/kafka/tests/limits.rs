@@ -1,0 +1,188 @@
+//! Topics that grow, and the limits that level 2 has lifted.
+
+use super::*;
+use crate::PARTITIONS_MAX;
+use quorate_proto::{
+    command::v1::RaiseStateFormat,
+    event::v1::Header,
+    group::v1::{self as native, Strategy},
+};
+
+fn raise(h: &mut Harness) {
+    ok(h, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+}
+
+fn at_level_2() -> Harness {
+    let mut h = Harness::new();
+    raise(&mut h);
+    h
+}
+
+fn grow(name: &str, partitions: u32) -> Op {
+    let request = CreatePartitionsRequest { name: name.into(), partitions, ..Default::default() };
+    Op::CreatePartitions(request)
+}
+
+fn limited(name: &str, limits: StreamLimits) -> Op {
+    let limits = Some(limits);
+    let request =
+        CreateTopicRequest { name: name.into(), partitions: 1, limits, ..Default::default() };
+    Op::CreateTopic(request)
+}
+
+fn record(key: usize, data: usize, (headers, header): (usize, usize)) -> ProduceRequest {
+    let bytes = |count| Some(vec![0; count].into());
+    let headers = vec![Header { name: "h".into(), value: bytes(header) }; headers];
+    let events = vec![Event { key: bytes(key), data: bytes(data), headers, ..Event::default() }];
+    ProduceRequest { events, ..batch("t", 0, 0) }
+}
+
+#[test]
+fn a_topic_that_grows_keeps_its_records_offsets_producers_and_id_and_passes_on_its_limits() {
+    let mut h = at_level_2();
+    ok(&mut h, limited("t", StreamLimits { max_count: Some(4), ..Default::default() }));
+    let producer = (new_producer(&mut h), 0);
+    assert_eq!(send(&mut h, producer, 0), Ok((0, false)));
+    ok(&mut h, commit("g", None, &[("t", 0)]));
+    let id = |h: &Harness| h.view().topics(&["t".into()]).unwrap().remove(0).unwrap().id;
+    let before = id(&h);
+    for count in [2, 3] {
+        ok(&mut h, grow("t", count));
+    }
+    assert_eq!(refusal(&mut h, grow("t", 3)), Some(Reason::InvalidArgument));
+    assert_eq!((id(&h), committed(&h)), (before, vec!["t0".to_owned()]));
+    assert_eq!([0, 2].map(|first| send(&mut h, producer, first)), [Ok((0, true)), Ok((2, false))]);
+    assert_eq!(produce(&mut h, batch("t", 2, 9)), Ok((0, false)));
+    assert_eq!([0, 1, 2].map(|index| bounds(&h, "t", index)), [(0, 4), (0, 0), (5, 9)]);
+    ok(&mut h, delete("t"));
+    assert!(["t", "t:2"].iter().all(|name| !h.view().stream_bounds(name).unwrap().exists));
+}
+
+#[test]
+fn a_topic_takes_over_no_stream_and_the_erasure_of_its_first_keeps_the_others() {
+    let mut h = at_level_2();
+    for op in [append("t"), append("t:2"), grow("t", 2), append("t:1")] {
+        ok(&mut h, op);
+    }
+    assert_eq!(refusal(&mut h, grow("t", 3)), Some(Reason::TopicExists));
+    ok(&mut h, commit("g", None, &[("t", 0), ("t", 1)]));
+    ok(&mut h, Op::DeleteStream(DeleteStreamRequest { stream: "t".into(), ..Default::default() }));
+    ok(&mut h, Op::EraseStream(EraseStreamRequest { stream: "t".into(), ..Default::default() }));
+    assert_eq!(refusal(&mut h, grow("t", 3)), Some(Reason::ErasureRunning));
+    (0..100).for_each(|_| wait(&mut h, 100));
+    assert_eq!(committed(&h), ["t1"]);
+    assert_eq!([0, 1].map(|index| bounds(&h, "t", index)), [(0, 0), (0, 1)]);
+}
+
+#[test]
+fn a_grant_on_the_only_partition_still_covers_it_and_no_other() {
+    let mut h = at_level_2();
+    enforce(&mut h);
+    let grants = vec![Grant::exact(Access::Admin, Kind::Stream, "t")];
+    let (name, roles) = ("app".to_owned(), vec!["app".to_owned()]);
+    let role = auth::CreateRoleRequest { name: name.clone(), grants, ..Default::default() };
+    let user = auth::CreateUserRequest { name, roles, ..Default::default() };
+    for op in [Op::CreateRole(role), Op::CreateUser(user), create("t", 1)] {
+        ok(&mut h, op);
+    }
+    let app = Some(h.view().rights_of_user("app").unwrap().actor());
+    let administrator = core::mem::replace(&mut h.actor, app);
+    assert_eq!(refusal(&mut h, grow("t", 2)), Some(Reason::PermissionDenied));
+    h.actor = administrator;
+    ok(&mut h, grow("t", 2));
+    h.actor = app;
+    let results = [0, 1].map(|index| produce(&mut h, batch("t", index, 1)));
+    assert_eq!(results, [Ok((0, false)), Err(Reason::PermissionDenied)]);
+}
+
+#[test]
+fn an_append_that_no_consumer_of_the_topic_would_see_is_refused_with_the_names_to_use() {
+    let mut h = at_level_2();
+    for op in [create("t", 3), create("u", 1), grow("u", 2), append("t:0"), append("u")] {
+        ok(&mut h, op);
+    }
+    for (stream, names) in [("t", r#""t:0" to "t:2""#), ("u:0", r#""u", or "u:1" to "u:1""#)] {
+        let refused = h.refused(append(stream));
+        assert!(refused.message.ends_with(names), "{refused:?}");
+    }
+}
+
+#[test]
+fn a_deletion_by_id_spares_a_later_topic_of_that_name() {
+    let mut h = at_level_2();
+    let created = |h: &mut Harness| {
+        ok(h, create("t", 1));
+        let id = h.view().topics(&["t".into()]).unwrap().remove(0).unwrap().id.to_vec().into();
+        Op::DeleteTopic(DeleteTopicRequest { name: "t".into(), id, ..Default::default() })
+    };
+    let deletion = created(&mut h);
+    ok(&mut h, deletion.clone());
+    created(&mut h);
+    assert_eq!(refusal(&mut h, deletion), Some(Reason::TopicNotFound));
+}
+
+#[test]
+fn level_2_limits_a_record_only_as_a_whole_and_has_larger_batches_and_topics() {
+    let mut h = Harness::new();
+    ok(&mut h, create("t", 1));
+    let mut large = record(0, 1 << 20, (0, 0));
+    large.events = vec![large.events[0].clone(); 12];
+    let parts =
+        [(20_000, 0, (0, 0)), (0, 1_500_000, (0, 0)), (0, 0, (1, 75_000)), (0, 0, (300, 0))];
+    let batches = parts.map(|(key, data, headers)| record(key, data, headers));
+    let mut ops = Vec::from(batches.map(Op::Produce));
+    ops.extend([Op::Produce(large), create("wide", PARTITIONS_MAX)]);
+    assert!(ops.iter().all(|op| refusal(&mut h, op.clone()).is_some()));
+    raise(&mut h);
+    ops.into_iter().for_each(|op| ok(&mut h, op));
+    assert_eq!(produce(&mut h, record(1 << 20, 1 << 20, (1, 1 << 20))), Err(Reason::TooLarge));
+    for index in 0..PARTITIONS_MAX {
+        produce(&mut h, batch("wide", index, 1)).unwrap();
+    }
+    ok(&mut h, delete("wide"));
+}
+
+#[test]
+fn a_long_key_orders_a_group_and_compacts_and_is_in_no_key_of_a_row() {
+    let mut h = at_level_2();
+    let lag = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+    let limits = StreamLimits { compact: Some(true), compaction_lag: lag, ..Default::default() };
+    ok(&mut h, limited("t", limits));
+    let (name, stream, strategy) = ("g".into(), "t".into(), Strategy::OrderedByKey.into());
+    ok(
+        &mut h,
+        Op::CreateGroup(native::Group { name, stream, strategy, ..Default::default() }.into()),
+    );
+    for key in [100_000, 100_000, 100_001] {
+        produce(&mut h, record(key, 1, (0, 0))).unwrap();
+    }
+    let fetch =
+        native::FetchRequest { group: "g".into(), consumer: "c".into(), ..Default::default() };
+    let Ok(outcome::Result::Fetch(fetched)) = run(&mut h, Op::Fetch(fetch)) else {
+        panic!("refused")
+    };
+    assert!(fetched.deliveries.iter().map(|delivery| delivery.position).eq([1, 3]));
+    assert!(h.state().keys().all(|key| key.len() < 1_000));
+    (0..50).for_each(|_| wait(&mut h, 100));
+    let kept = h.view().events("t", 0, 9, 1 << 20).unwrap();
+    assert!(kept.iter().map(|event| event.version).eq([2, 3]));
+}
+
+#[test]
+fn level_2_keeps_the_offsets_of_more_groups_and_more_metadata() {
+    let mut h = Harness::new();
+    ok(&mut h, create("t", 20));
+    let offset = |partition| Offset {
+        topic: "t".into(),
+        partition,
+        metadata: "m".repeat(4_096),
+        ..Offset::default()
+    };
+    let offsets = (0..20).map(offset).collect();
+    let long = CommitOffsetsRequest { group: "0".into(), offsets, ..Default::default() };
+    let ops = [Op::CommitOffsets(long), commit("last", None, &[("t", 0)])];
+    (0..1_000).for_each(|group| ok(&mut h, commit(&group.to_string(), None, &[("t", 0)])));
+    assert_eq!(ops.clone().map(|op| refusal(&mut h, op)), [Some(Reason::TooLarge); 2]);
+    raise(&mut h);
+    assert_eq!(ops.map(|op| refusal(&mut h, op)), [None; 2]);
+}
