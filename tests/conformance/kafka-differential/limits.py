@@ -29,6 +29,7 @@ COMBINATIONS = [
     {"unknown": "1"},
 ]
 MAX_MESSAGE_BYTES = 1_048_588
+MIB = 1 << 20
 
 
 def settings(server, kafka):
@@ -101,24 +102,26 @@ def batches():
         yield f"key of {size}", {}, [*one, (noise(size), b"", [])], "none", NOW
         yield f"header of {size}", {}, [(b"", b"", [(b"trace", noise(size))])], "none", NOW
         yield f"header name of {size}", {}, [(b"", b"", [(b"n" * size, b"")])], "none", NOW
-    for count in 300, 300_000:
+    for count in 300, 2**17, 2**17 + 1:
         yield f"{count} headers", {}, [(b"", b"", [(b"h", b"")] * count)], "none", NOW
     yield "empty header name", {}, [(b"", b"", [(b"", b"")])], "none", NOW
     for value in b"Ordered", b"Record", b"", None, b"\xff", b"t" * 1000:
         yield f"quorate-type {value and value[:9]}", {}, [(b"", b"", [(b"quorate-type", value)])], "none", NOW
-    yield "20000 types", {}, [(None, None, [(b"quorate-type", b"T%d" % n)]) for n in range(20_000)], "none", NOW
-    for limit in 1000, MAX_MESSAGE_BYTES, 4_000_000, 10_000_000, 50_000_000:
+    for count in 2**14, 2**14 + 2:
+        yield f"{count} types", {}, [(None, None, [(b"quorate-type", b"T%d" % n)]) for n in range(count)], "none", NOW
+    for limit in 1000, MAX_MESSAGE_BYTES, 3_000_000, 10_000_000:
         for size in limit, limit + 1:
             yield f"batch of {size}", {} if limit == MAX_MESSAGE_BYTES else {"max.message.bytes": str(limit)}, filling(size), "none", NOW
     for compression in CODECS:
         yield f"value of 1500000 in {compression}", {}, [(None, bytes(1_500_000), [])], compression, NOW
         yield f"topic with {compression}", {"compression.type": compression.replace("none", "uncompressed")}, one * 100, "gzip", NOW
     yield "6000 rows of 900 in gzip", {}, [(b"%d" % n, b"row" * 300, []) for n in range(6000)], "gzip", NOW
-    for mebibytes in 7, 15, 31, 65:
-        yield f"{mebibytes} MiB in one value in zstd", {}, [(None, bytes(mebibytes << 20), [])], "zstd", NOW
-        yield f"{mebibytes} MiB in many values in zstd", {}, [(None, bytes(1 << 16), [])] * (mebibytes * 16), "zstd", NOW
+    for side, margin in ("below", -100), ("above", 100):
+        yield f"a record just {side} 3 MiB", {}, [(bytes(MIB), bytes(MIB + margin), [(b"h", bytes(MIB))])], "zstd", NOW
+        yield f"a batch just {side} 10 MiB", {}, [(None, bytes(2 * MIB + margin), [])] * 5, "zstd", NOW
     yield "110000 records", {}, [(None, None, [])] * 110_000, "none", NOW
-    yield "200000 records in zstd", {}, [(None, None, [])] * 200_000, "zstd", NOW
+    for count in 2**17, 2**17 + 1:
+        yield f"{count} records in zstd", {}, [(None, None, [])] * count, "zstd", NOW
     yield "above max.decompressed.message.bytes", {"max.decompressed.message.bytes": "1000"}, [(None, bytes(2000), [])], "gzip", NOW
     yield "no key with compaction", {"cleanup.policy": "compact"}, [(None, b"", [])], "none", NOW
     hour = 3_600_000

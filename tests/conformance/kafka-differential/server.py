@@ -14,8 +14,8 @@ TOPIC, BROKER = 2, 4
 CHANGES = {"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterConfigs", "IncrementalAlterConfigs"}
 # These fields identify an element of a list, whose order has no meaning.
 KEYS = ["ApiKey", "GroupId", "ResourceName", "Name", "Topic", "Key", "PartitionIndex", "Partition", "Index"]
-# Only the presence of these fields is compared. They hold prose, or differ between two runs of Kafka.
 PROSE = {"ErrorMessage", "Documentation"}
+# These differ between two runs of Kafka, so only their presence is compared.
 VARYING = {"ClusterId", "ProducerId", "MemberId", "Leader", "LogAppendTimeMs", "FinalizedFeaturesEpoch"}
 VARYING |= {"LogDir", "TotalBytes", "UsableBytes", "PartitionSize"}
 
@@ -82,6 +82,8 @@ class Server:
     def comparable(self, name, value):
         if name in PROSE:
             return []
+        if name == "AbortedTransactions":
+            return value or []  # Null and an empty list mean the same.
         if name in VARYING:
             return "none" if value in (None, "", -1) else "some"
         if name == "Records":

@@ -45,7 +45,11 @@ class Differences(unittest.TestCase):
         limits.records(kafka, quorate)
 
         pairs = {path: [server.outcomes.get(path, "absent") for server in (kafka, quorate)] for path in kafka.outcomes | quorate.outcomes}
-        differences = [f"{path}: Kafka {theirs}, Quorate {ours}" for path, (theirs, ours) in pairs.items() if theirs != ours]
+        unequal = {path: (theirs, ours) for path, (theirs, ours) in pairs.items() if theirs != ours}
+        # Where only one side fails, its code is the difference, and not each field that it lacks.
+        failed = tuple(path.removesuffix("ErrorCode") for path, pair in unequal.items() if path.endswith("/ErrorCode") and "absent" not in pair)
+        unequal = {path: pair for path, pair in unequal.items() if "absent" not in pair or not path.startswith(failed)}
+        differences = [f"{path}: Kafka {theirs}, Quorate {ours}" for path, (theirs, ours) in unequal.items()]
         Path(os.environ["WORK"], "differences.log").write_text("\n".join(differences) + "\n")
         print(f"{len(pairs)} answers, of which {len(differences)} differ")
         pages = " ".join(" ".join((DOCS / page).read_text() for page in ("guides/kafka.md", "reference/kafka.md")).split())

@@ -24,6 +24,8 @@ def cluster(server):
         probe("brokers", IncludeFencedBrokers=True)
         probe("operations", IncludeClusterAuthorizedOperations=True)
         probe("controllers", EndpointType=2)
+    # Kafka fetches its first block of ids at the first such request.
+    eventually("a producer's id", lambda: not server.call("InitProducerId", TransactionalId=None)["ErrorCode"])
     for _, probe in each(server, "InitProducerId"):
         probe("idempotent", TransactionalId=None)
     for _, probe in each(server, "SaslHandshake"):
@@ -180,7 +182,7 @@ def groups(server):
 
     for size in 0, 4096, 4097:
         server.probe(f"metadata of {size}", "OffsetCommit", **commit("limits", 1, "m" * size))
-    for case, name in {"of 255": "g" * 255, "of 1000": "g" * 1000, "of 30000": "g" * 30_000, "empty": "", "odd": "a/b:c ü*"}.items():
+    for case, name in {"of 249": "g" * 249, "of 250": "g" * 250, "empty": "", "odd": "a/b:c ü*"}.items():
         server.probe(f"group id {case}", "OffsetCommit", **commit(name, 1))
     for time in 999, 5999, 6000, 1_800_000, 1_800_001:
         join(f"session-{time}", SessionTimeoutMs=time)

@@ -80,6 +80,10 @@ class Move(unittest.TestCase):
             producer.produce("pictures", os.urandom(2_000_000))
             producer.flush(TIMEOUT)
             end(TIMEOUT)
+        # This record fits its topic only with compression.
+        producer = Producer({"bootstrap.servers": kafka.servers, "message.max.bytes": 3_000_000, "compression.type": "gzip"})
+        producer.produce("customers", bytes(1_500_000), key="large", partition=1, on_delivery=lambda error, _: self.assertIsNone(error))
+        producer.flush(TIMEOUT)
         audit = consumer(kafka, "audit")
         [next_record] = [each for each in kafka.records("customers") if each.key() == b"customer-202"]
         audit.commit(offsets=[TopicPartition("customers", 0, next_record.offset())], asynchronous=False)
