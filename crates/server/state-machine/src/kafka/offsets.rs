@@ -11,7 +11,7 @@ use crate::{
         Error, Fields, Key, Table, WriteBuffer,
         limits::{check_size, too_many},
         rows::write_buffer::load,
-        tenant::share::check_share_of,
+        tenant::share::{check_share_of, prefix_namespace},
         text,
     },
     kafka::rows::store,
@@ -109,14 +109,16 @@ pub(super) fn commit(
             return Err(too_many("the topic's list of groups", count, limit).into());
         }
         let groups = groups.iter().map(String::as_str).chain([group]);
-        check_share_of(buffer, (topic, group), ("groups of one topic", limit), groups)?;
+        check_share_of(buffer, (topic, group), ("groups of one topic", TOPIC_GROUPS_MAX), groups)?;
     }
     for &&Offset { partition, offset, ref metadata, leader_epoch, .. } in offsets {
         let metadata = metadata.clone();
         row.partitions.insert(partition, Committed { offset, metadata, leader_epoch });
     }
     let row = row.encode_to_vec();
-    let limit = if buffer.has_level(2) { ALL_BYTES_MAX } else { TOPIC_BYTES_MAX };
+    // Another tenant keeps the limits of level 1, so that it leaves the topic's own groups their bytes.
+    let is_guest = prefix_namespace(group) != prefix_namespace(topic);
+    let limit = if buffer.has_level(2) && !is_guest { ALL_BYTES_MAX } else { TOPIC_BYTES_MAX };
     check_size("the metadata of the topic's offsets", row.len(), limit)?;
     let (key, bytes) = (subscription_key(group, topic), row.len().next_multiple_of(STEP_BYTES));
     store(buffer, topic, offsets_key(topic, group), Some(row))?;
