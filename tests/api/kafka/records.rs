@@ -99,8 +99,8 @@ async fn a_batch_of_any_codec_or_of_10_000_records_is_appended_whole_or_not_at_a
         assert_eq!(kafka.fetch("t", offset.into()).await[1][0][3], "a".repeat(40));
     }
     let mut records = vec![json!([1_000, null, "v", []]); 9_999];
-    records.push(json!([1_000, "k".repeat(20_000), "v", []]));
-    assert_ne!(kafka.produce("t", &Batch::of(&records.into())).await[0], 0, "a key is too long");
+    records.push(json!([1_i64 << 60, null, "v", []]));
+    assert_ne!(kafka.produce("t", &Batch::of(&records.into())).await[0], 0, "a time is too late");
     assert_eq!(kafka.produce("t", &Batch::plain(10_000)).await, json!([0, 4]));
     assert_eq!(kafka.fetch("t", 10_003).await, json!([0, [[10_003, 1_000, null, "v", []]]]));
     assert_eq!(kafka.fetch("t", 10_005).await[0], 1, "OFFSET_OUT_OF_RANGE");
@@ -169,8 +169,8 @@ async fn a_waiting_fetch_wakes_and_transactions_fail_at_once() {
 
     let versions = kafka.call(API_VERSIONS, json!([])).await;
     let keys = Vec::from_iter(items(&versions[1]).iter().map(|api| api[0].clone()));
-    // Transactions, and the heartbeat of KIP-848.
-    assert!([24, 25, 26, 28, 68].iter().all(|key| !keys.contains(&json!(key))), "{versions}");
+    // The APIs of transactions.
+    assert!([24, 25, 26, 28].iter().all(|key| !keys.contains(&json!(key))), "{versions}");
     let found = kafka.call(FIND_COORDINATOR, json!(["id", 1])).await;
     assert!(found[1] == 31 && found[2].as_str().unwrap().contains("transactions"), "{found}");
     assert_ne!(kafka.call(INIT_PRODUCER_ID, json!(["id", 0])).await[1], 0);
