@@ -38,7 +38,8 @@ async fn a_fetch_has_the_codec_of_the_topic_or_else_that_of_the_producer() {
         for topic in ["plain", "producer"] {
             assert_eq!(kafka.produce(topic, &compressed).await, json!([0, offset]), "{name}");
         }
-        let last = json!([offset + 99, 1_000, null, "v", []]);
+        // Its base time is now 0.
+        let last = json!([offset + 99, 0, null, "v", []]);
         assert_eq!(fetch_10(&mut kafka, "plain", offset).await[99], last, "{name}");
         assert_eq!(fetch_10(&mut kafka, "producer", 0).await[0]["codec"], codec, "{name}");
     }

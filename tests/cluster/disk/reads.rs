@@ -239,10 +239,11 @@ async fn a_read_that_meets_damage_is_answered_through_every_protocol_although_al
     let lead =
         async || admin.transfer_leadership(TransferLeadershipRequest { target_id: 1 }).await.ok();
     eventually("node 1 to coordinate", lead).await;
-    finds(cluster, &["rotten-note"], "OffsetFetch", async {
-        lossy(&kafka(broker, FETCH_OFFSET).await)
-    })
-    .await;
+    // The metrics of lag would load the offsets into the cache, so none are read before the damage.
+    flip(cluster, 1, "rotten-note");
+    assert_eq!(lossy(&kafka(broker, FETCH_OFFSET).await).matches("rotten-note").count(), 1);
+    let is_repaired = || repairs(cluster) > 0 && metric(cluster, 1, "repair_active") == 0;
+    eventually("the repair after OffsetFetch", async || is_repaired().then_some(())).await;
     finds(cluster, EVENTS, "Fetch", async { lossy(&kafka(broker, FETCH).await) }).await;
     for (rpc, request, texts) in CALLS {
         finds(cluster, texts, &format!("{rpc} {request}"), async {

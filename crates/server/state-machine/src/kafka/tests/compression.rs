@@ -23,6 +23,7 @@ fn events_are_compressed_from_level_2_on_and_the_rows_stay_the_same() {
         }
         let file = files.read("rows").unwrap();
         assert_eq!(compressed_blocks(&file).next().is_some(), is_compressed);
-        assert!(engine.scan(&[], None).map(Result::unwrap).eq(both[0].state()));
+        // The first row is the head.
+        assert!(engine.scan(&[], None).skip(1).map(Result::unwrap).eq(both[0].state()));
     }
 }
