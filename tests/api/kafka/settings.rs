@@ -95,7 +95,7 @@ async fn new_topics_follow_the_settings_of_the_cluster() {
     kafka.create("table", -1, json!([["cleanup.policy", "compact"]])).await;
     for (stream, is_limited) in [("auto:2", true), ("own:2", false), ("table:2", false)] {
         let shown = cli.run(&["events", "limits", stream]).await.stdout;
-        assert_eq!(shown.contains("age 1m"), is_limited, "{stream}: {shown}");
+        assert_eq!(shown.contains("age 60s"), is_limited, "{stream}: {shown}");
     }
     assert_eq!(value(&mut kafka, (2, "old"), "retention.ms").await, json!(["-1", 5]));
     let described = json!([[[2, "own", ["retention.ms"]]], 1, 1]);

@@ -71,9 +71,12 @@ impl Node {
         let edit = b"\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x11max.message.bytes\0\0\x0899999999\0";
         self.measure_kafka("IncrementalAlterConfigs", [44, 0], edit, 0).await;
         let (tiny, large) = (record(0, 0), record(2_600_000, 0));
+        // The end of the last record is compressed, so that the batch fits into a message.
+        let runs = 19;
+        let start = large.repeat(4)[..4 * large.len() - runs * (128 << 10)].to_vec();
         for (what, codec, count, records, copies, code) in [
             ("largest", 0, 4, record(2_000_000, 0).repeat(4), 1, NONE),
-            ("largest with zstd", 4, 4, zstd(&large.repeat(4), 0), 1, NONE),
+            ("largest with zstd", 4, 4, zstd(&start, runs), 1, NONE),
             ("most records", 0, RECORDS_MAX, tiny.repeat(RECORDS_MAX), 1, NONE),
             ("too many records", 0, 500_000, tiny.repeat(500_000), 1, TOO_LARGE),
             ("huge count", 0, usize::MAX >> 33, tiny.clone(), 1, INVALID_RECORD),

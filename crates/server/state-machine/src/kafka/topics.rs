@@ -41,8 +41,11 @@ use quorate_types::plant;
 /// The maximum number of partitions of a topic at level 1; later it is [`rows::PARTITIONS_MAX`].
 const PARTITIONS_MAX: u32 = 256;
 
-/// Checks a new topic against the limit of level 1.
+/// Checks a new topic against the limits of level 1.
 pub(crate) fn check_first_level_topic(topic: &CreateTopicRequest) -> Result<(), Refusal> {
+    if topic.as_writer {
+        return Err(invalid("`as_writer` is not allowed"));
+    }
     check_partitions(topic.partitions, PARTITIONS_MAX)
 }
 

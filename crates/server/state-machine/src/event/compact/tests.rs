@@ -7,11 +7,11 @@ use proptest::prelude::*;
 use crate::{Limits, Machine, MachineConfig, Selection, core::Table, testing::Harness};
 use quorate_proto::{
     AUDIT_STREAM,
-    command::v1::{command::Op, outcome::Result as Answer},
+    command::v1::{RaiseStateFormat, command::Op, outcome::Result as Answer},
     event::v1::{
-        AppendRequest, DeleteStreamRequest, DescribeStreamRequest, Event, EventFilter, RedactEventRequest,
-        SetPrefixLimitsRequest, SetStreamLimitsRequest, StreamLimits, TrimStreamRequest,
-        trim_stream_request::Before,
+        AppendRequest, DeleteStreamRequest, DescribeStreamRequest, Event, EventFilter,
+        RedactEventRequest, SetPrefixLimitsRequest, SetStreamLimitsRequest, StreamLimits,
+        TrimStreamRequest, trim_stream_request::Before,
     },
     group::v1::{self as group, Action, Settlement},
 };
@@ -336,7 +336,10 @@ fn a_limit_of_bytes_counts_only_what_compaction_has_left() {
     ok(&mut h, append("s", vec![event("a"), event("b")]));
     ok(&mut h, append("s", vec![event("c"); 100]));
     rest(&mut h);
-    let max_bytes = Some(bytes(&h));
+    // A later event is a little larger, because of its time.
+    let max_bytes = Some(bytes(&h) + 16);
+    h.refused(limit("s", StreamLimits { max_bytes, ..Default::default() }));
+    ok(&mut h, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     for compact in [Some(false), Some(true)] {
         ok(&mut h, limit("s", StreamLimits { max_bytes, compact, ..Default::default() }));
         rest(&mut h);
