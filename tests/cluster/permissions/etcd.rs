@@ -70,5 +70,7 @@ pub(super) async fn a_watch_of_etcd_ends_at_a_revocation(tenants: &Tenants) {
     tenants.admin.ok("auth/RevokeToken", &format!("user:'shop/boss' token_id:{id}")).await;
     tenants.shop.ok("etcd/Put", "key:'shop/own' value:'afterwards'").await;
     let ended = watch.until(|_| false).await;
-    assert!(ended.reason == "UNAUTHENTICATED" && !ended.wire.contains("afterwards"), "{ended:?}");
+    // Only after this code does etcd's client log in again.
+    assert!(ended.reason == "UNAVAILABLE" && ended.error.contains("log in again"), "{ended:?}");
+    assert!(!ended.wire.contains("afterwards"), "{ended:?}");
 }

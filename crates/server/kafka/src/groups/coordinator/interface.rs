@@ -22,7 +22,7 @@ pub struct Join {
     /// Whether a new member first gets its id and then joins again, so that a lost response leaves
     /// no member behind (KIP-394).
     pub asks_for_id: bool,
-    /// Whether a restarted leader can be told that it leads, but must not assign (KIP-814).
+    /// Whether a restarted leader can lead without assigning again (KIP-814).
     pub can_skip_assignment: bool,
     /// The id of its client.
     pub client_id: String,
