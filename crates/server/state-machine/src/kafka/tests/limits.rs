@@ -38,7 +38,7 @@ fn record(key: usize, data: usize, (headers, header): (usize, usize)) -> Produce
 }
 
 #[test]
-fn a_topic_that_grows_keeps_its_records_offsets_producers_and_id_and_passes_on_its_limits() {
+fn a_topic_that_grows_keeps_its_records_offsets_producers_and_id_and_copies_its_limits() {
     let mut h = at_level_2();
     ok(&mut h, limited("t", StreamLimits { max_count: Some(4), ..Default::default() }));
     let producer = (new_producer(&mut h), 0);
