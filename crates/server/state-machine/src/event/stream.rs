@@ -126,6 +126,12 @@ pub(crate) struct StreamRow {
     /// The total size of those events, in bytes.
     #[prost(uint64, tag = "51")]
     pub(crate) exempt_bytes: u64,
+    /// Kafka's number for the codec of the last batch that was produced with one, from level 2 on.
+    #[prost(uint32, tag = "60")]
+    pub(crate) codec: u32,
+    /// The last version of that batch.
+    #[prost(uint64, tag = "61")]
+    pub(crate) codec_version: u64,
 }
 
 impl StreamRow {

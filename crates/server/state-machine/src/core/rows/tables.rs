@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::core::rows::sizes::Size;
 use quorate_proto::auth::v1::Kind;
-use quorate_store::{INDEX_TABLE, StoreError};
+use quorate_store::{EVENT_TABLE, INDEX_TABLE, StoreError};
 use quorate_types::KeyRange;
 
 /// What the code that walks all tables must know of a table, or of a part of the keyspace.
@@ -223,7 +223,7 @@ declare! {
     Maintenance = 0x3a: Raw(Service), Bytes(Size::Value), Free, Kept, [];
     /// `last position` -> a block of events (`core/rows/block.rs`). Of `$audit`, each namespace has a
     /// share (`core/tenant/audit.rs`).
-    Event = 0x40: Event, With(Table::Stream), Both("record"), Kept, [RetentionAtRestore];
+    Event = EVENT_TABLE: Event, With(Table::Stream), Both("record"), Kept, [RetentionAtRestore];
     /// Streams (`event/stream.rs`).
     Stream = 0x41: Raw(Stream), Bytes(Size::Stream), Name, Kept, [ReusedVersions];
     /// `stream id, last version` -> the span of a block (`event/span.rs`).
@@ -360,6 +360,8 @@ declare! {
     KafkaProducerTotals = 0xd6: Internal, Exempt, Free, Kept, [];
     /// `name(namespace), time, key`: like [`Table::KafkaProducerQueue`], for the users of a namespace.
     KafkaNamespaceQueue = 0xd7: Internal, With(Table::KafkaProducer), Free, Kept, [];
+    /// One row while any is set: the cluster's settings for topics (`kafka/defaults.rs`).
+    KafkaDefaults = 0xdf: Internal, Exempt, Free, Kept, [];
     /// `what, namespace` -> how much it uses of a share (`core/tenant/share.rs`).
     Share = 0xe0: Internal, Exempt, Free, Kept, [];
     /// `what, name(namespace), number` -> a row of that share, in the order of dropping.
