@@ -384,7 +384,14 @@ fn create_topic(name: &str) -> Op {
 
 fn produce(topic: &str, producer_id: u64, first_sequence: u32) -> Op {
     let sequence = Some(ProducerSequence { producer_id, epoch: 0, first_sequence });
-    ProduceRequest { topic: topic.to_owned(), partition: 0, events: vec![event()], sequence }.into()
+    ProduceRequest {
+        topic: topic.to_owned(),
+        partition: 0,
+        events: vec![event()],
+        sequence,
+        ..Default::default()
+    }
+    .into()
 }
 
 fn put_batch(key: &str, first_sequence: u64) -> Op {

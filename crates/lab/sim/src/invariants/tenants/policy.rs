@@ -214,9 +214,10 @@ impl Needs {
             {
                 self.on(Write, Cluster, "leadership");
             }
-            Op::RecordCall(_) | Op::SkipRevisions(_) | Op::SetWriteLimits(_) => {
-                self.grants.push(everything())
-            }
+            Op::RecordCall(_)
+            | Op::SkipRevisions(_)
+            | Op::SetWriteLimits(_)
+            | Op::SetTopicDefaults(_) => self.grants.push(everything()),
             Op::Acquire(request) => self.on(Write, Lock, &request.name),
             Op::Release(request) => self.held(&request.name, request.fencing_token),
             Op::Proclaim(request) => {

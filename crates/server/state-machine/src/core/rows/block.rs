@@ -311,6 +311,12 @@ impl StoredEvent {
         millis(time, self.record_time())
     }
 
+    /// Whether the event has an event time. Otherwise [`Self::time_ms`] is its record time.
+    #[must_use]
+    pub fn has_event_time(&self) -> bool {
+        values(self.body(), EVENT_TIME).next().is_some()
+    }
+
     /// The event's payload.
     #[must_use]
     pub fn data(&self) -> Option<&[u8]> {
