@@ -111,8 +111,15 @@ impl Node {
             response,
             [&[0; 4][..], &int(1), b"\0\x01t", &int(100), &outcomes, &[0; 4]].concat()
         );
+        // The topic was produced with Zstandard, so its records are fetched compressed until this changes.
+        let max = int(usize::MAX >> 33);
+        let first = [&[0; 12][..], &max, &[0], &int(1), b"\0\x01t", &int(1), &[0; 12], &max];
+        let response =
+            self.measure_kafka("compressed Fetch", [1, 4], &first.concat(), BATCH_BYTES).await;
+        assert!(response.len() > 100, "only {} bytes", response.len());
+        let edit = b"\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x10compression.type\0\0\x0cuncompressed\0";
+        self.measure_kafka("IncrementalAlterConfigs", [44, 0], edit, 0).await;
         for (offset, copies) in [(0, 1), (8, 1), (8, 10_000), (8 + RECORDS_MAX, 10_000)] {
-            let max = int(usize::MAX >> 33);
             let partitions = [&[0; 8][..], &int(offset), &max].concat().repeat(copies);
             let request =
                 [&[0; 12][..], &max, &[0], &int(1), b"\0\x01t", &int(copies), &partitions];
