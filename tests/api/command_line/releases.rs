@@ -87,7 +87,7 @@ async fn a_namespace_of_release_0_1_is_recounted_while_its_rows_are_deleted_and_
             quorate events groups delete shop/4 --drop-parked
             wait $one && wait $other
             quorate kv delete --prefix shop/k6)
-        has 'shop [23][0-9.]*MiB of 1MiB 4000 of' namespace list
+        has 'shop [23][0-9.]*MiB of 1MiB\(, rejects appends\)\? 4000 of' namespace list
         {{ quorate kv put shop/new x || true; }} 2>&1 | grep 'its quota is 1048576'
         test "$(quorate events groups parked shop/2 | grep -c 'x\{{1000\}}')" = 1000
         has '"n":1000' events read shop/out
