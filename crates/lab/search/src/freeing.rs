@@ -19,7 +19,7 @@ use quorate_proto::{
     auth::v1::{CreateNamespaceRequest, InitRequest, Mode, Quotas, Secret, UpdateNamespaceRequest},
     command::v1::{Command, Reason, command::Op, outcome},
     discovery::v1::RegisterRequest,
-    event::v1::{AppendRequest, Event},
+    event::v1::{AppendRequest, Event, SetPrefixLimitsRequest, StreamLimits},
     group::v1::{CreateRequest, ExtendRequest, Extension, FetchRequest, Group},
     kafka::v1::{CommitOffsetsRequest, DeleteOffsetsRequest, Offset, TopicPartition},
     kv::v1::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request},
@@ -89,8 +89,8 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
 }
 
 /// Commands to follow `head` that extend a delivery, finish a branch, delete a key in a transaction,
-/// register a node and delete an offset, which random ones seldom do.
-pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 13] {
+/// register a node and delete an offset and a rule, which random ones seldom do.
+pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 15] {
     let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
     let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
     let group = Some(Group { name: name(), stream: name(), ..Group::default() });
@@ -104,6 +104,10 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 13] {
     let (service, address) = (NODE_SERVICE.to_owned(), "127.0.0.1:1".to_owned());
     let offsets = vec![Offset { topic: name(), ..Offset::default() }];
     let partitions = vec![TopicPartition { topic: name(), partition: 0 }];
+    let limit_prefix = |count| {
+        let limits = Some(StreamLimits { max_count: Some(count), ..StreamLimits::default() });
+        SetPrefixLimitsRequest { prefix: name(), limits, ..Default::default() }.into()
+    };
     [
         AppendRequest { stream: name(), events, ..Default::default() }.into(),
         CreateRequest { group, ..Default::default() }.into(),
@@ -118,6 +122,8 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 13] {
         RegisterRequest { service, address, ..Default::default() }.into(),
         CommitOffsetsRequest { group: name(), offsets, ..Default::default() }.into(),
         DeleteOffsetsRequest { group: name(), partitions, ..Default::default() }.into(),
+        limit_prefix(9),
+        limit_prefix(0),
     ]
 }
 
