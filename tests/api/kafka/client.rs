@@ -38,6 +38,7 @@ pub(super) const INIT_PRODUCER_ID: Api = (22, 1, "s4", "4282");
 pub(super) const DESCRIBE_CONFIGS: Api = (32, 1, "[1s[s]]1", "4[2s1s[ss111[ss1]]]");
 pub(super) const SASL_AUTHENTICATE: Api = (36, 1, "b", "2sb8");
 pub(super) const DELETE_GROUPS: Api = (42, 1, "[s]", "4[s2]");
+pub(super) const OFFSET_DELETE: Api = (47, 0, "s[s[4]]", "24[s[42]]");
 pub(super) const ALTER_CONFIGS: Api = (44, 0, "[1s[s1s]]1", "4[2s1s]");
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin {}

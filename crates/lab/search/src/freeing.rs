@@ -19,7 +19,9 @@ use quorate_proto::{
     auth::v1::{CreateNamespaceRequest, InitRequest, Mode, Quotas, Secret, UpdateNamespaceRequest},
     command::v1::{Command, Reason, command::Op, outcome},
     discovery::v1::RegisterRequest,
-    event::v1::{AppendRequest, Event, SetPrefixLimitsRequest, StreamLimits},
+    event::v1::{
+        AppendRequest, Event, SetPrefixLimitsRequest, SetTopicDefaultsRequest, StreamLimits,
+    },
     group::v1::{CreateRequest, ExtendRequest, Extension, FetchRequest, Group},
     kafka::v1::{CommitOffsetsRequest, DeleteOffsetsRequest, Offset, TopicPartition},
     kv::v1::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request},
@@ -89,8 +91,9 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
 }
 
 /// Commands to follow `head` that extend a delivery, finish a branch, delete a key in a transaction,
-/// register a node and delete an offset and a rule, which random ones seldom do.
-pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 15] {
+/// register a node and delete an offset and a rule, and set a default
+/// of topics, which random ones seldom do.
+pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 16] {
     let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
     let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
     let group = Some(Group { name: name(), stream: name(), ..Group::default() });
@@ -104,6 +107,7 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 15] {
     let (service, address) = (NODE_SERVICE.to_owned(), "127.0.0.1:1".to_owned());
     let offsets = vec![Offset { topic: name(), ..Offset::default() }];
     let partitions = vec![TopicPartition { topic: name(), partition: 0 }];
+    let settings = [("num.partitions".to_owned(), "2".to_owned())].into();
     let limit_prefix = |count| {
         let limits = Some(StreamLimits { max_count: Some(count), ..StreamLimits::default() });
         SetPrefixLimitsRequest { prefix: name(), limits, ..Default::default() }.into()
@@ -124,6 +128,7 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 15] {
         DeleteOffsetsRequest { group: name(), partitions, ..Default::default() }.into(),
         limit_prefix(9),
         limit_prefix(0),
+        SetTopicDefaultsRequest { settings, ..Default::default() }.into(),
     ]
 }
 

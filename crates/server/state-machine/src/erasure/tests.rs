@@ -221,6 +221,7 @@ fn use_everywhere(h: &mut Harness) {
             partition: 0,
             events: vec![event(SECRET)],
             sequence,
+            ..Default::default()
         }),
         Op::CommitOffsets(kafka::CommitOffsetsRequest {
             group: "k".into(),

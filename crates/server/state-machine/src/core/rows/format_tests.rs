@@ -135,7 +135,13 @@ fn the_rows_of_compaction_erasure_and_kafka_are_the_golden_ones() {
     for op in [
         Op::InitProducer(kafka::InitProducerRequest {}),
         Op::CreateTopic(kafka::CreateTopicRequest { name: name(), partitions: 1, limits, ..topic }),
-        Op::Produce(kafka::ProduceRequest { topic: name(), partition: 0, events, sequence }),
+        Op::Produce(kafka::ProduceRequest {
+            topic: name(),
+            partition: 0,
+            events,
+            sequence,
+            ..Default::default()
+        }),
         Op::CommitOffsets(kafka::CommitOffsetsRequest {
             group: "g".into(),
             offsets,

@@ -52,7 +52,13 @@ impl Producer {
             let ((topic, partition), events) = (self.target.clone(), outbox.events(&["", "", "T"]));
             let sequence = Some(next);
             next.first_sequence += events.len() as u32;
-            self.open.push_back(ProduceRequest { topic, partition, events, sequence });
+            self.open.push_back(ProduceRequest {
+                topic,
+                partition,
+                events,
+                sequence,
+                ..Default::default()
+            });
             self.send(self.open.len() - 1, outbox);
         }
         self.next = Some(next);
