@@ -76,6 +76,7 @@ outcomes! {
     crate::shard::v1::PinResponse => PinShard,
     crate::event::v1::RedactEventResponse => RedactEvent,
     crate::event::v1::EraseStreamResponse => EraseStream,
+    crate::event::v1::SetTopicDefaultsResponse => SetTopicDefaults,
     crate::kafka::v1::InitProducerResponse => InitProducer,
     crate::kafka::v1::ProduceResponse => Produce,
     crate::kafka::v1::DeleteRecordsResponse => DeleteRecords,
@@ -121,6 +122,7 @@ ops! {
     UpdateGroup(crate::group::v1::UpdateRequest) request_id,
     SeekGroup(crate::group::v1::SeekRequest) request_id,
     SetPrefixLimits(crate::event::v1::SetPrefixLimitsRequest) request_id,
+    SetTopicDefaults(crate::event::v1::SetTopicDefaultsRequest) request_id,
     PublishConfig(crate::command::v1::PublishConfig),
     RollbackConfig(crate::command::v1::RollbackConfig),
     DeleteConfig(crate::config::v1::DeleteRequest) request_id,
@@ -182,6 +184,7 @@ ops! {
     ReportPurge(crate::command::v1::ReportPurge),
     CreateTopic(crate::kafka::v1::CreateTopicRequest) request_id,
     AlterTopic(crate::kafka::v1::AlterTopicRequest) request_id,
+    CreatePartitions(crate::kafka::v1::CreatePartitionsRequest) request_id,
     DeleteTopic(crate::kafka::v1::DeleteTopicRequest) request_id,
     InitProducer(crate::kafka::v1::InitProducerRequest),
     Produce(crate::kafka::v1::ProduceRequest),
@@ -189,6 +192,7 @@ ops! {
     SaveKafkaGroup(crate::kafka::v1::SaveGroupRequest) request_id,
     DeleteKafkaGroup(crate::kafka::v1::DeleteGroupRequest) request_id,
     CommitOffsets(crate::kafka::v1::CommitOffsetsRequest) request_id,
+    DeleteOffsets(crate::kafka::v1::DeleteOffsetsRequest) request_id,
 }
 
 /// Evaluates an expression with the command in an `Op`, whichever variant that is:
@@ -234,6 +238,7 @@ macro_rules! match_op {
             $crate::command::v1::command::Op::UpdateGroup($command) => $body,
             $crate::command::v1::command::Op::SeekGroup($command) => $body,
             $crate::command::v1::command::Op::SetPrefixLimits($command) => $body,
+            $crate::command::v1::command::Op::SetTopicDefaults($command) => $body,
             $crate::command::v1::command::Op::PublishConfig($command) => $body,
             $crate::command::v1::command::Op::RollbackConfig($command) => $body,
             $crate::command::v1::command::Op::DeleteConfig($command) => $body,
@@ -295,6 +300,7 @@ macro_rules! match_op {
             $crate::command::v1::command::Op::ReportPurge($command) => $body,
             $crate::command::v1::command::Op::CreateTopic($command) => $body,
             $crate::command::v1::command::Op::AlterTopic($command) => $body,
+            $crate::command::v1::command::Op::CreatePartitions($command) => $body,
             $crate::command::v1::command::Op::DeleteTopic($command) => $body,
             $crate::command::v1::command::Op::InitProducer($command) => $body,
             $crate::command::v1::command::Op::Produce($command) => $body,
@@ -302,6 +308,7 @@ macro_rules! match_op {
             $crate::command::v1::command::Op::SaveKafkaGroup($command) => $body,
             $crate::command::v1::command::Op::DeleteKafkaGroup($command) => $body,
             $crate::command::v1::command::Op::CommitOffsets($command) => $body,
+            $crate::command::v1::command::Op::DeleteOffsets($command) => $body,
         }
     };
 }

@@ -155,7 +155,8 @@ impl ::prost::Name for ScramVerifier {
 /// The limits of a namespace; 0 is unlimited. They never refuse a deletion or a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quotas {
-    /// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 GiB.
+    /// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB,
+    /// or 1 GiB at feature level 1.
     #[prost(uint64, optional, tag = "1")]
     pub bytes: ::core::option::Option<u64>,
     /// The number of its keys. Default: 100,000.
@@ -164,7 +165,8 @@ pub struct Quotas {
     /// The number of sessions of its users. Default: 1,000.
     #[prost(uint64, optional, tag = "3")]
     pub sessions: ::core::option::Option<u64>,
-    /// The puts, events and other writes that each node accepts per second. Default: 2,000.
+    /// The puts, events and other writes that each node accepts per second. Default: 100,000, or
+    /// 2,000 at feature level 1.
     #[prost(uint64, optional, tag = "4")]
     pub writes_per_second: ::core::option::Option<u64>,
 }
@@ -220,6 +222,10 @@ pub struct Namespace {
     /// Whether data from before its creation or an upgrade is still being counted, so that `usage` is too low.
     #[prost(bool, tag = "4")]
     pub counting: bool,
+    /// Whether it rejects appends of events, because the rest of its quota of bytes is reserved for locks, keys
+    /// and other coordination. Only lists set this.
+    #[prost(bool, tag = "5")]
+    pub rejects_events: bool,
 }
 impl ::prost::Name for Namespace {
     const NAME: &'static str = "Namespace";

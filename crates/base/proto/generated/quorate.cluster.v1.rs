@@ -109,6 +109,9 @@ pub struct NodeStatus {
     /// if nothing is damaged.
     #[prost(string, tag = "200")]
     pub repair: ::prost::alloc::string::String,
+    /// Its listeners besides those for clients and peers.
+    #[prost(message, repeated, tag = "217")]
+    pub listeners: ::prost::alloc::vec::Vec<Listener>,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -118,6 +121,26 @@ impl ::prost::Name for NodeStatus {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.cluster.v1.NodeStatus".into()
+    }
+}
+/// A listener of a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Listener {
+    /// Its name: `admin`, `etcd`, `kafka`, `xds`, `flagd`, `http` or `dns`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The address at which clients reach it, `host:port`.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Listener {
+    const NAME: &'static str = "Listener";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.Listener".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.Listener".into()
     }
 }
 /// A peer that a node cannot resolve or dial.
@@ -178,6 +201,9 @@ pub struct StatusResponse {
     /// The nodes, ordered by id.
     #[prost(message, repeated, tag = "5")]
     pub nodes: ::prost::alloc::vec::Vec<NodeStatus>,
+    /// How many namespaces reject appends of events, because the rest of their quota is reserved.
+    #[prost(uint32, tag = "30")]
+    pub namespaces_rejecting_events: u32,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -1094,6 +1120,8 @@ pub enum Alarm {
     /// The node is the leader, and log time is more than 5 s ahead of the clocks of a quorum: it runs
     /// at half speed until the clocks have caught up, or until RepairTime.
     LogTimeAhead = 2,
+    /// The rest of the node's disk is reserved for locks, sessions and keys: appends of events are rejected.
+    NoSpaceForEvents = 3,
     /// A scrub found that the node's state differs from that of other members.
     /// A leader with this alarm hands over.
     StateDiffers = 100,
@@ -1123,6 +1151,7 @@ impl Alarm {
             Self::Unspecified => "ALARM_UNSPECIFIED",
             Self::NoSpace => "ALARM_NO_SPACE",
             Self::LogTimeAhead => "ALARM_LOG_TIME_AHEAD",
+            Self::NoSpaceForEvents => "ALARM_NO_SPACE_FOR_EVENTS",
             Self::StateDiffers => "ALARM_STATE_DIFFERS",
             Self::IndexFull => "ALARM_INDEX_FULL",
             Self::SettingsInvalid => "ALARM_SETTINGS_INVALID",
@@ -1138,6 +1167,7 @@ impl Alarm {
             "ALARM_UNSPECIFIED" => Some(Self::Unspecified),
             "ALARM_NO_SPACE" => Some(Self::NoSpace),
             "ALARM_LOG_TIME_AHEAD" => Some(Self::LogTimeAhead),
+            "ALARM_NO_SPACE_FOR_EVENTS" => Some(Self::NoSpaceForEvents),
             "ALARM_STATE_DIFFERS" => Some(Self::StateDiffers),
             "ALARM_INDEX_FULL" => Some(Self::IndexFull),
             "ALARM_SETTINGS_INVALID" => Some(Self::SettingsInvalid),

@@ -22,7 +22,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
+        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 235, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 226, 145, 146, 147, 148, 149, 150, 151, 217"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -142,6 +142,9 @@ pub mod command {
         /// Sets the retention limits of the streams with a prefix.
         #[prost(message, tag = "46")]
         SetPrefixLimits(super::super::super::event::v1::SetPrefixLimitsRequest),
+        /// Changes the cluster's settings for topics.
+        #[prost(message, tag = "235")]
+        SetTopicDefaults(super::super::super::event::v1::SetTopicDefaultsRequest),
         /// Publishes a document.
         #[prost(message, tag = "50")]
         PublishConfig(super::PublishConfig),
@@ -325,6 +328,9 @@ pub mod command {
         /// Changes a topic.
         #[prost(message, tag = "144")]
         AlterTopic(super::super::super::kafka::v1::AlterTopicRequest),
+        /// Adds partitions to a topic.
+        #[prost(message, tag = "226")]
+        CreatePartitions(super::super::super::kafka::v1::CreatePartitionsRequest),
         /// Deletes a topic.
         #[prost(message, tag = "145")]
         DeleteTopic(super::super::super::kafka::v1::DeleteTopicRequest),
@@ -346,6 +352,9 @@ pub mod command {
         /// Commits offsets of a Kafka group.
         #[prost(message, tag = "151")]
         CommitOffsets(super::super::super::kafka::v1::CommitOffsetsRequest),
+        /// Deletes offsets of a Kafka group.
+        #[prost(message, tag = "217")]
+        DeleteOffsets(super::super::super::kafka::v1::DeleteOffsetsRequest),
     }
 }
 impl ::prost::Name for Command {
@@ -566,7 +575,8 @@ impl ::prost::Name for PasswordHash {
         "/quorate.command.v1.PasswordHash".into()
     }
 }
-/// Creates the user `admin` if it is missing, and gives it the role `admin` and a token for one day.
+/// Gives an administrator a token for one day, and creates one if there is none. At feature level 1
+/// that is always the user `admin`, which gets the role `admin`.
 /// Only a node proposes it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoverAdmin {
@@ -1435,7 +1445,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 2, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
+        tags = "1, 2, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 235, 146, 147, 148, 149, 151"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1672,6 +1682,9 @@ pub mod outcome {
         /// Of a started erasure.
         #[prost(message, tag = "141")]
         EraseStream(super::super::super::event::v1::EraseStreamResponse),
+        /// Of `set_topic_defaults`.
+        #[prost(message, tag = "235")]
+        SetTopicDefaults(super::super::super::event::v1::SetTopicDefaultsResponse),
         /// Of a new producer.
         #[prost(message, tag = "146")]
         InitProducer(super::super::super::kafka::v1::InitProducerResponse),
@@ -1884,6 +1897,8 @@ pub enum Reason {
     UnknownProducer = 146,
     /// The producer has a newer epoch.
     ProducerFenced = 147,
+    /// A record's timestamp is further from the cluster's time than its topic allows.
+    InvalidTimestamp = 235,
     /// A Kafka group has another generation or revision.
     WrongGeneration = 148,
     /// A Kafka group has no such member.
@@ -1984,6 +1999,7 @@ impl Reason {
             Self::OutOfSequence => "REASON_OUT_OF_SEQUENCE",
             Self::UnknownProducer => "REASON_UNKNOWN_PRODUCER",
             Self::ProducerFenced => "REASON_PRODUCER_FENCED",
+            Self::InvalidTimestamp => "REASON_INVALID_TIMESTAMP",
             Self::WrongGeneration => "REASON_WRONG_GENERATION",
             Self::UnknownMember => "REASON_UNKNOWN_MEMBER",
             Self::GroupNotEmpty => "REASON_GROUP_NOT_EMPTY",
@@ -2077,6 +2093,7 @@ impl Reason {
             "REASON_OUT_OF_SEQUENCE" => Some(Self::OutOfSequence),
             "REASON_UNKNOWN_PRODUCER" => Some(Self::UnknownProducer),
             "REASON_PRODUCER_FENCED" => Some(Self::ProducerFenced),
+            "REASON_INVALID_TIMESTAMP" => Some(Self::InvalidTimestamp),
             "REASON_WRONG_GENERATION" => Some(Self::WrongGeneration),
             "REASON_UNKNOWN_MEMBER" => Some(Self::UnknownMember),
             "REASON_GROUP_NOT_EMPTY" => Some(Self::GroupNotEmpty),

@@ -589,7 +589,8 @@ pub struct StreamLimits {
     pub max_bytes: ::core::option::Option<u64>,
     /// Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
     /// key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
-    /// last event, stay. It excludes `max_count` and `max_bytes`. In SetStreamLimits, unset keeps it.
+    /// last event, stay. It excludes `max_count`, and below feature level 2 also `max_bytes`. In
+    /// SetStreamLimits, unset keeps it.
     #[prost(bool, optional, tag = "4")]
     pub compact: ::core::option::Option<bool>,
     /// How old the later event must be, in log time; default 10 minutes. In SetStreamLimits as `max_age`.
@@ -834,6 +835,104 @@ impl ::prost::Name for ListPrefixLimitsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.event.v1.ListPrefixLimitsResponse".into()
+    }
+}
+/// Changes the cluster's settings for topics.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetTopicDefaultsRequest {
+    /// The settings to change, by the names that Kafka's brokers use, such as `num.partitions`; at least
+    /// one. An empty value restores the default.
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub settings: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Makes retries safe; as in AppendRequest.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SetTopicDefaultsRequest {
+    const NAME: &'static str = "SetTopicDefaultsRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.SetTopicDefaultsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.SetTopicDefaultsRequest".into()
+    }
+}
+/// The response to a SetTopicDefaultsRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetTopicDefaultsResponse {
+    /// All settings afterwards, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<TopicDefault>,
+}
+impl ::prost::Name for SetTopicDefaultsResponse {
+    const NAME: &'static str = "SetTopicDefaultsResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.SetTopicDefaultsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.SetTopicDefaultsResponse".into()
+    }
+}
+/// Requests the cluster's settings for topics.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTopicDefaultsRequest {
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "1")]
+    pub stale: bool,
+}
+impl ::prost::Name for GetTopicDefaultsRequest {
+    const NAME: &'static str = "GetTopicDefaultsRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.GetTopicDefaultsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.GetTopicDefaultsRequest".into()
+    }
+}
+/// The response to a GetTopicDefaultsRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetTopicDefaultsResponse {
+    /// All settings, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<TopicDefault>,
+}
+impl ::prost::Name for GetTopicDefaultsResponse {
+    const NAME: &'static str = "GetTopicDefaultsResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.GetTopicDefaultsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.GetTopicDefaultsResponse".into()
+    }
+}
+/// A setting of the cluster for topics.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicDefault {
+    /// The name that Kafka's brokers use.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its value.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    /// Whether an administrator has set it.
+    #[prost(bool, tag = "3")]
+    pub is_set: bool,
+}
+impl ::prost::Name for TopicDefault {
+    const NAME: &'static str = "TopicDefault";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.TopicDefault".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.TopicDefault".into()
     }
 }
 /// Deletes the oldest events of a stream.
@@ -1130,6 +1229,81 @@ impl ::prost::Name for Remainder {
         "/quorate.event.v1.Remainder".into()
     }
 }
+/// Requests a list of Kafka's topics.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTopicsRequest {
+    /// Lists only topics whose names start with this prefix; empty lists all.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The maximum number of topics to return; default and maximum 1,000. A page of large topics has fewer.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// `next_page_token` of the previous page; empty starts at the beginning.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "4")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListTopicsRequest {
+    const NAME: &'static str = "ListTopicsRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.ListTopicsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.ListTopicsRequest".into()
+    }
+}
+/// The response to a ListTopicsRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTopicsResponse {
+    /// The topics of which the caller may read a partition, ordered by name. A page may be empty.
+    #[prost(message, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<TopicSummary>,
+    /// The token for the next page; empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListTopicsResponse {
+    const NAME: &'static str = "ListTopicsResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.ListTopicsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.ListTopicsResponse".into()
+    }
+}
+/// A topic of Kafka's clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicSummary {
+    /// Its name, with its namespace.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of its partitions.
+    #[prost(uint32, tag = "2")]
+    pub partition_count: u32,
+    /// The stream of its first partition.
+    #[prost(string, tag = "3")]
+    pub first_stream: ::prost::alloc::string::String,
+    /// The stream of its last partition.
+    #[prost(string, tag = "4")]
+    pub last_stream: ::prost::alloc::string::String,
+    /// The sum of `Stream.bytes` of the partitions that the caller may read.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+}
+impl ::prost::Name for TopicSummary {
+    const NAME: &'static str = "TopicSummary";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.TopicSummary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.TopicSummary".into()
+    }
+}
 /// A required state of a stream, as an alternative to a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1401,6 +1575,31 @@ pub mod event_service_client {
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "ListStreams"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the topics that Kafka's clients have created, also those without records.
+        pub async fn list_topics(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTopicsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/ListTopics",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.event.v1.EventService", "ListTopics"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Describes one stream, even if it was deleted. NOT_FOUND if it never existed.
         pub async fn describe_stream(
             &mut self,
@@ -1509,6 +1708,60 @@ pub mod event_service_client {
             req.extensions_mut()
                 .insert(
                     GrpcMethod::new("quorate.event.v1.EventService", "ListPrefixLimits"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may.
+        pub async fn set_topic_defaults(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetTopicDefaultsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetTopicDefaultsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/SetTopicDefaults",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "SetTopicDefaults"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns those settings.
+        pub async fn get_topic_defaults(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetTopicDefaultsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetTopicDefaultsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/GetTopicDefaults",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "GetTopicDefaults"),
                 );
             self.inner.unary(req, path, codec).await
         }
@@ -1711,6 +1964,14 @@ pub mod event_service_server {
             tonic::Response<super::ListStreamsResponse>,
             tonic::Status,
         >;
+        /// Lists the topics that Kafka's clients have created, also those without records.
+        async fn list_topics(
+            &self,
+            request: tonic::Request<super::ListTopicsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTopicsResponse>,
+            tonic::Status,
+        >;
         /// Describes one stream, even if it was deleted. NOT_FOUND if it never existed.
         async fn describe_stream(
             &self,
@@ -1744,6 +2005,22 @@ pub mod event_service_server {
             request: tonic::Request<super::ListPrefixLimitsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListPrefixLimitsResponse>,
+            tonic::Status,
+        >;
+        /// Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may.
+        async fn set_topic_defaults(
+            &self,
+            request: tonic::Request<super::SetTopicDefaultsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetTopicDefaultsResponse>,
+            tonic::Status,
+        >;
+        /// Returns those settings.
+        async fn get_topic_defaults(
+            &self,
+            request: tonic::Request<super::GetTopicDefaultsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetTopicDefaultsResponse>,
             tonic::Status,
         >;
         /// Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
@@ -2054,6 +2331,51 @@ pub mod event_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/quorate.event.v1.EventService/ListTopics" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTopicsSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::ListTopicsRequest>
+                    for ListTopicsSvc<T> {
+                        type Response = super::ListTopicsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTopicsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::list_topics(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTopicsSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/quorate.event.v1.EventService/DescribeStream" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeStreamSvc<T: EventService>(pub Arc<T>);
@@ -2222,6 +2544,98 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListPrefixLimitsSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/SetTopicDefaults" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetTopicDefaultsSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::SetTopicDefaultsRequest>
+                    for SetTopicDefaultsSvc<T> {
+                        type Response = super::SetTopicDefaultsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetTopicDefaultsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::set_topic_defaults(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetTopicDefaultsSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/GetTopicDefaults" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetTopicDefaultsSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::GetTopicDefaultsRequest>
+                    for GetTopicDefaultsSvc<T> {
+                        type Response = super::GetTopicDefaultsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetTopicDefaultsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::get_topic_defaults(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetTopicDefaultsSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -665,6 +665,193 @@ impl ::prost::Name for SettleParkedResponse {
         "/quorate.group.v1.SettleParkedResponse".into()
     }
 }
+/// Requests a list of the groups of Kafka's clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListKafkaRequest {
+    /// Lists only groups whose names start with this prefix; empty lists all.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The maximum number of groups to return; default and maximum 1,000. A page of large groups has fewer.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// `next_page_token` of the previous page; empty starts at the beginning.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "4")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListKafkaRequest {
+    const NAME: &'static str = "ListKafkaRequest";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.ListKafkaRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.ListKafkaRequest".into()
+    }
+}
+/// The response to a ListKafkaRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListKafkaResponse {
+    /// The groups, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<KafkaGroup>,
+    /// The token for the next page; empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ListKafkaResponse {
+    const NAME: &'static str = "ListKafkaResponse";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.ListKafkaResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.ListKafkaResponse".into()
+    }
+}
+/// A group of Kafka's clients, as of its last generation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaGroup {
+    /// Its name, with its namespace.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The kind of its members, such as `consumer` or `connect`; empty if it never had any.
+    #[prost(string, tag = "2")]
+    pub protocol_type: ::prost::alloc::string::String,
+    /// Its generation.
+    #[prost(uint32, tag = "3")]
+    pub generation: u32,
+    /// The number of its members.
+    #[prost(uint32, tag = "4")]
+    pub member_count: u32,
+    /// Whether its members wait for their assignments.
+    #[prost(bool, tag = "5")]
+    pub rebalancing: bool,
+    /// The topics of its partitions, ordered by name; at most the first 10.
+    #[prost(string, repeated, tag = "6")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The sum of its partitions' lags.
+    #[prost(uint64, tag = "7")]
+    pub lag: u64,
+    /// Whether it has more than 10,000 partitions. The others are omitted, also in its lag.
+    #[prost(bool, tag = "8")]
+    pub truncated: bool,
+}
+impl ::prost::Name for KafkaGroup {
+    const NAME: &'static str = "KafkaGroup";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.KafkaGroup".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.KafkaGroup".into()
+    }
+}
+/// Requests the description of a group of Kafka's clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeKafkaRequest {
+    /// Its name, with its namespace.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "2")]
+    pub stale: bool,
+}
+impl ::prost::Name for DescribeKafkaRequest {
+    const NAME: &'static str = "DescribeKafkaRequest";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.DescribeKafkaRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.DescribeKafkaRequest".into()
+    }
+}
+/// The response to a DescribeKafkaRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeKafkaResponse {
+    /// The group.
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<KafkaGroup>,
+    /// Its members, ordered by id.
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<KafkaMember>,
+    /// The partitions that have a committed offset or a member, and that the caller may read; ordered by
+    /// topic and partition.
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<KafkaPartition>,
+}
+impl ::prost::Name for DescribeKafkaResponse {
+    const NAME: &'static str = "DescribeKafkaResponse";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.DescribeKafkaResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.DescribeKafkaResponse".into()
+    }
+}
+/// A member of a group of Kafka's clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaMember {
+    /// The id that the coordinator gave it.
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    /// Its `group.instance.id`; empty unless it is a static member.
+    #[prost(string, tag = "2")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// Its `client.id`.
+    #[prost(string, tag = "3")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The address of its client.
+    #[prost(string, tag = "4")]
+    pub client_host: ::prost::alloc::string::String,
+}
+impl ::prost::Name for KafkaMember {
+    const NAME: &'static str = "KafkaMember";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.KafkaMember".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.KafkaMember".into()
+    }
+}
+/// The progress of a group of Kafka's clients in a partition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaPartition {
+    /// The topic, with its namespace.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The partition.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The next offset that the group reads; unset if it has committed none.
+    #[prost(int64, optional, tag = "3")]
+    pub committed_offset: ::core::option::Option<i64>,
+    /// The offset of the next record.
+    #[prost(uint64, tag = "4")]
+    pub end_offset: u64,
+    /// The number of offsets from the committed one, or the first retained one if that is later, to the
+    /// end. 0 without a committed offset.
+    #[prost(uint64, tag = "5")]
+    pub lag: u64,
+    /// The position in `members` of the member to which it is assigned; unset if there is none.
+    #[prost(uint32, optional, tag = "6")]
+    pub member_index: ::core::option::Option<u32>,
+}
+impl ::prost::Name for KafkaPartition {
+    const NAME: &'static str = "KafkaPartition";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.KafkaPartition".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.KafkaPartition".into()
+    }
+}
 /// How events are distributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1021,6 +1208,59 @@ pub mod group_service_client {
                 .insert(GrpcMethod::new("quorate.group.v1.GroupService", "List"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the groups of Kafka's clients with their lag. Their names are independent of the other
+        /// groups' names, and the same grants apply to them.
+        pub async fn list_kafka(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListKafkaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKafkaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/ListKafka",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "ListKafka"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist.
+        pub async fn describe_kafka(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeKafkaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeKafkaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/DescribeKafka",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.group.v1.GroupService", "DescribeKafka"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
         /// an event within the group's `ack_timeout`, it is given out again, and from then on
         /// alone in its response. NOT_FOUND if the group does not exist.
@@ -1198,6 +1438,23 @@ pub mod group_service_server {
             &self,
             request: tonic::Request<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status>;
+        /// Lists the groups of Kafka's clients with their lag. Their names are independent of the other
+        /// groups' names, and the same grants apply to them.
+        async fn list_kafka(
+            &self,
+            request: tonic::Request<super::ListKafkaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListKafkaResponse>,
+            tonic::Status,
+        >;
+        /// Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist.
+        async fn describe_kafka(
+            &self,
+            request: tonic::Request<super::DescribeKafkaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeKafkaResponse>,
+            tonic::Status,
+        >;
         /// Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
         /// an event within the group's `ack_timeout`, it is given out again, and from then on
         /// alone in its response. NOT_FOUND if the group does not exist.
@@ -1564,6 +1821,96 @@ pub mod group_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.group.v1.GroupService/ListKafka" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListKafkaSvc<T: GroupService>(pub Arc<T>);
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::ListKafkaRequest>
+                    for ListKafkaSvc<T> {
+                        type Response = super::ListKafkaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListKafkaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GroupService>::list_kafka(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListKafkaSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.group.v1.GroupService/DescribeKafka" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeKafkaSvc<T: GroupService>(pub Arc<T>);
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::DescribeKafkaRequest>
+                    for DescribeKafkaSvc<T> {
+                        type Response = super::DescribeKafkaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeKafkaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GroupService>::describe_kafka(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeKafkaSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1406,6 +1406,12 @@ pub mod forward_request {
         /// The space that deletions of keys may take until they are compacted, in bytes; 0 is no limit.
         #[prost(uint64, tag = "4")]
         pub deletion_bytes_max: u64,
+        /// The free space that events require, in bytes; 0 while much more is free.
+        #[prost(uint64, tag = "5")]
+        pub event_needed_bytes: u64,
+        /// With `event_needed_bytes`: the space that events may still take, in bytes.
+        #[prost(uint64, tag = "6")]
+        pub event_spare_bytes: u64,
     }
     impl ::prost::Name for Space {
         const NAME: &'static str = "Space";

@@ -88,4 +88,5 @@ reasons! {
     UnknownMember => NotFound, Reversible, 0;
     GroupNotEmpty => FailedPrecondition, Reversible, 0;
     Rebalancing => Aborted, Reversible, 0;
+    InvalidTimestamp => OutOfRange, Reversible, 0;
 }

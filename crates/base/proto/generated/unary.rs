@@ -318,6 +318,11 @@ impl Unary for crate::event::v1::ListStreamsRequest {
     const METHOD: Method = Method { service: "quorate.event.v1.EventService", name: "ListStreams", path: "/quorate.event.v1.EventService/ListStreams", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
+impl Unary for crate::event::v1::ListTopicsRequest {
+    type Response = crate::event::v1::ListTopicsResponse;
+    const METHOD: Method = Method { service: "quorate.event.v1.EventService", name: "ListTopics", path: "/quorate.event.v1.EventService/ListTopics", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
 impl Unary for crate::event::v1::DescribeStreamRequest {
     type Response = crate::event::v1::DescribeStreamResponse;
     const METHOD: Method = Method { service: "quorate.event.v1.EventService", name: "DescribeStream", path: "/quorate.event.v1.EventService/DescribeStream", effect: Effect::Read };
@@ -336,6 +341,16 @@ impl Unary for crate::event::v1::SetPrefixLimitsRequest {
 impl Unary for crate::event::v1::ListPrefixLimitsRequest {
     type Response = crate::event::v1::ListPrefixLimitsResponse;
     const METHOD: Method = Method { service: "quorate.event.v1.EventService", name: "ListPrefixLimits", path: "/quorate.event.v1.EventService/ListPrefixLimits", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::event::v1::SetTopicDefaultsRequest {
+    type Response = crate::event::v1::SetTopicDefaultsResponse;
+    const METHOD: Method = Method { service: "quorate.event.v1.EventService", name: "SetTopicDefaults", path: "/quorate.event.v1.EventService/SetTopicDefaults", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::event::v1::GetTopicDefaultsRequest {
+    type Response = crate::event::v1::GetTopicDefaultsResponse;
+    const METHOD: Method = Method { service: "quorate.event.v1.EventService", name: "GetTopicDefaults", path: "/quorate.event.v1.EventService/GetTopicDefaults", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
 impl Unary for crate::event::v1::TrimStreamRequest {
@@ -391,6 +406,16 @@ impl Unary for crate::group::v1::DeleteRequest {
 impl Unary for crate::group::v1::ListRequest {
     type Response = crate::group::v1::ListResponse;
     const METHOD: Method = Method { service: "quorate.group.v1.GroupService", name: "List", path: "/quorate.group.v1.GroupService/List", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::group::v1::ListKafkaRequest {
+    type Response = crate::group::v1::ListKafkaResponse;
+    const METHOD: Method = Method { service: "quorate.group.v1.GroupService", name: "ListKafka", path: "/quorate.group.v1.GroupService/ListKafka", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::group::v1::DescribeKafkaRequest {
+    type Response = crate::group::v1::DescribeKafkaResponse;
+    const METHOD: Method = Method { service: "quorate.group.v1.GroupService", name: "DescribeKafka", path: "/quorate.group.v1.GroupService/DescribeKafka", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
 impl Unary for crate::group::v1::FetchRequest {

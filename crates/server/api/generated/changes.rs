@@ -34,6 +34,7 @@ changes! {
     quorate_proto::event::v1::AppendRequest => Append,
     quorate_proto::event::v1::SetStreamLimitsRequest => SetStreamLimits,
     quorate_proto::event::v1::SetPrefixLimitsRequest => SetPrefixLimits,
+    quorate_proto::event::v1::SetTopicDefaultsRequest => SetTopicDefaults,
     quorate_proto::event::v1::TrimStreamRequest => TrimStream,
     quorate_proto::event::v1::DeleteStreamRequest => DeleteStream,
     quorate_proto::event::v1::RedactEventRequest => RedactEvent,

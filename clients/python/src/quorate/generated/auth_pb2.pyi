@@ -368,13 +368,17 @@ class Quotas(google.protobuf.message.Message):
     SESSIONS_FIELD_NUMBER: builtins.int
     WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
     bytes: builtins.int
-    """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 GiB."""
+    """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB,
+    or 1 GiB at feature level 1.
+    """
     keys: builtins.int
     """The number of its keys. Default: 100,000."""
     sessions: builtins.int
     """The number of sessions of its users. Default: 1,000."""
     writes_per_second: builtins.int
-    """The puts, events and other writes that each node accepts per second. Default: 2,000."""
+    """The puts, events and other writes that each node accepts per second. Default: 100,000, or
+    2,000 at feature level 1.
+    """
     def __init__(
         self,
         *,
@@ -438,10 +442,15 @@ class Namespace(google.protobuf.message.Message):
     QUOTAS_FIELD_NUMBER: builtins.int
     USAGE_FIELD_NUMBER: builtins.int
     COUNTING_FIELD_NUMBER: builtins.int
+    REJECTS_EVENTS_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name, without the slash: 1 to 63 lower-case letters, digits and `-`."""
     counting: builtins.bool
     """Whether data from before its creation or an upgrade is still being counted, so that `usage` is too low."""
+    rejects_events: builtins.bool
+    """Whether it rejects appends of events, because the rest of its quota of bytes is reserved for locks, keys
+    and other coordination. Only lists set this.
+    """
     @property
     def quotas(self) -> global___Quotas:
         """Its quotas."""
@@ -457,9 +466,10 @@ class Namespace(google.protobuf.message.Message):
         quotas: global___Quotas | None = ...,
         usage: global___Usage | None = ...,
         counting: builtins.bool = ...,
+        rejects_events: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["quotas", b"quotas", "usage", b"usage"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["counting", b"counting", "name", b"name", "quotas", b"quotas", "usage", b"usage"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["counting", b"counting", "name", b"name", "quotas", b"quotas", "rejects_events", b"rejects_events", "usage", b"usage"]) -> None: ...
 
 global___Namespace = Namespace
 

@@ -68,6 +68,8 @@ class _AlarmEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumType
     """The node is the leader, and log time is more than 5 s ahead of the clocks of a quorum: it runs
     at half speed until the clocks have caught up, or until RepairTime.
     """
+    ALARM_NO_SPACE_FOR_EVENTS: _Alarm.ValueType  # 3
+    """The rest of the node's disk is reserved for locks, sessions and keys: appends of events are rejected."""
     ALARM_STATE_DIFFERS: _Alarm.ValueType  # 100
     """A scrub found that the node's state differs from that of other members.
     A leader with this alarm hands over.
@@ -102,6 +104,8 @@ ALARM_LOG_TIME_AHEAD: Alarm.ValueType  # 2
 """The node is the leader, and log time is more than 5 s ahead of the clocks of a quorum: it runs
 at half speed until the clocks have caught up, or until RepairTime.
 """
+ALARM_NO_SPACE_FOR_EVENTS: Alarm.ValueType  # 3
+"""The rest of the node's disk is reserved for locks, sessions and keys: appends of events are rejected."""
 ALARM_STATE_DIFFERS: Alarm.ValueType  # 100
 """A scrub found that the node's state differs from that of other members.
 A leader with this alarm hands over.
@@ -206,6 +210,7 @@ class NodeStatus(google.protobuf.message.Message):
     LEADER_UNREACHABLE_FIELD_NUMBER: builtins.int
     FAILING_LINKS_FIELD_NUMBER: builtins.int
     REPAIR_FIELD_NUMBER: builtins.int
+    LISTENERS_FIELD_NUMBER: builtins.int
     node_id: builtins.int
     """The node's id."""
     client_address: builtins.str
@@ -292,6 +297,10 @@ class NodeStatus(google.protobuf.message.Message):
     def failing_links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailingLink]:
         """The peers that it has failed to resolve or dial for a second or more."""
 
+    @property
+    def listeners(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Listener]:
+        """Its listeners besides those for clients and peers."""
+
     def __init__(
         self,
         *,
@@ -329,11 +338,34 @@ class NodeStatus(google.protobuf.message.Message):
         leader_unreachable: builtins.bool = ...,
         failing_links: collections.abc.Iterable[global___FailingLink] | None = ...,
         repair: builtins.str = ...,
+        listeners: collections.abc.Iterable[global___Listener] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["clock", b"clock", "clock_jump", b"clock_jump"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "catch_up_needs_bytes", b"catch_up_needs_bytes", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "catch_up_needs_bytes", b"catch_up_needs_bytes", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
 
 global___NodeStatus = NodeStatus
+
+@typing.final
+class Listener(google.protobuf.message.Message):
+    """A listener of a node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    ADDRESS_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name: `admin`, `etcd`, `kafka`, `xds`, `flagd`, `http` or `dns`."""
+    address: builtins.str
+    """The address at which clients reach it, `host:port`."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        address: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["address", b"address", "name", b"name"]) -> None: ...
+
+global___Listener = Listener
 
 @typing.final
 class FailingLink(google.protobuf.message.Message):
@@ -390,6 +422,7 @@ class StatusResponse(google.protobuf.message.Message):
     LEADER_ID_FIELD_NUMBER: builtins.int
     TERM_FIELD_NUMBER: builtins.int
     NODES_FIELD_NUMBER: builtins.int
+    NAMESPACES_REJECTING_EVENTS_FIELD_NUMBER: builtins.int
     cluster_id: builtins.str
     """The cluster's id; empty before the cluster is created."""
     node_id: builtins.int
@@ -398,6 +431,8 @@ class StatusResponse(google.protobuf.message.Message):
     """The leader known to the answering node; 0 is none."""
     term: builtins.int
     """The answering node's Raft term."""
+    namespaces_rejecting_events: builtins.int
+    """How many namespaces reject appends of events, because the rest of their quota is reserved."""
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeStatus]:
         """The nodes, ordered by id."""
@@ -410,8 +445,9 @@ class StatusResponse(google.protobuf.message.Message):
         leader_id: builtins.int = ...,
         term: builtins.int = ...,
         nodes: collections.abc.Iterable[global___NodeStatus] | None = ...,
+        namespaces_rejecting_events: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "leader_id", b"leader_id", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "leader_id", b"leader_id", "namespaces_rejecting_events", b"namespaces_rejecting_events", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]) -> None: ...
 
 global___StatusResponse = StatusResponse
 

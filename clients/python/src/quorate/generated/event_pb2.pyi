@@ -859,7 +859,8 @@ class StreamLimits(google.protobuf.message.Message):
     compact: builtins.bool
     """Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
     key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
-    last event, stay. It excludes `max_count` and `max_bytes`. In SetStreamLimits, unset keeps it.
+    last event, stay. It excludes `max_count`, and below feature level 2 also `max_bytes`. In
+    SetStreamLimits, unset keeps it.
     """
     @property
     def max_age(self) -> google.protobuf.duration_pb2.Duration:
@@ -1173,6 +1174,132 @@ class ListPrefixLimitsResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["rules", b"rules"]) -> None: ...
 
 global___ListPrefixLimitsResponse = ListPrefixLimitsResponse
+
+@typing.final
+class SetTopicDefaultsRequest(google.protobuf.message.Message):
+    """Changes the cluster's settings for topics."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    @typing.final
+    class SettingsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
+    SETTINGS_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    request_id: builtins.str
+    """Makes retries safe; as in AppendRequest."""
+    @property
+    def settings(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """The settings to change, by the names that Kafka's brokers use, such as `num.partitions`; at least
+        one. An empty value restores the default.
+        """
+
+    def __init__(
+        self,
+        *,
+        settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "settings", b"settings"]) -> None: ...
+
+global___SetTopicDefaultsRequest = SetTopicDefaultsRequest
+
+@typing.final
+class SetTopicDefaultsResponse(google.protobuf.message.Message):
+    """The response to a SetTopicDefaultsRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SETTINGS_FIELD_NUMBER: builtins.int
+    @property
+    def settings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicDefault]:
+        """All settings afterwards, ordered by name."""
+
+    def __init__(
+        self,
+        *,
+        settings: collections.abc.Iterable[global___TopicDefault] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+
+global___SetTopicDefaultsResponse = SetTopicDefaultsResponse
+
+@typing.final
+class GetTopicDefaultsRequest(google.protobuf.message.Message):
+    """Requests the cluster's settings for topics."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STALE_FIELD_NUMBER: builtins.int
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    def __init__(
+        self,
+        *,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+
+global___GetTopicDefaultsRequest = GetTopicDefaultsRequest
+
+@typing.final
+class GetTopicDefaultsResponse(google.protobuf.message.Message):
+    """The response to a GetTopicDefaultsRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SETTINGS_FIELD_NUMBER: builtins.int
+    @property
+    def settings(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicDefault]:
+        """All settings, ordered by name."""
+
+    def __init__(
+        self,
+        *,
+        settings: collections.abc.Iterable[global___TopicDefault] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["settings", b"settings"]) -> None: ...
+
+global___GetTopicDefaultsResponse = GetTopicDefaultsResponse
+
+@typing.final
+class TopicDefault(google.protobuf.message.Message):
+    """A setting of the cluster for topics."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    VALUE_FIELD_NUMBER: builtins.int
+    IS_SET_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The name that Kafka's brokers use."""
+    value: builtins.str
+    """Its value."""
+    is_set: builtins.bool
+    """Whether an administrator has set it."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        value: builtins.str = ...,
+        is_set: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["is_set", b"is_set", "name", b"name", "value", b"value"]) -> None: ...
+
+global___TopicDefault = TopicDefault
 
 @typing.final
 class TrimStreamRequest(google.protobuf.message.Message):
@@ -1502,3 +1629,91 @@ class Remainder(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["detail", b"detail", "kind", b"kind", "name", b"name"]) -> None: ...
 
 global___Remainder = Remainder
+
+@typing.final
+class ListTopicsRequest(google.protobuf.message.Message):
+    """Requests a list of Kafka's topics."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """Lists only topics whose names start with this prefix; empty lists all."""
+    page_size: builtins.int
+    """The maximum number of topics to return; default and maximum 1,000. A page of large topics has fewer."""
+    page_token: builtins.str
+    """`next_page_token` of the previous page; empty starts at the beginning."""
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+
+global___ListTopicsRequest = ListTopicsRequest
+
+@typing.final
+class ListTopicsResponse(google.protobuf.message.Message):
+    """The response to a ListTopicsRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """The token for the next page; empty on the last page."""
+    @property
+    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicSummary]:
+        """The topics of which the caller may read a partition, ordered by name. A page may be empty."""
+
+    def __init__(
+        self,
+        *,
+        topics: collections.abc.Iterable[global___TopicSummary] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "topics", b"topics"]) -> None: ...
+
+global___ListTopicsResponse = ListTopicsResponse
+
+@typing.final
+class TopicSummary(google.protobuf.message.Message):
+    """A topic of Kafka's clients."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    PARTITION_COUNT_FIELD_NUMBER: builtins.int
+    FIRST_STREAM_FIELD_NUMBER: builtins.int
+    LAST_STREAM_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name, with its namespace."""
+    partition_count: builtins.int
+    """The number of its partitions."""
+    first_stream: builtins.str
+    """The stream of its first partition."""
+    last_stream: builtins.str
+    """The stream of its last partition."""
+    bytes: builtins.int
+    """The sum of `Stream.bytes` of the partitions that the caller may read."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        partition_count: builtins.int = ...,
+        first_stream: builtins.str = ...,
+        last_stream: builtins.str = ...,
+        bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "first_stream", b"first_stream", "last_stream", b"last_stream", "name", b"name", "partition_count", b"partition_count"]) -> None: ...
+
+global___TopicSummary = TopicSummary

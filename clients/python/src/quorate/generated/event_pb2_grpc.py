@@ -55,6 +55,11 @@ class EventServiceStub(object):
                 request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.ListStreamsRequest.SerializeToString,
                 response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.ListStreamsResponse.FromString,
                 _registered_method=True)
+        self.ListTopics = channel.unary_unary(
+                '/quorate.event.v1.EventService/ListTopics',
+                request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.ListTopicsRequest.SerializeToString,
+                response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.ListTopicsResponse.FromString,
+                _registered_method=True)
         self.DescribeStream = channel.unary_unary(
                 '/quorate.event.v1.EventService/DescribeStream',
                 request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.DescribeStreamRequest.SerializeToString,
@@ -74,6 +79,16 @@ class EventServiceStub(object):
                 '/quorate.event.v1.EventService/ListPrefixLimits',
                 request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.ListPrefixLimitsRequest.SerializeToString,
                 response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.ListPrefixLimitsResponse.FromString,
+                _registered_method=True)
+        self.SetTopicDefaults = channel.unary_unary(
+                '/quorate.event.v1.EventService/SetTopicDefaults',
+                request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.SetTopicDefaultsRequest.SerializeToString,
+                response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.SetTopicDefaultsResponse.FromString,
+                _registered_method=True)
+        self.GetTopicDefaults = channel.unary_unary(
+                '/quorate.event.v1.EventService/GetTopicDefaults',
+                request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.GetTopicDefaultsRequest.SerializeToString,
+                response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.GetTopicDefaultsResponse.FromString,
                 _registered_method=True)
         self.TrimStream = channel.unary_unary(
                 '/quorate.event.v1.EventService/TrimStream',
@@ -146,6 +161,13 @@ class EventServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListTopics(self, request, context):
+        """Lists the topics that Kafka's clients have created, also those without records.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DescribeStream(self, request, context):
         """Describes one stream, even if it was deleted. NOT_FOUND if it never existed.
         """
@@ -172,6 +194,20 @@ class EventServiceServicer(object):
 
     def ListPrefixLimits(self, request, context):
         """Lists the rules for prefixes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetTopicDefaults(self, request, context):
+        """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetTopicDefaults(self, request, context):
+        """Returns those settings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -243,6 +279,11 @@ def add_EventServiceServicer_to_server(servicer, server):
                     request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.ListStreamsRequest.FromString,
                     response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.ListStreamsResponse.SerializeToString,
             ),
+            'ListTopics': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTopics,
+                    request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.ListTopicsRequest.FromString,
+                    response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.ListTopicsResponse.SerializeToString,
+            ),
             'DescribeStream': grpc.unary_unary_rpc_method_handler(
                     servicer.DescribeStream,
                     request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.DescribeStreamRequest.FromString,
@@ -262,6 +303,16 @@ def add_EventServiceServicer_to_server(servicer, server):
                     servicer.ListPrefixLimits,
                     request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.ListPrefixLimitsRequest.FromString,
                     response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.ListPrefixLimitsResponse.SerializeToString,
+            ),
+            'SetTopicDefaults': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTopicDefaults,
+                    request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.SetTopicDefaultsRequest.FromString,
+                    response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.SetTopicDefaultsResponse.SerializeToString,
+            ),
+            'GetTopicDefaults': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTopicDefaults,
+                    request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.GetTopicDefaultsRequest.FromString,
+                    response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.GetTopicDefaultsResponse.SerializeToString,
             ),
             'TrimStream': grpc.unary_unary_rpc_method_handler(
                     servicer.TrimStream,
@@ -409,6 +460,33 @@ class EventService(object):
             _registered_method=True)
 
     @staticmethod
+    def ListTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.event.v1.EventService/ListTopics',
+            quorate_dot_event_dot_v1_dot_event__pb2.ListTopicsRequest.SerializeToString,
+            quorate_dot_event_dot_v1_dot_event__pb2.ListTopicsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def DescribeStream(request,
             target,
             options=(),
@@ -506,6 +584,60 @@ class EventService(object):
             '/quorate.event.v1.EventService/ListPrefixLimits',
             quorate_dot_event_dot_v1_dot_event__pb2.ListPrefixLimitsRequest.SerializeToString,
             quorate_dot_event_dot_v1_dot_event__pb2.ListPrefixLimitsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetTopicDefaults(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.event.v1.EventService/SetTopicDefaults',
+            quorate_dot_event_dot_v1_dot_event__pb2.SetTopicDefaultsRequest.SerializeToString,
+            quorate_dot_event_dot_v1_dot_event__pb2.SetTopicDefaultsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetTopicDefaults(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.event.v1.EventService/GetTopicDefaults',
+            quorate_dot_event_dot_v1_dot_event__pb2.GetTopicDefaultsRequest.SerializeToString,
+            quorate_dot_event_dot_v1_dot_event__pb2.GetTopicDefaultsResponse.FromString,
             options,
             channel_credentials,
             insecure,

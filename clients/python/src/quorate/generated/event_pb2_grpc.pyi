@@ -62,6 +62,12 @@ class EventServiceStub:
     ]
     """Lists the streams that exist or have limits of their own."""
 
+    ListTopics: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.ListTopicsRequest,
+        quorate.generated.event_pb2.ListTopicsResponse,
+    ]
+    """Lists the topics that Kafka's clients have created, also those without records."""
+
     DescribeStream: grpc.UnaryUnaryMultiCallable[
         quorate.generated.event_pb2.DescribeStreamRequest,
         quorate.generated.event_pb2.DescribeStreamResponse,
@@ -90,6 +96,18 @@ class EventServiceStub:
         quorate.generated.event_pb2.ListPrefixLimitsResponse,
     ]
     """Lists the rules for prefixes."""
+
+    SetTopicDefaults: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.SetTopicDefaultsRequest,
+        quorate.generated.event_pb2.SetTopicDefaultsResponse,
+    ]
+    """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may."""
+
+    GetTopicDefaults: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.GetTopicDefaultsRequest,
+        quorate.generated.event_pb2.GetTopicDefaultsResponse,
+    ]
+    """Returns those settings."""
 
     TrimStream: grpc.UnaryUnaryMultiCallable[
         quorate.generated.event_pb2.TrimStreamRequest,
@@ -176,6 +194,12 @@ class EventServiceAsyncStub:
     ]
     """Lists the streams that exist or have limits of their own."""
 
+    ListTopics: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.ListTopicsRequest,
+        quorate.generated.event_pb2.ListTopicsResponse,
+    ]
+    """Lists the topics that Kafka's clients have created, also those without records."""
+
     DescribeStream: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.event_pb2.DescribeStreamRequest,
         quorate.generated.event_pb2.DescribeStreamResponse,
@@ -204,6 +228,18 @@ class EventServiceAsyncStub:
         quorate.generated.event_pb2.ListPrefixLimitsResponse,
     ]
     """Lists the rules for prefixes."""
+
+    SetTopicDefaults: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.SetTopicDefaultsRequest,
+        quorate.generated.event_pb2.SetTopicDefaultsResponse,
+    ]
+    """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may."""
+
+    GetTopicDefaults: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.GetTopicDefaultsRequest,
+        quorate.generated.event_pb2.GetTopicDefaultsResponse,
+    ]
+    """Returns those settings."""
 
     TrimStream: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.event_pb2.TrimStreamRequest,
@@ -299,6 +335,14 @@ class EventServiceServicer(metaclass=abc.ABCMeta):
         """Lists the streams that exist or have limits of their own."""
 
     @abc.abstractmethod
+    def ListTopics(
+        self,
+        request: quorate.generated.event_pb2.ListTopicsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.event_pb2.ListTopicsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.ListTopicsResponse]]:
+        """Lists the topics that Kafka's clients have created, also those without records."""
+
+    @abc.abstractmethod
     def DescribeStream(
         self,
         request: quorate.generated.event_pb2.DescribeStreamRequest,
@@ -334,6 +378,22 @@ class EventServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.event_pb2.ListPrefixLimitsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.ListPrefixLimitsResponse]]:
         """Lists the rules for prefixes."""
+
+    @abc.abstractmethod
+    def SetTopicDefaults(
+        self,
+        request: quorate.generated.event_pb2.SetTopicDefaultsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.event_pb2.SetTopicDefaultsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.SetTopicDefaultsResponse]]:
+        """Changes the cluster's settings for the topics of Kafka's protocol. Only an administrator may."""
+
+    @abc.abstractmethod
+    def GetTopicDefaults(
+        self,
+        request: quorate.generated.event_pb2.GetTopicDefaultsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.event_pb2.GetTopicDefaultsResponse, collections.abc.Awaitable[quorate.generated.event_pb2.GetTopicDefaultsResponse]]:
+        """Returns those settings."""
 
     @abc.abstractmethod
     def TrimStream(

@@ -945,3 +945,237 @@ class SettleParkedResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["parked_count", b"parked_count", "settled_count", b"settled_count"]) -> None: ...
 
 global___SettleParkedResponse = SettleParkedResponse
+
+@typing.final
+class ListKafkaRequest(google.protobuf.message.Message):
+    """Requests a list of the groups of Kafka's clients."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """Lists only groups whose names start with this prefix; empty lists all."""
+    page_size: builtins.int
+    """The maximum number of groups to return; default and maximum 1,000. A page of large groups has fewer."""
+    page_token: builtins.str
+    """`next_page_token` of the previous page; empty starts at the beginning."""
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+
+global___ListKafkaRequest = ListKafkaRequest
+
+@typing.final
+class ListKafkaResponse(google.protobuf.message.Message):
+    """The response to a ListKafkaRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUPS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """The token for the next page; empty on the last page."""
+    @property
+    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaGroup]:
+        """The groups, ordered by name."""
+
+    def __init__(
+        self,
+        *,
+        groups: collections.abc.Iterable[global___KafkaGroup] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["groups", b"groups", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___ListKafkaResponse = ListKafkaResponse
+
+@typing.final
+class KafkaGroup(google.protobuf.message.Message):
+    """A group of Kafka's clients, as of its last generation."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    PROTOCOL_TYPE_FIELD_NUMBER: builtins.int
+    GENERATION_FIELD_NUMBER: builtins.int
+    MEMBER_COUNT_FIELD_NUMBER: builtins.int
+    REBALANCING_FIELD_NUMBER: builtins.int
+    TOPICS_FIELD_NUMBER: builtins.int
+    LAG_FIELD_NUMBER: builtins.int
+    TRUNCATED_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name, with its namespace."""
+    protocol_type: builtins.str
+    """The kind of its members, such as `consumer` or `connect`; empty if it never had any."""
+    generation: builtins.int
+    """Its generation."""
+    member_count: builtins.int
+    """The number of its members."""
+    rebalancing: builtins.bool
+    """Whether its members wait for their assignments."""
+    lag: builtins.int
+    """The sum of its partitions' lags."""
+    truncated: builtins.bool
+    """Whether it has more than 10,000 partitions. The others are omitted, also in its lag."""
+    @property
+    def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The topics of its partitions, ordered by name; at most the first 10."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        protocol_type: builtins.str = ...,
+        generation: builtins.int = ...,
+        member_count: builtins.int = ...,
+        rebalancing: builtins.bool = ...,
+        topics: collections.abc.Iterable[builtins.str] | None = ...,
+        lag: builtins.int = ...,
+        truncated: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["generation", b"generation", "lag", b"lag", "member_count", b"member_count", "name", b"name", "protocol_type", b"protocol_type", "rebalancing", b"rebalancing", "topics", b"topics", "truncated", b"truncated"]) -> None: ...
+
+global___KafkaGroup = KafkaGroup
+
+@typing.final
+class DescribeKafkaRequest(google.protobuf.message.Message):
+    """Requests the description of a group of Kafka's clients."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    group: builtins.str
+    """Its name, with its namespace."""
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    def __init__(
+        self,
+        *,
+        group: builtins.str = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "stale", b"stale"]) -> None: ...
+
+global___DescribeKafkaRequest = DescribeKafkaRequest
+
+@typing.final
+class DescribeKafkaResponse(google.protobuf.message.Message):
+    """The response to a DescribeKafkaRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: builtins.int
+    MEMBERS_FIELD_NUMBER: builtins.int
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    @property
+    def group(self) -> global___KafkaGroup:
+        """The group."""
+
+    @property
+    def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaMember]:
+        """Its members, ordered by id."""
+
+    @property
+    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KafkaPartition]:
+        """The partitions that have a committed offset or a member, and that the caller may read; ordered by
+        topic and partition.
+        """
+
+    def __init__(
+        self,
+        *,
+        group: global___KafkaGroup | None = ...,
+        members: collections.abc.Iterable[global___KafkaMember] | None = ...,
+        partitions: collections.abc.Iterable[global___KafkaPartition] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "members", b"members", "partitions", b"partitions"]) -> None: ...
+
+global___DescribeKafkaResponse = DescribeKafkaResponse
+
+@typing.final
+class KafkaMember(google.protobuf.message.Message):
+    """A member of a group of Kafka's clients."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: builtins.int
+    INSTANCE_ID_FIELD_NUMBER: builtins.int
+    CLIENT_ID_FIELD_NUMBER: builtins.int
+    CLIENT_HOST_FIELD_NUMBER: builtins.int
+    member_id: builtins.str
+    """The id that the coordinator gave it."""
+    instance_id: builtins.str
+    """Its `group.instance.id`; empty unless it is a static member."""
+    client_id: builtins.str
+    """Its `client.id`."""
+    client_host: builtins.str
+    """The address of its client."""
+    def __init__(
+        self,
+        *,
+        member_id: builtins.str = ...,
+        instance_id: builtins.str = ...,
+        client_id: builtins.str = ...,
+        client_host: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["client_host", b"client_host", "client_id", b"client_id", "instance_id", b"instance_id", "member_id", b"member_id"]) -> None: ...
+
+global___KafkaMember = KafkaMember
+
+@typing.final
+class KafkaPartition(google.protobuf.message.Message):
+    """The progress of a group of Kafka's clients in a partition."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    COMMITTED_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    LAG_FIELD_NUMBER: builtins.int
+    MEMBER_INDEX_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    """The topic, with its namespace."""
+    partition: builtins.int
+    """The partition."""
+    committed_offset: builtins.int
+    """The next offset that the group reads; unset if it has committed none."""
+    end_offset: builtins.int
+    """The offset of the next record."""
+    lag: builtins.int
+    """The number of offsets from the committed one, or the first retained one if that is later, to the
+    end. 0 without a committed offset.
+    """
+    member_index: builtins.int
+    """The position in `members` of the member to which it is assigned; unset if there is none."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        partition: builtins.int = ...,
+        committed_offset: builtins.int | None = ...,
+        end_offset: builtins.int = ...,
+        lag: builtins.int = ...,
+        member_index: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_committed_offset", b"_committed_offset", "_member_index", b"_member_index", "committed_offset", b"committed_offset", "member_index", b"member_index"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_committed_offset", b"_committed_offset", "_member_index", b"_member_index", "committed_offset", b"committed_offset", "end_offset", b"end_offset", "lag", b"lag", "member_index", b"member_index", "partition", b"partition", "topic", b"topic"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_committed_offset", b"_committed_offset"]) -> typing.Literal["committed_offset"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_member_index", b"_member_index"]) -> typing.Literal["member_index"] | None: ...
+
+global___KafkaPartition = KafkaPartition

@@ -68,6 +68,16 @@ class GroupServiceStub(object):
                 request_serializer=quorate_dot_group_dot_v1_dot_group__pb2.ListRequest.SerializeToString,
                 response_deserializer=quorate_dot_group_dot_v1_dot_group__pb2.ListResponse.FromString,
                 _registered_method=True)
+        self.ListKafka = channel.unary_unary(
+                '/quorate.group.v1.GroupService/ListKafka',
+                request_serializer=quorate_dot_group_dot_v1_dot_group__pb2.ListKafkaRequest.SerializeToString,
+                response_deserializer=quorate_dot_group_dot_v1_dot_group__pb2.ListKafkaResponse.FromString,
+                _registered_method=True)
+        self.DescribeKafka = channel.unary_unary(
+                '/quorate.group.v1.GroupService/DescribeKafka',
+                request_serializer=quorate_dot_group_dot_v1_dot_group__pb2.DescribeKafkaRequest.SerializeToString,
+                response_deserializer=quorate_dot_group_dot_v1_dot_group__pb2.DescribeKafkaResponse.FromString,
+                _registered_method=True)
         self.Fetch = channel.unary_unary(
                 '/quorate.group.v1.GroupService/Fetch',
                 request_serializer=quorate_dot_group_dot_v1_dot_group__pb2.FetchRequest.SerializeToString,
@@ -152,6 +162,21 @@ class GroupServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListKafka(self, request, context):
+        """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
+        groups' names, and the same grants apply to them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeKafka(self, request, context):
+        """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Fetch(self, request, context):
         """Gives events to a consumer, and waits for one if there is none. If the consumer does not settle
         an event within the group's `ack_timeout`, it is given out again, and from then on
@@ -222,6 +247,16 @@ def add_GroupServiceServicer_to_server(servicer, server):
                     servicer.List,
                     request_deserializer=quorate_dot_group_dot_v1_dot_group__pb2.ListRequest.FromString,
                     response_serializer=quorate_dot_group_dot_v1_dot_group__pb2.ListResponse.SerializeToString,
+            ),
+            'ListKafka': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListKafka,
+                    request_deserializer=quorate_dot_group_dot_v1_dot_group__pb2.ListKafkaRequest.FromString,
+                    response_serializer=quorate_dot_group_dot_v1_dot_group__pb2.ListKafkaResponse.SerializeToString,
+            ),
+            'DescribeKafka': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeKafka,
+                    request_deserializer=quorate_dot_group_dot_v1_dot_group__pb2.DescribeKafkaRequest.FromString,
+                    response_serializer=quorate_dot_group_dot_v1_dot_group__pb2.DescribeKafkaResponse.SerializeToString,
             ),
             'Fetch': grpc.unary_unary_rpc_method_handler(
                     servicer.Fetch,
@@ -415,6 +450,60 @@ class GroupService(object):
             '/quorate.group.v1.GroupService/List',
             quorate_dot_group_dot_v1_dot_group__pb2.ListRequest.SerializeToString,
             quorate_dot_group_dot_v1_dot_group__pb2.ListResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListKafka(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.group.v1.GroupService/ListKafka',
+            quorate_dot_group_dot_v1_dot_group__pb2.ListKafkaRequest.SerializeToString,
+            quorate_dot_group_dot_v1_dot_group__pb2.ListKafkaResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeKafka(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.group.v1.GroupService/DescribeKafka',
+            quorate_dot_group_dot_v1_dot_group__pb2.DescribeKafkaRequest.SerializeToString,
+            quorate_dot_group_dot_v1_dot_group__pb2.DescribeKafkaResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -75,6 +75,20 @@ class GroupServiceStub:
     ]
     """Lists the groups with their progress."""
 
+    ListKafka: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.group_pb2.ListKafkaRequest,
+        quorate.generated.group_pb2.ListKafkaResponse,
+    ]
+    """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
+    groups' names, and the same grants apply to them.
+    """
+
+    DescribeKafka: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.group_pb2.DescribeKafkaRequest,
+        quorate.generated.group_pb2.DescribeKafkaResponse,
+    ]
+    """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist."""
+
     Fetch: grpc.UnaryUnaryMultiCallable[
         quorate.generated.group_pb2.FetchRequest,
         quorate.generated.group_pb2.FetchResponse,
@@ -164,6 +178,20 @@ class GroupServiceAsyncStub:
         quorate.generated.group_pb2.ListResponse,
     ]
     """Lists the groups with their progress."""
+
+    ListKafka: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.group_pb2.ListKafkaRequest,
+        quorate.generated.group_pb2.ListKafkaResponse,
+    ]
+    """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
+    groups' names, and the same grants apply to them.
+    """
+
+    DescribeKafka: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.group_pb2.DescribeKafkaRequest,
+        quorate.generated.group_pb2.DescribeKafkaResponse,
+    ]
+    """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist."""
 
     Fetch: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.group_pb2.FetchRequest,
@@ -266,6 +294,24 @@ class GroupServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.group_pb2.ListResponse, collections.abc.Awaitable[quorate.generated.group_pb2.ListResponse]]:
         """Lists the groups with their progress."""
+
+    @abc.abstractmethod
+    def ListKafka(
+        self,
+        request: quorate.generated.group_pb2.ListKafkaRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.group_pb2.ListKafkaResponse, collections.abc.Awaitable[quorate.generated.group_pb2.ListKafkaResponse]]:
+        """Lists the groups of Kafka's clients with their lag. Their names are independent of the other
+        groups' names, and the same grants apply to them.
+        """
+
+    @abc.abstractmethod
+    def DescribeKafka(
+        self,
+        request: quorate.generated.group_pb2.DescribeKafkaRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.group_pb2.DescribeKafkaResponse, collections.abc.Awaitable[quorate.generated.group_pb2.DescribeKafkaResponse]]:
+        """Describes a group of Kafka's clients: its members and offsets. NOT_FOUND if it does not exist."""
 
     @abc.abstractmethod
     def Fetch(

@@ -17,8 +17,8 @@ DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
 
 @typing.final
 class Topic(google.protobuf.message.Message):
-    """A topic. Its partition P is the stream `NAME:P`, or `NAME` if there is only one. A stream with a
-    legal name is a topic of one partition even if none was created.
+    """A topic. Its partition P is the stream `NAME:P`, but partition 0 is `NAME` if the topic began with
+    only that one. A stream with a legal name is a topic of one partition even if none was created.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -42,8 +42,14 @@ class Topic(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     BASES_FIELD_NUMBER: builtins.int
     CONFIGS_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    GROWN_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name: an optional `NAMESPACE/`, then 1 to 249 of `A-Za-z0-9._-`."""
+    id: builtins.bytes
+    """Its id, 16 bytes. Empty if it was stored at feature level 1; its name then determines the id."""
+    grown: builtins.bool
+    """Whether it began with one partition and has several now, so that partition 0 is the stream `NAME`."""
     @property
     def bases(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
         """For each partition, the last version that its stream had before the topic. The offset of an event
@@ -52,7 +58,7 @@ class Topic(google.protobuf.message.Message):
 
     @property
     def configs(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
-        """The settings that were accepted but are not limits of its streams."""
+        """The settings that were given for it. The limits of its streams override those that they express."""
 
     def __init__(
         self,
@@ -60,10 +66,38 @@ class Topic(google.protobuf.message.Message):
         name: builtins.str = ...,
         bases: collections.abc.Iterable[builtins.int] | None = ...,
         configs: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        id: builtins.bytes = ...,
+        grown: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bases", b"bases", "configs", b"configs", "name", b"name"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bases", b"bases", "configs", b"configs", "grown", b"grown", "id", b"id", "name", b"name"]) -> None: ...
 
 global___Topic = Topic
+
+@typing.final
+class CreatePartitionsRequest(google.protobuf.message.Message):
+    """Adds partitions to a topic. They get the limits of its first partition."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name."""
+    partitions: builtins.int
+    """The number of partitions that it is to have; more than now, and at most 1,024."""
+    request_id: builtins.str
+    """Makes retries safe."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        partitions: builtins.int = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
+
+global___CreatePartitionsRequest = CreatePartitionsRequest
 
 @typing.final
 class CreateTopicRequest(google.protobuf.message.Message):
@@ -92,12 +126,17 @@ class CreateTopicRequest(google.protobuf.message.Message):
     LIMITS_FIELD_NUMBER: builtins.int
     CONFIGS_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    AS_WRITER_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name."""
     partitions: builtins.int
-    """The number of partitions; 1 to 256."""
+    """The number of partitions; 1 to 1,024, or to 256 at feature level 1."""
     request_id: builtins.str
     """Makes retries safe."""
+    as_writer: builtins.bool
+    """If set, `limits` need only the right to write. They are then refused if they would replace limits of
+    a stream, or keep more than the rule for its prefix.
+    """
     @property
     def limits(self) -> quorate.generated.event_pb2.StreamLimits:
         """The limits of each partition; unset leaves them as they are."""
@@ -114,9 +153,10 @@ class CreateTopicRequest(google.protobuf.message.Message):
         limits: quorate.generated.event_pb2.StreamLimits | None = ...,
         configs: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
         request_id: builtins.str = ...,
+        as_writer: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["limits", b"limits"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["configs", b"configs", "limits", b"limits", "name", b"name", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["as_writer", b"as_writer", "configs", b"configs", "limits", b"limits", "name", b"name", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
 
 global___CreateTopicRequest = CreateTopicRequest
 
@@ -179,17 +219,21 @@ class DeleteTopicRequest(google.protobuf.message.Message):
 
     NAME_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name."""
     request_id: builtins.str
     """Makes retries safe."""
+    id: builtins.bytes
+    """If not empty, the 16 bytes of the id that the topic must have."""
     def __init__(
         self,
         *,
         name: builtins.str = ...,
         request_id: builtins.str = ...,
+        id: builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "name", b"name", "request_id", b"request_id"]) -> None: ...
 
 global___DeleteTopicRequest = DeleteTopicRequest
 
@@ -259,10 +303,18 @@ class ProduceRequest(google.protobuf.message.Message):
     PARTITION_FIELD_NUMBER: builtins.int
     EVENTS_FIELD_NUMBER: builtins.int
     SEQUENCE_FIELD_NUMBER: builtins.int
+    CODEC_FIELD_NUMBER: builtins.int
+    SENT_BYTES_FIELD_NUMBER: builtins.int
     topic: builtins.str
     """The topic's name."""
     partition: builtins.int
     """The partition, from 0."""
+    codec: builtins.int
+    """Kafka's number for the codec that the producer compressed the batch with: 1 to 4, or 0 for none."""
+    sent_bytes: builtins.int
+    """The size of the batch as the producer sent it, in bytes. With 0, the topic's limits of size and
+    timestamps are not checked.
+    """
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.event_pb2.Event]:
         """The records, without ids and streams; an empty type stands for `Record`."""
@@ -278,9 +330,11 @@ class ProduceRequest(google.protobuf.message.Message):
         partition: builtins.int = ...,
         events: collections.abc.Iterable[quorate.generated.event_pb2.Event] | None = ...,
         sequence: global___ProducerSequence | None = ...,
+        codec: builtins.int = ...,
+        sent_bytes: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["sequence", b"sequence"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events", "partition", b"partition", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["codec", b"codec", "events", b"events", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
 
 global___ProduceRequest = ProduceRequest
 
@@ -293,20 +347,26 @@ class ProduceResponse(google.protobuf.message.Message):
     BASE_OFFSET_FIELD_NUMBER: builtins.int
     START_OFFSET_FIELD_NUMBER: builtins.int
     DUPLICATE_FIELD_NUMBER: builtins.int
+    APPEND_TIME_MS_FIELD_NUMBER: builtins.int
     base_offset: builtins.int
     """The offset of the first record."""
     start_offset: builtins.int
     """The first retained offset."""
     duplicate: builtins.bool
     """Whether the batch had already been appended."""
+    append_time_ms: builtins.int
+    """The timestamp of all records in milliseconds since 1970, if the topic has `LogAppendTime`."""
     def __init__(
         self,
         *,
         base_offset: builtins.int = ...,
         start_offset: builtins.int = ...,
         duplicate: builtins.bool = ...,
+        append_time_ms: builtins.int | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["base_offset", b"base_offset", "duplicate", b"duplicate", "start_offset", b"start_offset"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_append_time_ms", b"_append_time_ms", "append_time_ms", b"append_time_ms"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_append_time_ms", b"_append_time_ms", "append_time_ms", b"append_time_ms", "base_offset", b"base_offset", "duplicate", b"duplicate", "start_offset", b"start_offset"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_append_time_ms", b"_append_time_ms"]) -> typing.Literal["append_time_ms"] | None: ...
 
 global___ProduceResponse = ProduceResponse
 
@@ -527,6 +587,7 @@ class Offset(google.protobuf.message.Message):
     PARTITION_FIELD_NUMBER: builtins.int
     OFFSET_FIELD_NUMBER: builtins.int
     METADATA_FIELD_NUMBER: builtins.int
+    LEADER_EPOCH_FIELD_NUMBER: builtins.int
     topic: builtins.str
     """The topic's name."""
     partition: builtins.int
@@ -535,6 +596,8 @@ class Offset(google.protobuf.message.Message):
     """The next offset to read."""
     metadata: builtins.str
     """Whatever the consumer stores with it; at most 4 KiB."""
+    leader_epoch: builtins.int
+    """The leader epoch of the last record that the consumer has read, if it knows one."""
     def __init__(
         self,
         *,
@@ -542,10 +605,69 @@ class Offset(google.protobuf.message.Message):
         partition: builtins.int = ...,
         offset: builtins.int = ...,
         metadata: builtins.str = ...,
+        leader_epoch: builtins.int | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_leader_epoch", b"_leader_epoch", "leader_epoch", b"leader_epoch", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_leader_epoch", b"_leader_epoch"]) -> typing.Literal["leader_epoch"] | None: ...
 
 global___Offset = Offset
+
+@typing.final
+class TopicPartition(google.protobuf.message.Message):
+    """A partition of a topic."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    """The topic's name."""
+    partition: builtins.int
+    """The partition."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        partition: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["partition", b"partition", "topic", b"topic"]) -> None: ...
+
+global___TopicPartition = TopicPartition
+
+@typing.final
+class DeleteOffsetsRequest(google.protobuf.message.Message):
+    """Deletes committed offsets of a group, unless its members have changed. The node that proposes it
+    has checked that no member subscribes to these topics.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: builtins.int
+    EXPECTED_REVISION_FIELD_NUMBER: builtins.int
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    group: builtins.str
+    """The group's name."""
+    expected_revision: builtins.int
+    """The revision of the group that was checked."""
+    request_id: builtins.str
+    """Makes retries safe."""
+    @property
+    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TopicPartition]:
+        """The partitions; those without an offset are ignored."""
+
+    def __init__(
+        self,
+        *,
+        group: builtins.str = ...,
+        expected_revision: builtins.int = ...,
+        partitions: collections.abc.Iterable[global___TopicPartition] | None = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["expected_revision", b"expected_revision", "group", b"group", "partitions", b"partitions", "request_id", b"request_id"]) -> None: ...
+
+global___DeleteOffsetsRequest = DeleteOffsetsRequest
 
 @typing.final
 class CommitOffsetsRequest(google.protobuf.message.Message):

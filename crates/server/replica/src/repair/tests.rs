@@ -97,7 +97,8 @@ fn the_rows_of_a_pending_deletion_of_long_keys_are_repaired() {
         group.replace(index, Op::Put(PutRequest { key, ..PutRequest::default() }));
     }
     let (key, range_end) = ("long".into(), "m".into());
-    group.replace(107, Op::DeleteRange(DeleteRangeRequest { key, range_end, ..Default::default() }));
+    group
+        .replace(107, Op::DeleteRange(DeleteRangeRequest { key, range_end, ..Default::default() }));
     group.persist_at(&[107, 110]);
     assert!(!group.member(1).machine.head().kv.deleting_from.is_zero());
     // Only in its row is the key followed by its revision, 104. The list of segments has it too.

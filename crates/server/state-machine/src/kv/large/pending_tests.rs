@@ -92,7 +92,8 @@ fn a_backup_with_a_pending_deletion_of_long_keys_counts_and_restores_only_the_li
     old.put(&key(4), "new");
     let store = Arc::new(MapStore::default());
     let mut loader = SnapshotLoader::new(store.as_ref());
-    SnapshotWriter::new(old.store.snapshot()).for_each(|chunk| loader.feed(&chunk.unwrap()).unwrap());
+    SnapshotWriter::new(old.store.snapshot())
+        .for_each(|chunk| loader.feed(&chunk.unwrap()).unwrap());
     loader.finish().unwrap();
     let census = View::new(store.snapshot()).census().unwrap();
     assert_eq!((census.keys, census.live_keys), (4, 2));
