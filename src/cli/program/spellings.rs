@@ -39,6 +39,7 @@ const NOUNS: &[[&str; 2]] = &[
     ["snapshot", "snapshots"],
     ["stream", "streams"],
     ["token", "tokens"],
+    ["topic-default", "topic-defaults"],
     ["transaction", "transactions"],
     ["user", "users"],
 ];

@@ -53,6 +53,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/reference/settings.md", "starts a node"),
     ("docs/operations/deploy.md", "needs three machines"),
     ("docs/operations/install.md", "needs the artifacts; tests/conformance/release installs them"),
+    ("docs/guides/kafka-move.md", "needs Kafka; tests/conformance/kafka-move follows it"),
     ("docs/guides/eventsourcing.md", "needs cargo"),
     ("docs/guides/resilience.md", "needs cargo"),
     ("docs/operations/regions.md", "needs machines in several regions"),

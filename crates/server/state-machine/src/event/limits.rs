@@ -119,7 +119,10 @@ impl LimitsRow {
                 .map(|limit| limit.checked_sub(1).unwrap_or(u64::MAX).min(u64::MAX - 1))
         };
         let is_raised = ranks(self).into_iter().zip(ranks(other)).any(|(new, old)| new > old);
-        is_raised || (other.compact && !self.compact)
+        let compacts_less = !self.compact
+            || self.compaction_lag() > other.compaction_lag()
+            || self.tombstone_retention() > other.tombstone_retention();
+        is_raised || (other.compact && compacts_less)
     }
 
     /// How old an event must be to supersede an earlier one.

@@ -94,11 +94,12 @@ fn size_in(value: &[u8]) -> Result<usize, StoreError> {
 }
 
 /// Stores offsets of one topic. Returns whether they take more space than before, so that the caller
-/// must [`check_group`].
+/// must [`check_group`]. `scanned` counts the bytes of other groups' offsets that the command has read.
 pub(super) fn commit(
     buffer: &mut WriteBuffer<'_>,
     (group, topic): (&str, &str),
     offsets: &[&Offset],
+    scanned: &mut usize,
 ) -> Result<bool, Error> {
     let mut row: OffsetsRow = buffer.load(&offsets_key(topic, group))?.unwrap_or_default();
     if row.partitions.is_empty() {
@@ -127,16 +128,20 @@ pub(super) fn commit(
         buffer.put_copy(key, &u32::try_from(bytes).expect("it was checked").to_be_bytes());
     }
     if bytes > before && buffer.has_level(2) {
-        check_all_groups(buffer, topic)?;
+        let what = "the list of all groups' offsets in the topics whose offsets grow";
+        check_size(what, *scanned, ALL_GROUPS_BYTES_MAX)?;
+        *scanned += check_all_groups(buffer, topic)?;
     }
     Ok(bytes > before)
 }
 
-/// Checks the size of the offsets of all groups in a topic, which one entry must be able to delete.
-fn check_all_groups(buffer: &WriteBuffer<'_>, topic: &str) -> Result<(), Error> {
+/// Checks and returns the size of the offsets of all groups in a topic, which one entry must be able to
+/// delete.
+fn check_all_groups(buffer: &WriteBuffer<'_>, topic: &str) -> Result<usize, Error> {
     let rows = buffer.scan_prefix(offsets_key(topic, ""));
     let bytes = rows.map(|row| row.map(|(_, row)| row.len())).sum::<Result<usize, _>>()?;
-    Ok(check_size("the offsets of all groups in the topic", bytes, ALL_GROUPS_BYTES_MAX)?)
+    check_size("the offsets of all groups in the topic", bytes, ALL_GROUPS_BYTES_MAX)?;
+    Ok(bytes)
 }
 
 /// Checks the size of all offsets of a group.

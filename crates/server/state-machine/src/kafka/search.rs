@@ -19,6 +19,9 @@ use crate::{
 use quorate_proto::is_legal_topic;
 use quorate_store::StoreError;
 
+/// A search for ids reads at most this many blocks of events, which may be large and of any namespace.
+const BLOCKS_MAX: usize = 16;
+
 impl View {
     /// Whether a topic has this id, and the viewer may read or write it.
     ///
@@ -43,7 +46,8 @@ impl View {
         let (reader, mut found) = (self.reader().as_ref(), BTreeMap::new());
         let is_own = |name: &str| name.strip_prefix(prefix).is_some_and(is_legal_topic);
         // A namespace may have millions of streams. One with events is found through its first block.
-        for &id in wanted.iter().filter(|id| ids::stream_in(**id) != 0) {
+        let of_streams = wanted.iter().filter(|id| ids::stream_in(**id) != 0);
+        for &id in of_streams.take(BLOCKS_MAX) {
             let any = StreamRow { id: ids::stream_in(id), version: u64::MAX, ..Default::default() };
             if let Some(span) = spans(reader, &any, 0).next().transpose()? {
                 let name = span.block(reader)?.stream().to_owned();

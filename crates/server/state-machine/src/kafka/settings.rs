@@ -165,7 +165,7 @@ pub(super) fn earlier_append_time(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::Harness;
+    use crate::{event::limits::LimitsRow, testing::Harness};
     use quorate_proto::{
         auth::v1::{self as auth, Access, Grant, Kind},
         command::v1::{RaiseStateFormat, Reason, command::Op, outcome::Result as Answer},
@@ -177,6 +177,14 @@ mod tests {
 
     fn bytes(max_bytes: u64) -> Option<StreamLimits> {
         Some(StreamLimits { max_bytes: Some(max_bytes), ..Default::default() })
+    }
+
+    #[test]
+    fn a_later_compaction_keeps_more() {
+        let rule = LimitsRow { compact: true, compaction_lag_ms: 5, ..LimitsRow::default() };
+        assert!(LimitsRow { compaction_lag_ms: 0, ..rule }.keeps_more_than(rule));
+        assert!(LimitsRow { tombstone_age_ms: u64::MAX, ..rule }.keeps_more_than(rule));
+        assert!(!LimitsRow { compaction_lag_ms: 4, ..rule }.keeps_more_than(rule));
     }
 
     #[test]

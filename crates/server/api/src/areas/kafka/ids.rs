@@ -55,9 +55,13 @@ fn confirm(
     ids: &[[u8; 16]],
     names: &BTreeMap<[u8; 16], String>,
 ) -> Result<Each<String>, Refusal> {
-    let confirmed = |id: &[u8; 16]| match names.get(id) {
-        Some(name) if view.has_topic_id(name, *id).map_err(to_refusal)? => Ok(Ok(name.clone())),
-        _ => Ok(Err(unknown_id())),
-    };
-    ids.iter().map(confirmed).collect()
+    // A request may repeat an id, and the grants of each partition are checked for it.
+    let mut confirmed = BTreeMap::new();
+    for (id, name) in names {
+        if view.has_topic_id(name, *id).map_err(to_refusal)? {
+            confirmed.insert(id, name);
+        }
+    }
+    let name_of = |id| confirmed.get(id).map(|name| (*name).clone()).ok_or_else(unknown_id);
+    Ok(ids.iter().map(name_of).collect())
 }

@@ -186,3 +186,25 @@ fn level_2_keeps_the_offsets_of_more_groups_and_more_metadata() {
     raise(&mut h);
     assert_eq!(ops.map(|op| refusal(&mut h, op)), [None; 2]);
 }
+
+#[test]
+fn a_commit_reads_a_bounded_size_of_other_groups_offsets_however_many_topics_it_names() {
+    let mut h = at_level_2();
+    for topic in ["a", "b"] {
+        ok(&mut h, create(topic, 480));
+        let (topic, metadata) = (topic.to_owned(), "m".repeat(4_096));
+        let first = Offset { topic: topic.clone(), metadata, ..Offset::default() };
+        let offsets =
+            Vec::from_iter((0..480).map(|partition| Offset { partition, ..first.clone() }));
+        for group in (0..17).map(|group| format!("{topic}{group}")) {
+            let long =
+                CommitOffsetsRequest { group, offsets: offsets.clone(), ..Default::default() };
+            ok(&mut h, Op::CommitOffsets(long));
+        }
+    }
+    ok(&mut h, create("c", 1));
+    let all = [("a", 0), ("b", 0), ("c", 0)];
+    assert_eq!(refusal(&mut h, commit("g", None, &all)), Some(Reason::TooLarge));
+    ok(&mut h, commit("g", None, &all[..2]));
+    ok(&mut h, commit("g", None, &all));
+}
