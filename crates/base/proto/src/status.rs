@@ -187,7 +187,7 @@ mod tests {
 
     /// The reasons that clients see.
     fn reasons() -> impl Iterator<Item = Reason> {
-        let all = (1..200).filter_map(|number| Reason::try_from(number).ok());
+        let all = (1..1_000).filter_map(|number| Reason::try_from(number).ok());
         all.filter(|reason| *reason != Reason::Internal)
     }
 

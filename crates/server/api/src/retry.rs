@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_change_in_doubt_keeps_its_id_and_gets_no_definite_refusal() {
-        for reason in (0..200).filter_map(|number| Reason::try_from(number).ok()) {
+        for reason in (0..1_000).filter_map(|number| Reason::try_from(number).ok()) {
             for next in [true, false].map(|has_time| decide(reason, true, has_time)) {
                 assert_ne!(next, RetryWithNewId, "{reason:?}");
                 assert!(next != Fail || is_outcome_unknown(reason), "{reason:?}");

@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn the_go_client_repeats_no_write_that_may_have_taken_effect() {
-        for reason in (0..200).filter_map(|number| Reason::try_from(number).ok()) {
+        for reason in (0..1_000).filter_map(|number| Reason::try_from(number).ok()) {
             let status = status(refusal(reason, "a sentence"));
             let is_of_context = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
             assert!(!is_of_context, "{reason:?}");

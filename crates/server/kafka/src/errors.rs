@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn an_outcome_is_unknown_exactly_if_the_request_has_timed_out() {
-        for reason in (0..300).filter_map(|number| Reason::try_from(number).ok()) {
+        for reason in (0..1_000).filter_map(|number| Reason::try_from(number).ok()) {
             let refusal = quorate_proto::refusal(reason, "");
             for code in [Code::of_topic(&refusal), Code::of_group(&refusal)] {
                 assert_eq!(

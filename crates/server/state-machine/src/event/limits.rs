@@ -37,9 +37,9 @@ pub(crate) struct LimitsRow {
     #[prost(bool, tag = "4")]
     pub(crate) compact: bool,
     #[prost(uint64, tag = "5")]
-    compaction_lag_ms: u64,
+    pub(crate) compaction_lag_ms: u64,
     #[prost(uint64, tag = "6")]
-    tombstone_age_ms: u64,
+    pub(crate) tombstone_age_ms: u64,
 }
 
 impl LimitsRow {
