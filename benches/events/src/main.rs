@@ -31,6 +31,9 @@ struct Options {
     /// The program `umadb`
     #[arg(long, default_value = "umadb")]
     umadb: PathBuf,
+    /// Compare the rates with this other build of `quorate`, and not with the rivals
+    #[arg(long, conflicts_with = "only")]
+    baseline: Option<PathBuf>,
     /// The number of rounds
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -46,8 +49,14 @@ struct Options {
 async fn main() -> Result<(), Error> {
     let options = Options::parse();
     let programs = [&options.quorate, &options.nats, &options.umadb].map(PathBuf::as_path);
+    if let Some(baseline) = &options.baseline {
+        let ([_, nats, umadb], other) = (programs, baseline.as_path());
+        let pair = |system| [(system, programs), (system, [other, nats, umadb])];
+        return compare(&options, [System::Quorate, System::QuorateAlone].map(pair)).await;
+    }
     if options.only.as_deref() != Some("disk") {
-        compare(&options, programs).await?;
+        let pairs = [[System::Quorate, System::JetStream], [System::QuorateAlone, System::UmaDb]];
+        compare(&options, pairs.map(|pair| pair.map(|system| (system, programs)))).await?;
     }
     if options.only.as_deref() != Some("rates") {
         disk::measure(&Running::start(System::QuorateAlone, programs).await?).await?;
@@ -55,35 +64,40 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Prints the rates of all systems.
-async fn compare(options: &Options, programs: [&Path; 3]) -> Result<(), Error> {
-    let mut rates = BTreeMap::<(System, Cell), Vec<f64>>::new();
-    for round in 0..options.rounds {
-        // Each round begins with another system.
-        let mut order = System::ALL;
-        order.rotate_left(round % System::ALL.len());
-        for system in order {
-            let running = Running::start(system, programs).await?;
+/// A system, and the programs that it is started with.
+type Contender<'a> = (System, [&'a Path; 3]);
+
+/// Prints the rates of two pairs of systems.
+async fn compare(options: &Options, pairs: [[Contender<'_>; 2]; 2]) -> Result<(), Error> {
+    let name = |(system, [program, ..]): Contender<'_>| {
+        let suffix = if program == options.quorate { "" } else { ", baseline" };
+        format!("{}{suffix}", system.name())
+    };
+    let mut rates = BTreeMap::<(usize, Cell), Vec<f64>>::new();
+    let mut order = Vec::from_iter(pairs.into_iter().flatten().enumerate());
+    for round in 1..=options.rounds {
+        for &(column, contender) in &order {
+            let running = Running::start(contender.0, contender.1).await?;
             for cell in cells() {
                 let rate =
                     load::measure(&running, cell, Duration::from_secs(options.seconds)).await?;
-                eprintln!("round {}: {}, {cell}: {rate:.0}/s", round + 1, system.name());
-                rates.entry((system, cell)).or_default().push(rate);
+                eprintln!("round {round}: {}, {cell}: {rate:.0}/s", name(contender));
+                rates.entry((column, cell)).or_default().push(rate);
             }
         }
+        // Each round begins with another system.
+        order.rotate_left(1);
     }
-    println!(
-        "| events/s | Quorate, 3 nodes | JetStream, 3 servers | ratio | Quorate, 1 node | UmaDB | ratio |"
-    );
+    let heads = pairs.map(|[ours, theirs]| format!("{} | {} | ratio", name(ours), name(theirs)));
+    println!("| events/s | {} |", heads.join(" | "));
     println!("|---|--:|--:|--:|--:|--:|--:|");
     for cell in cells() {
-        let of = |system| rates[&(system, cell)].as_slice();
+        let of = |column| rates[&(column, cell)].as_slice();
         let compare = |ours, theirs| {
             let ratio = median(ratios(of(ours), of(theirs)));
             format!("{:.0} | {:.0} | {ratio:.2}", median(of(ours)), median(of(theirs)))
         };
-        let three = compare(System::Quorate, System::JetStream);
-        println!("| {cell} | {three} | {} |", compare(System::QuorateAlone, System::UmaDb));
+        println!("| {cell} | {} | {} |", compare(0, 1), compare(2, 3));
     }
     Ok(())
 }

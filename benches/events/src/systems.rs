@@ -45,9 +45,6 @@ pub(crate) enum System {
 }
 
 impl System {
-    pub(crate) const ALL: [Self; 4] =
-        [Self::Quorate, Self::JetStream, Self::QuorateAlone, Self::UmaDb];
-
     const fn servers(self) -> u8 {
         match self {
             Self::Quorate | Self::JetStream => 3,

@@ -90,7 +90,13 @@ pub(crate) async fn enforce(channel: Channel, users: u64, roles: u64) -> Result<
     let mode = Mode::Enforce.into();
     auth.init(InitRequest { secret: Some(secret(ADMINISTRATOR)), ttl: None, mode }).await?;
     let none = Some(0);
-    let quotas = Quotas { bytes: none, keys: none, sessions: none, writes_per_second: none };
+    let quotas = Quotas {
+        bytes: none,
+        keys: none,
+        sessions: none,
+        writes_per_second: none,
+        ..Quotas::default()
+    };
     let (name, quotas) = (NAMESPACE.to_owned(), Some(quotas));
     let namespace = CreateNamespaceRequest { name, quotas, ..Default::default() };
     auth.create_namespace(of_administrator(namespace)).await?;

@@ -20,7 +20,7 @@ use quorate_types::parse_bytes;
 pub enum NamespaceCommand {
     /// Create the prefix NAME/ with quotas and the roles NAME/reader, NAME/writer and NAME/admin
     #[command(
-        after_help = "Examples:\n  quorate namespace create shop\n  quorate namespace create shop --bytes 1TiB --keys 100000 --sessions 1000 --writes-per-second 100000\n\nThe second example has the default quotas."
+        after_help = "Examples:\n  quorate namespace create shop\n  quorate namespace create shop --bytes 10GiB --writes-per-second 5000\n\nBy default, a namespace has 1TiB and 100000 writes a second, of which 1GiB and 2000 are for all but events. It has 100000 keys and 1000 sessions."
     )]
     Create(QuotaArgs),
     /// Change the given quotas of a namespace
@@ -60,12 +60,25 @@ pub struct QuotaArgs {
     /// Most writes that each node accepts per second; 0 is unlimited
     #[arg(long, value_name = "N")]
     writes_per_second: Option<u64>,
+    /// Most of its bytes that are not events; its default ends once --bytes is set; 0 is unlimited
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    non_event_bytes: Option<u64>,
+    /// Most of its writes that are not events; its default ends once --writes-per-second is set; 0 is unlimited
+    #[arg(long, value_name = "N")]
+    non_event_writes_per_second: Option<u64>,
 }
 
 impl QuotaArgs {
     fn split(self) -> (String, Option<Quotas>) {
-        let Self { name, bytes, keys, sessions, writes_per_second } = self;
-        (name, Some(Quotas { bytes, keys, sessions, writes_per_second }))
+        let quotas = Quotas {
+            bytes: self.bytes,
+            keys: self.keys,
+            sessions: self.sessions,
+            writes_per_second: self.writes_per_second,
+            non_event_bytes: self.non_event_bytes,
+            non_event_writes_per_second: self.non_event_writes_per_second,
+        };
+        (self.name, Some(quotas))
     }
 }
 
@@ -127,13 +140,23 @@ fn table(namespaces: &[Namespace]) -> Shown {
         let quotas = namespace.quotas.unwrap_or_default();
         let at_least = if namespace.counting { "at least " } else { "" };
         let full = if namespace.rejects_events { ", rejects appends" } else { "" };
+        let bytes = format!("{at_least}{} of {}", size(usage.bytes), limit(quotas.bytes(), size));
+        let non_event = size(usage.bytes.saturating_sub(usage.event_bytes));
+        let bytes = match quotas.non_event_bytes() {
+            0 => format!("{bytes}{full}"),
+            most => format!("{bytes} (non-event: {non_event} of {}){full}", size(most)),
+        };
+        let writes = limit(quotas.writes_per_second(), count);
+        let writes = match quotas.non_event_writes_per_second() {
+            0 => writes,
+            most => format!("{writes} (non-event: {most})"),
+        };
         table.row([
             optional(&namespace.name).into(),
-            format!("{at_least}{} of {}{full}", size(usage.bytes), limit(quotas.bytes(), size))
-                .into(),
+            bytes.into(),
             format!("{at_least}{} of {}", usage.keys, limit(quotas.keys(), count)).into(),
             format!("{} of {}", usage.sessions, limit(quotas.sessions(), count)).into(),
-            limit(quotas.writes_per_second(), count).into(),
+            writes.into(),
         ]);
     }
     table.into()

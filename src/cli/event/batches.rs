@@ -26,8 +26,8 @@ use quorate_proto::{
 use quorate_state_machine::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, EVENTS_MAX, STREAMS_MAX, validate};
 use quorate_types::Duration;
 
-/// The longest line, in bytes: the largest payload with every byte escaped.
-const LINE_BYTES_MAX: usize = 8 << 20;
+/// The longest line, in bytes: the largest record of Kafka with every byte escaped, and its headers' names.
+const LINE_BYTES_MAX: usize = 24 << 20;
 
 /// How many bytes are read at once.
 const READ_BYTES: usize = 256 << 10;
@@ -40,24 +40,28 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Events for one append, each with the number of its line. Never empty.
 #[derive(Debug)]
-pub(crate) struct Batch(Vec<(u64, Event)>);
+pub(crate) struct Batch {
+    lines: Vec<(u64, Event)>,
+    /// Whether its append has the limits of Kafka's records.
+    pub(crate) record_limits: bool,
+}
 
 impl Batch {
     pub(crate) fn len(&self) -> u64 {
-        self.0.len() as u64
+        self.lines.len() as u64
     }
 
     /// The events with their lines.
     pub(crate) fn lines(&self) -> &[(u64, Event)] {
-        &self.0
+        &self.lines
     }
 
     pub(crate) fn last(&self) -> &Event {
-        &self.0[self.0.len() - 1].1
+        &self.lines[self.lines.len() - 1].1
     }
 
     pub(crate) fn events(&self) -> Vec<Event> {
-        self.0.iter().map(|(_, event)| event.clone()).collect()
+        self.lines.iter().map(|(_, event)| event.clone()).collect()
     }
 
     /// Puts its halves on a stack, the first on top. Fails with the error of the append if it has
@@ -67,17 +71,20 @@ impl Batch {
         error: quorate_client::Error,
         stack: &mut Vec<Self>,
     ) -> Result<(), Error> {
-        if self.0.len() == 1 || self.invalid().is_some() {
+        if self.lines.len() == 1 || self.invalid().is_some() {
             return Err(self.failed(error));
         }
-        let second = Self(self.0.split_off(self.0.len() / 2));
+        let second = Self {
+            lines: self.lines.split_off(self.lines.len() / 2),
+            record_limits: self.record_limits,
+        };
         stack.extend([second, self]);
         Ok(())
     }
 
     /// The error of an append of this batch, with its place in the input.
     pub(crate) fn failed(&self, error: quorate_client::Error) -> Error {
-        let (first, last) = (self.0[0].0, self.0[self.0.len() - 1].0);
+        let (first, last) = (self.lines[0].0, self.lines[self.lines.len() - 1].0);
         let invalid = (error.code() == Code::InvalidArgument).then(|| self.invalid()).flatten();
         let what = match invalid {
             Some((line, why)) => format!("line {line}: {why}"),
@@ -92,13 +99,14 @@ impl Batch {
 
     /// The first line that no append accepts, and the reason. The server names no event.
     fn invalid(&self) -> Option<(u64, String)> {
-        self.0.iter().find_map(|(line, event)| Some((*line, check(event.clone()).err()?)))
+        let why = |event: &Event| check(event.clone(), self.record_limits).err();
+        self.lines.iter().find_map(|(line, event)| Some((*line, why(event)?)))
     }
 }
 
 /// Fails if no append accepts the event, which names its stream.
-pub(crate) fn check(event: Event) -> Result<(), String> {
-    let request = AppendRequest { events: vec![event], ..Default::default() };
+pub(crate) fn check(event: Event, record_limits: bool) -> Result<(), String> {
+    let request = AppendRequest { events: vec![event], record_limits, ..Default::default() };
     validate(&Op::Append(request)).map_err(|refusal| refusal.message)
 }
 
@@ -141,7 +149,7 @@ impl Filling {
 
     fn take(&mut self) -> Option<Batch> {
         let Self { events, .. } = std::mem::take(self);
-        (!events.is_empty()).then_some(Batch(events))
+        (!events.is_empty()).then_some(Batch { lines: events, record_limits: false })
     }
 }
 

@@ -9,6 +9,7 @@ use crate::cli::{
     common::Prefix,
     context::Context,
     event::{
+        advice::{Action, Named, explain_group},
         append::{self, AppendArgs, append},
         consume::{ConsumeArgs, consume},
         defaults::{self, DefaultsArgs},
@@ -71,7 +72,7 @@ pub enum EventsCommand {
     },
     /// Show or set the retention limits of a stream, or of all streams with a prefix
     #[command(
-        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits prices --compact --compaction-lag 1h\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it."
+        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits prices --compact --compaction-lag 1h\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it.\n\nA new Kafka topic whose prefix has any limit does not copy the retention of `events topic-defaults`.\nTo limit a topic with several partitions, use kafka-configs.sh."
     )]
     Limits(LimitsArgs),
     /// Show or set the cluster's settings for Kafka's topics: automatic creation, partitions, retention
@@ -178,6 +179,30 @@ pub struct SubscribeArgs {
 
 impl EventsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let named = self.named();
+        match (self.execute(context).await, named) {
+            (result, Some(named)) => named.follow(context, result).await,
+            (Err(error), None) => Err(explain_group(context, error).await),
+            (Ok(()), None) => Ok(()),
+        }
+    }
+
+    /// The streams of a command that ends by itself. The cluster refuses an append that misses a topic.
+    fn named(&self) -> Option<Named> {
+        Some(match self {
+            Self::Read(ReadArgs { stream, filter, .. })
+            | Self::Export(ExportArgs { stream, filter, .. }) => filter.named(stream),
+            Self::Limits(args) => args.named()?,
+            Self::Trim(args) => Named::stream(&args.stream, Action::Trim),
+            Self::Delete(args) => Named::stream(&args.stream, Action::Delete),
+            Self::Describe { stream, .. }
+            | Self::Redact(RedactArgs { stream, .. })
+            | Self::Erase(EraseArgs { stream, .. }) => Named::stream(stream, Action::Other),
+            _ => return None,
+        })
+    }
+
+    async fn execute(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::Append(args) => append(context, args).await,
             Self::Read(args) => read(context, args).await,
@@ -232,6 +257,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
     if deletions && show.format == OutputFormat::Csv {
         return Err(Error::Usage("--deletions has no CSV form; omit -o csv".to_owned()));
     }
+    let named = filter.named(&stream);
     let request = SubscribeRequest {
         stream,
         from,
@@ -243,6 +269,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         ..Default::default()
     };
     let mut subscription = context.client.events().subscribe(request).await?;
+    named.note(context).await;
     let mut markers = Markers::default();
     let mut left = limit;
     while let Some(mut response) = subscription.next().await? {
@@ -285,7 +312,7 @@ async fn streams(context: &Context, request: ListStreamsRequest) -> Result<(), E
         return context.show.answer(&all, people);
     }
     let topics = ListTopicsRequest { prefix, stale, ..Default::default() };
-    show_both(context, (&all, people), topics).await
+    show_both(context, (&all, !all.streams.is_empty(), people), topics).await
 }
 
 async fn describe(context: &Context, stream: String, stale: bool) -> Result<(), Error> {

@@ -2,7 +2,11 @@
 
 use clap::Args;
 
-use crate::cli::{Error, context::Context, output::Table};
+use crate::cli::{
+    Error,
+    context::Context,
+    output::{Table, say},
+};
 use quorate_proto::event::v1::{GetTopicDefaultsResponse, SetTopicDefaultsRequest};
 
 pub(super) const HELP: &str = "Examples:
@@ -11,7 +15,8 @@ pub(super) const HELP: &str = "Examples:
   quorate events topic-defaults log.retention.ms=604800000
   quorate events topic-defaults log.retention.ms=
 
-The names are those of Kafka's brokers. Only new topics get the partitions and the retention.";
+The names are those of Kafka's brokers. Only new topics get the partitions and the retention.
+A topic whose prefix has any limit (`events limits --prefix`) follows that instead of the retention.";
 
 /// Flags of `events topic-defaults`.
 #[derive(Debug, Args)]
@@ -29,6 +34,10 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
 pub(super) async fn topic_defaults(context: &Context, args: DefaultsArgs) -> Result<(), Error> {
     let (events, settings) = (context.client.events(), args.settings.into_iter().collect());
     let request = SetTopicDefaultsRequest { settings, ..Default::default() };
+    let batch_bytes = request.settings.get("message.max.bytes").and_then(|text| text.parse().ok());
+    if batch_bytes.is_some_and(|bytes: u64| bytes > 3 << 20) {
+        say("note: a record still has at most 3 MiB, and a batch 10 MiB after decompression");
+    }
     let all = if request.settings.is_empty() {
         events.topic_defaults().await?
     } else {

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 pub struct RedactArgs {
     /// The stream's name
-    stream: String,
+    pub(super) stream: String,
     /// The event's version
     #[arg(id = "event_version", value_name = "VERSION")]
     version: u64,
@@ -34,7 +34,7 @@ pub struct RedactArgs {
 #[derive(Debug, Args)]
 pub struct EraseArgs {
     /// The stream's name
-    stream: String,
+    pub(super) stream: String,
     /// Print the erasure once it has started, without waiting for its end
     #[arg(long)]
     no_wait: bool,

@@ -35,10 +35,13 @@ use quorate_state_machine::selects;
 const TAIL_BYTES: u64 = 64 << 10;
 
 /// The most bytes that are searched: more than two of the longest lines.
-const TAIL_BYTES_MAX: u64 = 16 << 20;
+const TAIL_BYTES_MAX: u64 = 64 << 20;
 
 /// After how many events the progress is updated.
 const PROGRESS_EVENTS: u64 = 1_000;
+
+/// The most headers that a node decodes in one append. A record of Kafka's clients can have more.
+const IMPORTED_HEADERS_MAX: usize = 131_072;
 
 /// How many gaps are named; further ones are only counted.
 const GAPS_NAMED_MAX: u64 = 10;
@@ -50,9 +53,9 @@ pub struct ExportArgs {
     file: Output,
     /// The stream's name; omit it to export all streams
     #[arg(default_value = "", hide_default_value = true)]
-    stream: String,
+    pub(super) stream: String,
     #[command(flatten)]
-    filter: FilterArgs,
+    pub(super) filter: FilterArgs,
     /// Continue a file even if events were deleted before they were exported
     #[arg(long)]
     allow_gaps: bool,
@@ -210,6 +213,16 @@ pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
     Ok(())
 }
 
+fn warn_of_headers(RecordedEvent { stream, version, headers, .. }: &RecordedEvent) {
+    if headers.len() > IMPORTED_HEADERS_MAX {
+        say(&format!(
+            "warning: version {version} of {stream:?} has {} headers, and `events import` accepts \
+             {IMPORTED_HEADERS_MAX}; only a backup restores it",
+            headers.len()
+        ));
+    }
+}
+
 /// In other commands, the stream comes first.
 async fn refuse_stream_as_file(events: &Events, name: &str) -> Result<(), Error> {
     let request = DescribeStreamRequest { stream: name.to_owned(), stale: false };
@@ -327,6 +340,7 @@ impl Export {
                         let written = writeln!(out, "{}", self.format.render(event));
                         written.map_err(|error| self.output.error(&error))?;
                         self.exported += 1;
+                        warn_of_headers(event);
                     }
                     self.at.through = number;
                 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use crate::cli::event::advice::{Action, Named};
 use quorate_proto::event::v1::EventFilter;
 
 /// Flags that select events.
@@ -20,6 +21,11 @@ pub(crate) struct FilterArgs {
 }
 
 impl FilterArgs {
+    /// What a command that reads `stream` with this filter names.
+    pub(super) fn named(&self, stream: &str) -> Named {
+        Named { prefix: self.prefix.clone(), ..Named::stream(stream, Action::Read) }
+    }
+
     pub(crate) fn into_filters(self) -> Vec<EventFilter> {
         let Self { types, tags, prefix: stream_prefix } = self;
         let filter = EventFilter { stream_prefix, types, tags };

@@ -222,7 +222,7 @@ async fn list(context: &Context, prefix: String, only_kafka: bool) -> Result<(),
         }
         table.into()
     };
-    show_both(context, (&all, people), kafka).await
+    show_both(context, (&all, !all.groups.is_empty(), people), kafka).await
 }
 
 /// Reports what the numbers of a group do not show.
@@ -244,6 +244,14 @@ fn strategy_name(strategy: Strategy) -> String {
 async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let Start { from, from_end, from_time } = args.from;
     let stream = args.stream.clone();
+    let advice = args.filter.named(&stream).advice(context).await?;
+    // The group would wait indefinitely, and its stream cannot change.
+    if let Some(advice) = advice.as_ref().filter(|advice| advice.misses_all)
+        && is_missing(context, &stream).await
+    {
+        let what = format!("the stream {stream:?} does not exist and cannot get events");
+        return Err(Error::with_hint(what, &advice.text).with_status(Code::NotFound));
+    }
     let strategy = match args.strategy {
         How::RoundRobin => Strategy::RoundRobin,
         How::OrderedByStream => Strategy::OrderedByStream,
@@ -261,7 +269,9 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let request =
         CreateRequest { group: Some(group), from, from_end, from_time, request_id: String::new() };
     let answer = context.client.groups().create(request).await?;
-    if !stream.is_empty() && is_missing(context, &stream).await {
+    if let Some(advice) = advice {
+        say(&format!("note: {}", advice.text));
+    } else if !stream.is_empty() && is_missing(context, &stream).await {
         say(&format!("note: stream {stream:?} does not exist yet; the group waits for its events"));
     }
     context.show.answer(&answer, |answer| {

@@ -13,7 +13,7 @@ use crate::cli::{
     output::{Shown, Table, fields, json, optional, plain, printable, say},
 };
 use quorate_proto::{
-    event::v1::ListTopicsResponse,
+    event::v1::{ListTopicsResponse, TopicSummary},
     group::v1::{DescribeKafkaResponse, KafkaGroup, KafkaPartition, ListKafkaResponse},
 };
 
@@ -40,14 +40,22 @@ impl Listing for ListTopicsResponse {
     fn table(&self) -> Shown {
         let mut table = Table::new(&["KAFKA TOPIC", "PARTITIONS", "STREAMS", "BYTES"]);
         for topic in &self.topics {
-            let streams = match topic.partition_count {
-                1 => topic.first_stream.clone(),
-                _ => format!("{} to {}", topic.first_stream, topic.last_stream),
-            };
+            let streams = streams_of(topic);
             let (name, count) = (printable(&topic.name), topic.partition_count);
             table.row([name.into(), count.into(), printable(&streams).into(), topic.bytes.into()]);
         }
         table.into()
+    }
+}
+
+/// The names of a topic's streams. The first has no number if the topic began with one partition.
+pub(super) fn streams_of(topic: &TopicSummary) -> String {
+    let TopicSummary { name, first_stream: first, last_stream: last, .. } = topic;
+    match topic.partition_count {
+        1 => first.clone(),
+        2 if first == name => format!("{first}, {last}"),
+        _ if first == name => format!("{first}, {name}:1 to {last}"),
+        _ => format!("{first} to {last}"),
     }
 }
 
@@ -67,7 +75,7 @@ impl Listing for ListKafkaResponse {
                 printable(&group.name).into(),
                 state(group).into(),
                 group.member_count.into(),
-                group.lag.into(),
+                lag(group).into(),
                 optional(&group.topics.join(",")).into(),
             ]);
         }
@@ -83,6 +91,14 @@ const fn state(group: &KafkaGroup) -> &'static str {
     }
 }
 
+/// A range if partitions with records have no committed offset: the group may have read none or all of them.
+fn lag(group: &KafkaGroup) -> String {
+    match group.uncommitted_count {
+        0 => group.lag.to_string(),
+        count => format!("{} to {}", group.lag, group.lag.saturating_add(count)),
+    }
+}
+
 fn warn(group: &KafkaGroup) {
     if group.truncated {
         let name = printable(&group.name);
@@ -93,7 +109,7 @@ fn warn(group: &KafkaGroup) {
 /// Prints a native list, and after it the list that `request` returns.
 pub(super) async fn show_both<M: Name + Default, R: Paged<Response: Listing>>(
     context: &Context,
-    (native, people): (&M, impl FnOnce(&M) -> Shown),
+    (native, has_native, people): (&M, bool, impl FnOnce(&M) -> Shown),
     request: R,
 ) -> Result<(), Error> {
     let kafka = match context.client.all_pages(request).await {
@@ -111,12 +127,15 @@ pub(super) async fn show_both<M: Name + Default, R: Paged<Response: Listing>>(
         all[field] = to_json(&kafka, show.format)?[items].take();
         return show.json(&all);
     }
-    show.answer(native, people)?;
     if show.format == OutputFormat::Csv {
+        show.answer(native, people)?;
         say(&format!("note: CSV has one table; {} prints that of Kafka", R::Response::FLAG));
         return Ok(());
     }
-    show.line("")?;
+    if has_native {
+        show.answer(native, people)?;
+        show.line("")?;
+    }
     show.shown(&kafka.table())
 }
 
@@ -139,7 +158,7 @@ pub(super) fn show_group(context: &Context, answer: &DescribeKafkaResponse) -> R
             ("state", state(&group).to_owned()),
             ("generation", group.generation.to_string()),
             ("members", group.member_count.to_string()),
-            ("lag", group.lag.to_string()),
+            ("lag", lag(&group)),
         ];
         let members = answer.members.iter().map(|member| {
             let (id, client, host) = (&member.member_id, &member.client_id, &member.client_host);

@@ -1,5 +1,6 @@
 //! `quorate events`: streams, their retention, and files of events.
 
+mod advice;
 mod append;
 pub(crate) mod batches;
 mod command;

@@ -9,13 +9,17 @@ use crate::cli::{
     Error,
     common::{NameOrPrefix, parse_duration},
     context::Context,
-    event::{Expect, parse_expect},
-    output::{Cell, Table, counted, duration, optional, printable, time},
+    event::{
+        Expect,
+        advice::{Action, Named},
+        parse_expect,
+    },
+    output::{Cell, Table, counted, duration, optional, printable, say, time},
 };
 use quorate_proto::event::v1::{
-    DeleteStreamRequest, DescribeStreamRequest, ListPrefixLimitsRequest, PrefixLimits,
-    SetPrefixLimitsRequest, SetStreamLimitsRequest, Stream, StreamLimits, TrimStreamRequest,
-    append_request, delete_stream_request, trim_stream_request::Before,
+    DeleteStreamRequest, DescribeStreamRequest, ListPrefixLimitsRequest, ListStreamsRequest,
+    PrefixLimits, SetPrefixLimitsRequest, SetStreamLimitsRequest, Stream, StreamLimits,
+    TrimStreamRequest, append_request, delete_stream_request, trim_stream_request::Before,
 };
 
 /// A limit that no stream reaches, and that overrides the limits of a prefix like any other.
@@ -23,6 +27,9 @@ const KEEP_ALL_COUNT: u64 = u64::MAX;
 
 /// How that limit is shown.
 const KEEP_ALL: &str = "keep all";
+
+/// How many pages of a prefix's streams are searched for those with limits of their own.
+const SEARCHED_PAGES_MAX: usize = 10;
 
 /// Flags of `events limits`.
 #[derive(Debug, Args)]
@@ -59,11 +66,20 @@ pub struct LimitsArgs {
     inherit: bool,
 }
 
+impl LimitsArgs {
+    pub(super) fn named(&self) -> Option<Named> {
+        let (name, is_prefix) = self.of.split().ok()?;
+        let (stream, prefix) =
+            if is_prefix { (String::new(), name) } else { (name, String::new()) };
+        Some(Named { stream, prefix, action: Action::Limit })
+    }
+}
+
 /// Flags of `events trim`.
 #[derive(Debug, Args)]
 pub struct TrimArgs {
     /// The stream's name
-    stream: String,
+    pub(super) stream: String,
     /// First version to keep
     #[arg(long, value_name = "VERSION", required_unless_present = "before_position")]
     before: Option<u64>,
@@ -76,7 +92,7 @@ pub struct TrimArgs {
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     /// The stream's name
-    stream: String,
+    pub(super) stream: String,
     /// Required state of the stream: any, exists, or its last version
     #[arg(long, default_value = "any", value_name = "any|exists|N", value_parser = parse_expect)]
     expect: Expect,
@@ -184,7 +200,54 @@ async fn prefix_limits(
     }
     let request = SetPrefixLimitsRequest { prefix, limits, request_id: String::new() };
     let answer = events.set_prefix_limits(request).await?;
-    context.show.answer(&answer, |answer| rules(answer.rule.as_slice()).into())
+    context.show.answer(&answer, |answer| rules(answer.rule.as_slice()).into())?;
+    if let Some(PrefixLimits { prefix, limits: Some(limits), .. }) = answer.rule {
+        note_own_limits(context, prefix).await;
+        note_topic_defaults(context, limits).await;
+    }
+    Ok(())
+}
+
+/// Reports the streams that a rule does not reach, such as the partitions of a topic with a retention.
+async fn note_own_limits(context: &Context, prefix: String) {
+    let mut request = ListStreamsRequest { prefix, ..Default::default() };
+    let (mut names, mut bound) = (Vec::new(), "at least ");
+    let has_own = |stream: &Stream| {
+        stream.limits.is_some() && stream.limits_prefix.is_none() && !stream.name.starts_with('$')
+    };
+    for _ in 0..SEARCHED_PAGES_MAX {
+        let Ok(page) = context.client.events().list_streams(request.clone()).await else { break };
+        names.extend(page.streams.into_iter().filter(has_own).map(|stream| stream.name));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            bound = "";
+            break;
+        }
+    }
+    if let Some(first) = names.first() {
+        let streams = counted(names.len() as u64, "stream");
+        say(&format!(
+            "note: the rule does not apply to streams with their own limits: {bound}{streams}, such as \
+             {first:?}; change those by name, or a Kafka topic's with `kafka-configs.sh --alter --topic`"
+        ));
+    }
+}
+
+/// Reports the cluster's retention for topics that a rule turns off without replacing it.
+async fn note_topic_defaults(context: &Context, rule: StreamLimits) {
+    let defaults = context.client.events().topic_defaults().await.unwrap_or_default();
+    for setting in defaults.settings.iter().filter(|setting| setting.value != "-1") {
+        let flag = match setting.name.as_str() {
+            "log.retention.ms" if rule.max_age.is_none() => "--max-age",
+            "log.retention.bytes" if rule.max_bytes.is_none() => "--max-bytes",
+            _ => continue,
+        };
+        say(&format!(
+            "note: new Kafka topics with this prefix follow the rule, and do not copy {}={}; add {flag} \
+             to limit that too",
+            setting.name, setting.value
+        ));
+    }
 }
 
 fn rules(rules: &[PrefixLimits]) -> Table {

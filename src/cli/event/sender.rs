@@ -20,6 +20,7 @@ use quorate_proto::event::v1::{
     AppendRequest, AppendResponse, AppendedStream, Event, ExpectedState, ReadRequest,
     RecordedEvent, append_request::Expected,
 };
+use quorate_state_machine::needs_record_limits;
 
 /// How many parsed batches wait for their turn.
 const BATCHES_AHEAD: usize = 2;
@@ -38,7 +39,7 @@ const STREAMS_NAMED_MAX: usize = 10;
 pub(crate) enum Existing {
     /// A batch is atomic: it is refused if only some of its events exist.
     WholeBatches,
-    /// Each one is passed over.
+    /// Each one is passed over. The events are copies, perhaps of Kafka's records.
     Any,
     /// The same if it has the same event time, and also if an expected version includes it.
     Rows,
@@ -140,7 +141,10 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    async fn batch(&mut self, batch: Batch) -> Result<(), Error> {
+    async fn batch(&mut self, mut batch: Batch) -> Result<(), Error> {
+        // Other batches go without it, because feature level 1 refuses it.
+        batch.record_limits = self.existing == Existing::Any
+            && batch.lines().iter().any(|(_, event)| needs_record_limits(event));
         let is_resuming = self.summary.existing > 0 && self.summary.appended == 0;
         if is_resuming && let Some(version) = self.existing_version(&batch).await {
             self.summary.existing += batch.len();
@@ -280,8 +284,12 @@ impl Sender<'_> {
         let has_begun = self.summary.appended + self.summary.existing > 0;
         let mut is_in_doubt = false;
         loop {
-            let mut request =
-                AppendRequest { events: batch.events(), expected, ..self.request.clone() };
+            let mut request = AppendRequest {
+                events: batch.events(),
+                expected,
+                record_limits: batch.record_limits,
+                ..self.request.clone()
+            };
             if !request.stream.is_empty() {
                 request.events.iter_mut().for_each(|event| event.stream.clear());
             }

@@ -19,7 +19,7 @@ use super::{
     groups::{join, lone_member},
     wire::{Batch, items},
 };
-use crate::{cli::Cli, eventually};
+use crate::{PROGRAM, cli::Cli, eventually};
 
 /// Runs a command as the administrator.
 async fn admin(cluster: &Cluster, command: &str) -> String {
@@ -90,6 +90,28 @@ async fn records_that_fill_a_namespace_leave_space_for_its_groups_and_keys_and_a
 }
 
 #[tokio::test]
+async fn a_refusal_is_logged_once_with_its_topic_and_the_code_that_was_sent() {
+    let cluster = Cluster::builder(1).program(PROGRAM).kafka().tls().auth().start().await;
+    admin(&cluster, "namespace create full --bytes 1").await;
+    let mut full = new_user(&cluster, "full/web", "full/writer").await;
+    assert_eq!(full.call(METADATA, json!([["quota"], 1])).await[4][0][0], 44, "POLICY_VIOLATION");
+    assert_eq!(full.create("wide", 2_000, json!([])).await[1], 37);
+    admin(&cluster, "events topic-defaults auto.create.topics.enable=false").await;
+    assert_eq!(full.call(METADATA, json!([["off"], 1])).await[4][0][0], 3);
+    assert_eq!(full.produce("missing", &Batch::plain(1)).await[0], 3);
+    let has_last = |log: &String| log.contains("topic=\"missing\"");
+    let log = eventually("the log", async || Some(cluster.log(1)).filter(has_last)).await;
+    let lines = Vec::from_iter(log.lines().filter(|line| line.contains("user=\"full/web\"")));
+    assert_eq!(lines.len(), 4, "{log}");
+    for (line, (topic, code)) in
+        lines.iter().zip([("quota", 44), ("wide", 37), ("off", 3), ("missing", 3)])
+    {
+        let fields = [format!("topic={topic:?}"), format!("code={code} ")];
+        assert!(fields.iter().all(|field| line.contains(field)), "{line}");
+    }
+}
+
+#[tokio::test]
 async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces() {
     let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
     admin(&cluster, "namespace create shop").await;
@@ -101,9 +123,6 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
     let (mut refused, error) = log_in(&cluster, "shop/web", "wrong").await;
     assert_eq!(error, 58, "SASL_AUTHENTICATION_FAILED");
     assert!(refused.ends_cleanly().await);
-    admin(&cluster, "namespace create full --bytes 1").await;
-    let mut full = new_user(&cluster, "full/web", "full/writer").await;
-    assert_eq!(full.call(METADATA, json!([["t"], 1])).await[4][0][0], 29, "it is above the quota");
 
     assert_eq!(shop.create("t", 1, json!([])).await[1], 0);
     assert_eq!(shop.create("u", 2, json!([])).await[1], 0);
@@ -164,6 +183,9 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
     assert_eq!(guest("groups describe shop/g --kafka").await, [""; 0]);
     admin(&cluster, "role grant shop/peek read group shop/h").await;
     assert_eq!(guest("groups list --kafka").await, ["shop/h,empty,0,0,"]);
+    let line = format!("--tls-ca {} --token-file {file} events groups describe h", ca.display());
+    let denied = Cli::of(&cluster).run(&Vec::from_iter(line.split(' '))).await;
+    assert!(denied.stderr.contains(r#"try "shop/h""#), "{denied:?}");
     let all = admin(&cluster, "-o csv events groups list --kafka").await;
     assert!(all.contains("shop/h,empty,0,2,shop/u"), "{all}");
     let topics = guest("list --topics").await;
@@ -187,9 +209,12 @@ async fn a_producer_above_its_rate_is_delayed_and_keeps_its_order() {
         let response = shop.receive().await;
         assert_eq!(items(&response[0][0][1][0])[1..3], [0, offset]);
     }
-    // It leaves a debt that no request waits for. 6 is NOT_LEADER_OR_FOLLOWER.
-    assert_eq!(shop.produce("t", &Batch::plain(10_000)).await, json!([0, 160]));
-    assert_eq!(shop.produce("t", &Batch::plain(20)).await[0], 6);
+    // It leaves a debt that no request waits for, so both ask for a pause. 6 is NOT_LEADER_OR_FOLLOWER.
+    for (count, outcome) in [(10_000, [0, 160]), (20, [6, -1])] {
+        let response = shop.call(PRODUCE, produce("t", &Batch::plain(count))).await;
+        assert_eq!(items(&response[0][0][1][0])[1..3], outcome);
+        assert_eq!(response[1], 10_000);
+    }
     // The debt is not that of the namespace's locks and keys.
     admin(&cluster, "lock acquire shop/a").await;
     admin(&cluster, "kv put shop/a value").await;
@@ -213,6 +238,7 @@ async fn scram_proves_a_token_to_both_sides_and_the_login_ends_with_its_user() {
         let (proof, signature) = hash.prove(password.as_bytes(), &salt, message.as_bytes());
         let last = format!("{last},p={}", STANDARD.encode(proof));
         let answer = kafka.call(SASL_AUTHENTICATE, json!(last)).await;
+        assert!(answer[0] == 0 || answer[1].to_string().contains("user's name"), "{answer}");
         (answer[0] == 0 && answer[2] == format!("v={}", STANDARD.encode(signature)))
             .then_some(kafka)
     };

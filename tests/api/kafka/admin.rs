@@ -8,6 +8,7 @@ use super::{
         ALTER_CONFIGS, CREATE_TOPICS, DELETE_RECORDS, DELETE_TOPICS, DESCRIBE_CONFIGS, Kafka,
         METADATA, OFFSET_FETCH,
     },
+    settings::value,
     wire::{Batch, items},
 };
 use crate::cli::Cli;
@@ -65,7 +66,8 @@ async fn a_setting_overrides_the_prefix_and_changes_no_other_setting() {
     assert_eq!(ruled.code, 0, "{ruled:?}");
     assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
     let (age, bytes) = (json!(["retention.ms", "60000"]), json!(["retention.bytes", "9000"]));
-    assert_eq!(own_configs(&mut kafka).await, json!([age]));
+    assert_eq!(own_configs(&mut kafka).await, json!([]));
+    assert_eq!(value(&mut kafka, (2, "t"), "retention.ms").await, json!(["60000", 3]));
     let unlimited = json!([["retention.bytes", "-1"], ["retention.ms", "-1"]]);
     let compacted = json!([
         ["cleanup.policy", 0, "compact"],
@@ -76,11 +78,12 @@ async fn a_setting_overrides_the_prefix_and_changes_no_other_setting() {
         (json!([["retention.bytes", 0, "9000"]]), json!([bytes, age])),
         (json!([["retention.bytes", 0, "-1"], ["retention.ms", 0, "-1"]]), unlimited),
         (compacted, json!([["cleanup.policy", "compact"]])),
-        (json!([["cleanup.policy", 1, null]]), json!([age])),
+        (json!([["cleanup.policy", 1, null]]), json!([])),
     ] {
         assert_eq!(kafka.call(ALTER_CONFIGS, json!([[[2, "t", changes]], 0])).await[1][0][0], 0);
         assert_eq!(own_configs(&mut kafka).await, expected, "{changes}");
     }
+    assert_eq!(value(&mut kafka, (2, "t"), "retention.ms").await, json!(["60000", 3]));
     kafka.call(DELETE_TOPICS, json!([["t"], 30_000])).await;
     assert_eq!(kafka.create("t", 1, json!([["retention.ms", "-1"]])).await[1], 0);
     assert_eq!(own_configs(&mut kafka).await, json!([["retention.ms", "-1"]]));

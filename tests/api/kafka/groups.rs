@@ -192,6 +192,7 @@ async fn the_command_line_and_the_metrics_show_topics_members_lag_and_listeners(
     let member = consumer_of_t(&mut kafka).await;
     let id = member[2].as_str().expect("it has an id");
     has("events groups describe g", &format!("t 0 - 10 - {id}")).await;
+    has("events groups list", "g stable 1 0 to 10 t").await;
     assert_eq!(kafka.commit(&member, "t", 3).await, 0);
     assert_eq!(kafka.commit(&json!(["a\"b", -1, "", null]), "t", 9).await, 0);
     has("events groups list", "g stable 1 7 t").await;

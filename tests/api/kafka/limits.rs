@@ -10,7 +10,7 @@ use super::{
 use crate::raw_grpc::{Node, drained};
 
 // In a flexible version, each header and each structure ends with its number of tagged fields.
-const CREATE_PARTITIONS: Api = (37, 1, "[s4[[4]]]41", "4[s2s]");
+pub(super) const CREATE_PARTITIONS: Api = (37, 1, "[s4[[4]]]41", "4[s2s]");
 const CREATE_TOPICS_7: Api = (19, 7, "1{S42{4{4}1}{SS1}1}411", "14{S882S42{SS1111}1}1");
 const DELETE_TOPICS_6: Api = (20, 6, "1{S881}41", "14{S882S1}1");
 const DELETE_RECORDS_2: Api = (21, 2, "1{S{481}1}41", "14{S{4821}1}1");

@@ -7,6 +7,7 @@ mod compression;
 mod group_versions;
 mod groups;
 mod limits;
+mod native;
 pub(crate) mod random;
 mod records;
 mod settings;

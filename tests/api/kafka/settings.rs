@@ -1,15 +1,15 @@
 //! What the settings of topics and of the cluster do.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use quorate::testing::Cluster;
+use quorate::{pb::lab::v1::NodeFault, testing::Cluster};
 use serde_json::{Value, json};
 
 use super::{
     client::{ALTER_CONFIGS, Api, DESCRIBE_CONFIGS, Kafka, METADATA, PRODUCE, fetch, produce},
     wire::{Batch, items},
 };
-use crate::cli::Cli;
+use crate::{cli::Cli, eventually};
 
 const DESCRIBE_DOCUMENTED: Api = (32, 3, "[1s[s]]11", "4[2s1s[ss111[ss1]1s]]");
 const REPLACE_CONFIGS: Api = (33, 1, "[1s[ss]]1", "4[2s1s]");
@@ -30,9 +30,24 @@ async fn alter(kafka: &mut Kafka, (kind, name): (i8, &str), edits: Value) -> Val
 }
 
 /// The value of a setting, and its source.
-async fn value(kafka: &mut Kafka, (kind, name): (i8, &str), setting: &str) -> Value {
+pub(super) async fn value(kafka: &mut Kafka, (kind, name): (i8, &str), setting: &str) -> Value {
     let described = kafka.call(DESCRIBE_CONFIGS, json!([[[kind, name, [setting]]], 0])).await;
     json!([described[1][0][4][0][1], described[1][0][4][0][3]])
+}
+
+#[tokio::test]
+async fn a_producer_continues_while_a_jump_of_all_clocks_is_pending() {
+    let cluster = Cluster::builder(1).kafka().lab().start().await;
+    let mut kafka = Kafka::at(&cluster, 1).await;
+    assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
+    let fault = NodeFault { clock_offset_ms: 86_400_000, ..NodeFault::default() };
+    cluster.client().lab().add_node_fault(fault, Duration::from_secs(300)).await.unwrap();
+    let in_days = |days: u128| record_at(now_ms() + days * 86_400_000);
+    let accepted = async || {
+        (Kafka::at(&cluster, 1).await.produce("t", &in_days(1)).await[0] == 0).then_some(())
+    };
+    eventually("the record", accepted).await;
+    assert_eq!(kafka.produce("t", &in_days(2)).await[0], 32, "INVALID_TIMESTAMP");
 }
 
 #[tokio::test]

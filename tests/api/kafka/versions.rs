@@ -1,5 +1,7 @@
 //! What the current versions add: topic ids, leader epochs, replicas in sync, and zones.
 
+use std::time::SystemTime;
+
 use quorate::{
     pb::event::v1::{AppendRequest, Event},
     testing::Cluster,
@@ -8,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     client::{API_VERSIONS, Api, DELETE_RECORDS, DELETE_TOPICS, Kafka},
+    settings::value,
     wire::{Batch, items},
 };
 use crate::{PROGRAM, eventually};
@@ -149,6 +152,7 @@ async fn after_a_restore_a_consumer_is_fenced_and_learns_where_the_records_diffe
     let old = kafka.epoch().await;
     assert!(old > first, "an election raises it");
     assert_eq!(kafka.end_of_epoch(old, 0).await, json!([0, 5]));
+    cluster.save_backup(&dir.path().join("newer")).await;
 
     cluster.restore_backup(&dir.path().join("backup")).await;
     let mut kafka = Kafka::at(&cluster, 1).await;
@@ -163,6 +167,16 @@ async fn after_a_restore_a_consumer_is_fenced_and_learns_where_the_records_diffe
     }
     assert_eq!(kafka.offset_at(-2).await[3], 0);
     assert!(kafka.offset_at(-1).await[3].as_i64() > Some(old));
+
+    // Epochs count seconds, so only a later second distinguishes the next restore from this one.
+    let seconds =
+        || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed() - 1_735_689_600;
+    eventually("a later second", async || (seconds() > new).then_some(())).await;
+    cluster.restore_backup(&dir.path().join("newer")).await;
+    let mut kafka = Kafka::at(&cluster, 1).await;
+    for (epoch, end) in [(0, 5), (new, 0)] {
+        assert_eq!(kafka.end_of_epoch(-1, epoch).await, json!([0, end]), "{epoch}");
+    }
 }
 
 #[tokio::test]
@@ -179,17 +193,21 @@ async fn a_node_serves_its_zone_only_while_it_is_in_sync_and_stays_a_replica() {
     let await_replicas = async |cluster: &Cluster, at: u64, expected: Value| {
         eventually("the replicas", async || {
             let partition = Kafka::at(cluster, at).await.partition().await;
-            (json!([partition[4], partition[5], partition[6]]) == expected).then_some(())
+            let mut replicas = [1, 2, 3];
+            replicas.sort_by_key(|id| partition[2] != *id);
+            let is_leader_first = partition[4] == json!(replicas);
+            (is_leader_first && json!([partition[5], partition[6]]) == expected).then_some(())
         })
         .await;
     };
     for &at in &others {
-        await_replicas(&cluster, at, json!([[1, 2, 3], others, [near]])).await;
+        await_replicas(&cluster, at, json!([others, [near]])).await;
     }
+    assert_eq!(value(&mut kafka, (2, "t"), "min.insync.replicas").await, json!(["2", 5]));
     assert_eq!(kafka.fetch_by_id(&id, -1, "b").await, json!([0, -1, 1]));
 
     cluster.restart_as(near, PROGRAM, &["--zone", "b"]).await;
-    await_replicas(&cluster, leader, json!([[1, 2, 3], [1, 2, 3], []])).await;
+    await_replicas(&cluster, leader, json!([[1, 2, 3], []])).await;
     let leader = cluster.wait_for_leader().await;
     let mut kafka = Kafka::at(&cluster, leader).await;
     let expected = if leader == near { json!([0, -1, 1]) } else { json!([0, near, 0]) };

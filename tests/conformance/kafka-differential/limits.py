@@ -102,8 +102,10 @@ def batches():
         yield f"key of {size}", {}, [*one, (noise(size), b"", [])], "none", NOW
         yield f"header of {size}", {}, [(b"", b"", [(b"trace", noise(size))])], "none", NOW
         yield f"header name of {size}", {}, [(b"", b"", [(b"n" * size, b"")])], "none", NOW
-    for count in 300, 2**17, 2**17 + 1:
+    for count in 300, 2**17 + 1:
         yield f"{count} headers", {}, [(b"", b"", [(b"h", b"")] * count)], "none", NOW
+    yield "1 MiB of empty headers", {}, [(b"", b"", [(b"", b"")] * 524_250)], "none", NOW
+    yield "524288 headers in zstd", {}, [(b"", b"", [(b"", b"")] * 2**19)], "zstd", NOW
     yield "empty header name", {}, [(b"", b"", [(b"", b"")])], "none", NOW
     for value in b"Ordered", b"Record", b"", None, b"\xff", b"t" * 1000:
         yield f"quorate-type {value and value[:9]}", {}, [(b"", b"", [(b"quorate-type", value)])], "none", NOW

@@ -169,6 +169,14 @@ pub struct Quotas {
     /// 2,000 at feature level 1.
     #[prost(uint64, optional, tag = "4")]
     pub writes_per_second: ::core::option::Option<u64>,
+    /// The part of `bytes` that all but events may take. Default: 1 GiB until `bytes` is set, and then no
+    /// limit of its own. From feature level 2 on.
+    #[prost(uint64, optional, tag = "5")]
+    pub non_event_bytes: ::core::option::Option<u64>,
+    /// The part of `writes_per_second` that all but events may take. Default: 2,000 until
+    /// `writes_per_second` is set, and then no limit of its own. From feature level 2 on.
+    #[prost(uint64, optional, tag = "6")]
+    pub non_event_writes_per_second: ::core::option::Option<u64>,
 }
 impl ::prost::Name for Quotas {
     const NAME: &'static str = "Quotas";
@@ -196,6 +204,9 @@ pub struct Usage {
     /// consumer groups, checkpoints, the names of deleted streams and more. 0 below feature level 2.
     #[prost(uint64, tag = "4")]
     pub overhead_bytes: u64,
+    /// The part of `bytes` that events take. The rest counts against `non_event_bytes`. 0 below feature level 2.
+    #[prost(uint64, tag = "5")]
+    pub event_bytes: u64,
 }
 impl ::prost::Name for Usage {
     const NAME: &'static str = "Usage";

@@ -230,6 +230,10 @@ pub struct AppendRequest {
     /// Appends only while this lock is held with this token; otherwise FAILED_PRECONDITION.
     #[prost(message, optional, tag = "8")]
     pub require_lock: ::core::option::Option<super::super::kv::v1::HeldLock>,
+    /// For copies of the records of Kafka's clients: an event's data, key, headers, metadata and tags may have
+    /// 3 MiB together, and the first three have no limits of their own. Needs feature level 2.
+    #[prost(bool, tag = "9")]
+    pub record_limits: bool,
     /// The required state of `stream`; if unset, any.
     #[prost(oneof = "append_request::Expected", tags = "3, 4")]
     pub expected: ::core::option::Option<append_request::Expected>,

@@ -738,6 +738,10 @@ pub struct KafkaGroup {
     /// Whether it has more than 10,000 partitions. The others are omitted, also in its lag.
     #[prost(bool, tag = "8")]
     pub truncated: bool,
+    /// The number of retained offsets in its partitions without a committed offset. `lag` omits them, because
+    /// only the consumers know whether they start at the beginning or at the end.
+    #[prost(uint64, tag = "9")]
+    pub uncommitted_count: u64,
 }
 impl ::prost::Name for KafkaGroup {
     const NAME: &'static str = "KafkaGroup";

@@ -219,6 +219,10 @@ pub struct ProduceRequest {
     /// timestamps are not checked.
     #[prost(uint32, tag = "11")]
     pub sent_bytes: u32,
+    /// How far the nodes' clocks have jumped ahead of log time, in milliseconds. Timestamps may be further ahead by
+    /// as much, because the producer's clock has probably jumped too.
+    #[prost(uint64, tag = "12")]
+    pub clock_jump_ms: u64,
 }
 impl ::prost::Name for ProduceRequest {
     const NAME: &'static str = "ProduceRequest";

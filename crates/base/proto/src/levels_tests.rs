@@ -74,7 +74,9 @@ fn add_constants(facts: &mut BTreeSet<String>, path: &str) {
         };
         let is_constant = !name.contains(char::is_lowercase);
         if is_constant && !value.contains('"') {
-            let value = value.split_whitespace().collect::<Vec<_>>().join(" ");
+            // A message gains absent fields when its proto grows, and is still encoded as before.
+            let lines = value.lines().filter(|line| !line.ends_with(": None,"));
+            let value = lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ");
             let (_group, file) = path.split_once('/').expect("a crate is in a group");
             facts.insert(format!("const {} {name} = {value}", file.replace("/src", "")));
         }

@@ -20,7 +20,7 @@ mod unary;
 pub use codec::Codec;
 pub use outcome::refusal;
 pub use partition::{
-    KAFKA_ADDRESS_KEY, RECORD_TYPE, TYPE_HEADER, is_legal_topic, partition_stream,
+    KAFKA_ADDRESS_KEY, RECORD_TYPE, TYPE_HEADER, is_legal_topic, partition_stream, split_partition,
 };
 pub use trace_parent::{MalformedTraceParent, TRACEPARENT, TraceParent};
 pub use unary::{Effect, Method, Unary};

@@ -15,6 +15,16 @@ pub fn partition_stream(topic: &str, partition: u32, partitions: usize) -> Strin
     if partitions == 1 { topic.to_owned() } else { format!("{topic}:{partition}") }
 }
 
+/// The topic and the digits in a name of the form `TOPIC:DIGITS`; any other name as it is, and `None`.
+#[must_use]
+pub fn split_partition(stream: &str) -> (&str, Option<&str>) {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    match stream.rsplit_once(':') {
+        Some((topic, digits)) if is_number(digits) => (topic, Some(digits)),
+        _ => (stream, None),
+    }
+}
+
 /// Whether Kafka allows this name for a topic. It has no namespace, because `/` is illegal.
 #[must_use]
 pub fn is_legal_topic(name: &str) -> bool {

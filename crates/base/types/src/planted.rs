@@ -233,6 +233,8 @@ pub enum Planted {
     DeletionLimitIgnored,
     /// Events may use the part of a quota that is reserved for coordination.
     EventsTakeWholeQuota,
+    /// Only the quota of all bytes limits what is not an event.
+    NonEventQuotaIgnored,
     /// The leader raises the feature level without the members that do not respond.
     LevelRaisedTooEarly,
     /// A command is proposed although the cluster's feature level is too low for it.

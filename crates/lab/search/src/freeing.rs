@@ -151,7 +151,13 @@ fn above_quotas(member: &Member) -> Result<Member, Error> {
     let mut ops =
         vec![Op::InitAuth(InitRequest { secret, mode: Mode::Off.into(), ..Default::default() })];
     let one = Some(1);
-    let quotas = Some(Quotas { bytes: one, keys: one, sessions: one, writes_per_second: one });
+    let quotas = Some(Quotas {
+        bytes: one,
+        keys: one,
+        sessions: one,
+        writes_per_second: one,
+        ..Quotas::default()
+    });
     for name in TENANTS.map(str::to_owned) {
         let creation = CreateNamespaceRequest { name: name.clone(), ..Default::default() };
         ops.push(creation.into());

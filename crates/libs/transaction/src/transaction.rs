@@ -196,6 +196,7 @@ fn merge(all: &mut AppendRequest, more: AppendRequest) -> Result<(), &'static st
     }
     all.condition = all.condition.take().or(condition);
     all.require_lock = all.require_lock.take().or(require_lock);
+    all.record_limits |= more.record_limits;
     for mut event in events {
         if event.stream.is_empty() && stream != all.stream {
             if stream.is_empty() {

@@ -202,9 +202,18 @@ impl Api {
         }
         // A wrong proof is refused like an unknown token.
         let found = self.node.read_intact(call.deadline, find).await?;
+        let is_wrong = found.is_none();
         let (principal, signature) = found.unwrap_or((Principal::Token([0; 32]), Vec::new()));
         (call.principal, call.rights) = (principal, None);
-        self.authorize(&call, &Requirement::AnyMode).await?;
+        self.authorize(&call, &Requirement::AnyMode).await.map_err(|mut denial| {
+            if is_wrong && denial.reason() == Reason::Unauthenticated {
+                denial.message =
+                    "the user's name is wrong, or the token is unknown or was revoked: \
+                    name the user with its namespace, as in shop/web, or ask for a new token"
+                        .into();
+            }
+            denial
+        })?;
         Ok((call.principal, signature))
     }
 

@@ -100,6 +100,12 @@ impl Call {
         self.connection.as_ref().is_some_and(Caller::is_confidential)
     }
 
+    /// The name of the caller's user; empty if it has none.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        self.rights.as_ref().map_or("", |rights| rights.user())
+    }
+
     pub(crate) fn label(&self) -> Label {
         let login = self.login.as_ref().map(|name| Subject::new(name.as_bytes()));
         Label { login, ..Label::new(self.operation.name, self.address()) }

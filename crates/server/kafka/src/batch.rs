@@ -23,8 +23,15 @@ use quorate_proto::{
 /// 3 MiB more, which still fits one entry of the log (decision 70).
 const BYTES_MAX: usize = 10 << 20;
 
-/// The most headers of all records of a batch. Each takes 28 times its smallest encoding in memory.
-const HEADERS_MAX: usize = 1 << 17;
+/// The most headers of all records of a batch: more than fit into 1 MiB of Kafka's format. Each takes
+/// 28 times its smallest encoding in memory, so the 5 million that fit into [`BYTES_MAX`] are too many.
+const HEADERS_MAX: usize = 1 << 19;
+
+/// A record counts as this many headers, because it takes memory too. It has at least 7 bytes, a header 2.
+const RECORD_WEIGHT: usize = 3;
+
+/// Beyond 1 MiB, so many bytes of records count as a header. Any batch may have [`RECORDS_MAX`] headers.
+const BYTES_PER_HEADER: usize = 32;
 
 /// The length of the longest type of an event, in bytes.
 const TYPE_BYTES_MAX: usize = 256;
@@ -67,7 +74,10 @@ fn too_large(limit: usize, what: &str) -> Failure {
 }
 
 pub(crate) fn too_many_bytes(limit: usize) -> Failure {
-    too_large(limit.min(BYTES_MAX), "bytes without compression")
+    if limit < BYTES_MAX {
+        return too_large(limit, "bytes as sent, the node's --message-bytes-max");
+    }
+    too_large(BYTES_MAX, "bytes without compression")
 }
 
 /// Decodes the records of a partition in a Produce request, which must be one batch.
@@ -142,7 +152,9 @@ pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
     if usize::try_from(batch.count) != Ok(count) || count == 0 {
         return Err(Malformed("its number of records is wrong").into());
     }
-    let (mut reader, mut headers_left) = (Reader::new(records, false), HEADERS_MAX);
+    let used = RECORD_WEIGHT * count + records.len().saturating_sub(1 << 20) / BYTES_PER_HEADER;
+    let headers_max = HEADERS_MAX.saturating_sub(used).max(RECORDS_MAX);
+    let (mut reader, mut headers_left) = (Reader::new(records, false), headers_max);
     let mut events = Vec::with_capacity(count);
     for _ in 0..count {
         let length = reader.varint()?;
@@ -160,7 +172,7 @@ pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
         };
         let headers = usize::try_from(reader.varint()?).unwrap_or(0);
         let left = headers_left.checked_sub(headers);
-        headers_left = left.ok_or_else(|| too_large(HEADERS_MAX, "headers"))?;
+        headers_left = left.ok_or_else(|| too_large(headers_max, "headers"))?;
         event.headers.reserve_exact(headers.min(reader.rest().len() / 2));
         for _ in 0..headers {
             let name = field(&mut reader)?.and_then(|name| str::from_utf8(name).ok());

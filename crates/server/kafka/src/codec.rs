@@ -6,7 +6,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use crate::errors::{Code, Failure};
+use crate::errors::{Code, Failure, Refused};
 
 /// The most elements of all arrays of a request together.
 pub(crate) const ELEMENTS_MAX: usize = 32_768;
@@ -174,7 +174,7 @@ pub(crate) struct Writer {
     /// The first code that was an error, for metrics.
     pub(crate) error: Code,
     /// The first error that the node logs.
-    pub(crate) refused: Option<Failure>,
+    pub(crate) refused: Option<Refused>,
     /// Whether the client reports `THROTTLING_QUOTA_EXCEEDED` by its name. Others would retry until they
     /// time out, so they get `POLICY_VIOLATION`.
     pub(crate) reports_quota: bool,
@@ -209,20 +209,37 @@ impl Writer {
         if self.error == Code::NONE {
             self.error = code;
         }
-        if self.refused.is_none() {
-            self.refused = code.cause().map(|cause| Failure::new(code, cause));
+        if let Some(cause) = code.cause() {
+            self.refuse("", code, cause);
         }
+        self.i16(self.sent(code).0);
+    }
+
+    /// The code that this client gets for an error.
+    fn sent(&self, code: Code) -> Code {
         let is_replaced = code == Code::THROTTLING_QUOTA_EXCEEDED && !self.reports_quota;
-        self.i16(if is_replaced { Code::POLICY_VIOLATION.0 } else { code.0 });
+        if is_replaced { Code::POLICY_VIOLATION } else { code }
+    }
+
+    /// Keeps an error for the node's log, unless the response has an earlier one. It writes nothing.
+    pub(crate) fn refuse(&mut self, topic: &str, code: Code, cause: &str) {
+        if self.refused.is_none() {
+            let failure = Failure::new(self.sent(code), cause);
+            self.refused = Some(Refused { topic: topic.to_owned(), failure });
+        }
+    }
+
+    /// The same for the result of a topic, if its code is logged. Call it before the code is written.
+    pub(crate) fn note<T>(&mut self, topic: &str, result: &Result<T, Failure>) {
+        if let Some(failure) = result.as_ref().err().filter(|failure| failure.code.is_logged()) {
+            self.refuse(topic, failure.code, &failure.message);
+        }
     }
 
     /// The code of a result. Only the node's log gets its message.
     pub(crate) fn code_of<T>(&mut self, result: &Result<T, Failure>) {
-        let failure = result.as_ref().err();
-        if self.refused.is_none() {
-            self.refused = failure.filter(|failure| failure.code.cause().is_some()).cloned();
-        }
-        self.code(failure.map_or(Code::NONE, |failure| failure.code));
+        self.note("", result);
+        self.code(result.as_ref().err().map_or(Code::NONE, |failure| failure.code));
     }
 
     /// An error code, and its message or null.
@@ -231,7 +248,7 @@ impl Writer {
         self.nullable_string(result.as_ref().err().map(|failure| &*failure.message));
     }
 
-    /// The field `throttle_time_ms`. This node never asks a client to pause.
+    /// The field `throttle_time_ms`, without a pause. Only Produce asks for one.
     pub(crate) fn throttle(&mut self) {
         self.i32(0);
     }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     apis::{APIS, Handler, Route, announce},
     codec::{Decoded, Malformed},
-    errors::{Code, Failure},
+    errors::{Code, Failure, Refused},
     frames::{self, Frame, SMALL_BYTES_MAX},
     produce::{self, ProposalPermit},
     request::{Header, ListenerShared, Request, Response, ResponseFuture, UNAUTHENTICATED, run},
@@ -60,7 +60,9 @@ pub(crate) async fn serve(
     let log_end = |Malformed(reason)| {
         // The protocol has no response to a request that is beyond a limit as a whole.
         if reason.contains("more than") || reason.contains("too large") {
-            refusals.log("", ("", &connection), &Failure::new(Code::NONE, reason));
+            let refused =
+                Refused { topic: String::new(), failure: Failure::new(Code::NONE, reason) };
+            refusals.log("", ("", "", &connection), &refused);
         }
         tracing::debug!(?from, reason, "closing a Kafka connection");
     };
@@ -204,8 +206,8 @@ impl Requests<'_> {
             header.is_paced = false;
             split.push(self.start(header, frame).await?);
         }
-        if let Some(failure) = &split.refused {
-            self.shared.refusals.log("Produce", ("", &self.caller), failure);
+        if let Some(refused) = &split.refused {
+            self.shared.refusals.log("Produce", ("", "", &self.caller), refused);
         }
         let memory = self.memory.clone();
         let response: ResponseFuture = Box::pin(async move { split.finish(&memory).await });

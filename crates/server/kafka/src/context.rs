@@ -7,7 +7,7 @@ use std::{future::poll_fn, mem::take, pin::Pin, sync::Arc, task::Poll};
 
 use crate::{
     codec::{Decoded, Reader, Writer},
-    errors::{Code, Failure},
+    errors::{Code, Failure, Refused},
     refusals::RefusalLog,
 };
 use quorate_api::{Api, Call, Memory, Refusal};
@@ -84,8 +84,9 @@ impl Context {
     }
 
     /// Logs why this request of an API has failed, at a bounded rate.
-    pub(crate) fn log_refusal(&self, api: &str, failure: &Failure) {
-        self.refusals.log(api, (&self.client_id, &self.caller), failure);
+    pub(crate) fn log_refusal(&self, api: &str, refused: &Refused) {
+        let user = self.admitted.as_ref().map_or("", |call| call.user());
+        self.refusals.log(api, (&self.client_id, user, &self.caller), refused);
     }
 
     /// The client's address as Kafka shows it.
@@ -98,8 +99,12 @@ impl Context {
         if is_legal_topic(name) {
             return Ok([&self.prefix, name].concat());
         }
+        let hint = match name.contains('/') {
+            true => "; for a topic of a namespace, log in as its user and omit the namespace",
+            false => "",
+        };
         let message =
-            format!("{name:.80?} is not a topic: use 1 to {NAME_BYTES_MAX} of A-Za-z0-9._-");
+            format!("{name:.80?} is not a topic: use 1 to {NAME_BYTES_MAX} of A-Za-z0-9._-{hint}");
         Err(Failure::new(Code::INVALID_TOPIC_EXCEPTION, message))
     }
 

@@ -132,7 +132,6 @@ impl Code {
             Self::INVALID_TOPIC_EXCEPTION => {
                 "the name of a topic must have 1 to 249 of A-Za-z0-9._-"
             }
-            Self::THROTTLING_QUOTA_EXCEEDED => "the namespace has used its quota",
             Self::KAFKA_STORAGE_ERROR => "a disk is nearly full, or an erasure is running",
             Self::MESSAGE_TOO_LARGE
             | Self::CORRUPT_MESSAGE
@@ -148,6 +147,11 @@ impl Code {
             | Self::POLICY_VIOLATION => "see Kafka's name for the code",
             _ => return None,
         })
+    }
+
+    /// Whether the node logs a message with this code.
+    pub(crate) fn is_logged(self) -> bool {
+        self.cause().is_some() || self == Self::THROTTLING_QUOTA_EXCEEDED
     }
 
     /// A reason that leads to this code, under whose gRPC code the metrics count a request.
@@ -223,6 +227,14 @@ fn needs_new_login(refusal: &Refusal) -> bool {
 pub(crate) struct Failure {
     pub(crate) code: Code,
     pub(crate) message: String,
+}
+
+/// An error for the node's log.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    /// The topic as the client knows it; empty if there is none.
+    pub(crate) topic: String,
+    pub(crate) failure: Failure,
 }
 
 impl Failure {

@@ -6,7 +6,7 @@
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
     context::{Context, TopicKey},
-    errors::Code,
+    errors::{Code, Failure},
 };
 use quorate_api::{Call, Refusal, kafka::TopicInfo};
 use quorate_proto::{
@@ -32,7 +32,7 @@ pub(crate) struct Cluster {
     /// Leads all partitions, and coordinates all groups; `None` during an election.
     pub(crate) leader: Option<Broker>,
     epoch: i32,
-    /// The brokers and the offline nodes, ordered by id.
+    /// The brokers and the offline nodes: the leader, then the others by id.
     replicas: Vec<i32>,
     offline: Vec<i32>,
 }
@@ -72,7 +72,8 @@ pub(crate) async fn cluster(context: &Context) -> Result<Cluster, Refusal> {
     let offline: Vec<i32> = known.offline.iter().filter_map(|&id| id.try_into().ok()).collect();
     let mut replicas: Vec<i32> = brokers.iter().map(|broker| broker.id).collect();
     replicas.extend(&offline);
-    replicas.sort_unstable();
+    // Tools take the first for the preferred leader, and report each partition that has another.
+    replicas.sort_unstable_by_key(|id| (Some(*id as u64) != known.leader, *id));
     Ok(Cluster { id: known.cluster_id, brokers, leader, epoch: known.epoch, replicas, offline })
 }
 
@@ -125,7 +126,7 @@ pub(crate) async fn handle(
     let refused = |_| Malformed("this node cannot list the brokers and the topics now");
     let (version, call) = (context.version, context.call().map_err(refused)?);
     let topics = match decode(version, request)? {
-        (Some(keys), creates) => named(context, &call, &keys, creates).await,
+        (Some(keys), creates) => named(context, &call, &keys, creates, response).await,
         (None, _) => all(context, &call).await,
     };
     let (topics, cluster) = (topics.map_err(refused)?, cluster(context).await.map_err(refused)?);
@@ -195,36 +196,51 @@ async fn named(
     context: &Context,
     call: &Call,
     keys: &[TopicKey<'_>],
-    creates: bool,
+    asks_to_create: bool,
+    response: &mut Writer,
 ) -> Result<Vec<DescribedTopic>, Refusal> {
     let (kafka, names) = (context.api.kafka(), context.full_names(keys).await);
     let legal: Vec<String> = names.iter().flatten().cloned().collect();
     let found = if legal.is_empty() { vec![] } else { kafka.topics(legal, call).await? };
     // The node has just caught up if it reports a missing topic.
-    let (partitions, creates) = match creates && found.iter().any(Result::is_err) {
+    let (partitions, creates) = match asks_to_create && found.iter().any(Result::is_err) {
         true => creation(&settings(context, true).await?),
         false => (0, false),
     };
     let (mut found, mut described, mut created) = (found.into_iter(), Vec::new(), 0);
     for (key, name) in keys.iter().zip(names) {
-        let creates = creates && key.id().is_none();
+        let own = if let TopicKey::Name(own) = key { Some(*own) } else { None };
+        response.note(own.unwrap_or_default(), &name);
         let info = match name {
             Err(failure) => Err(retriable(failure.code)),
             Ok(topic) => match found.next().expect("each legal name has a result") {
                 Ok(info) if key.id().is_some_and(|id| id != info.id) => Err(Code::UNKNOWN_TOPIC_ID),
                 Ok(info) => Ok(info),
-                Err(refusal) if refusal.reason() != Reason::TopicNotFound || !creates => {
+                Err(refusal)
+                    if refusal.reason() != Reason::TopicNotFound
+                        || !asks_to_create
+                        || own.is_none() =>
+                {
                     Err(code_of(&refusal))
+                }
+                // A producer sends no batch then, so only this request shows why it waits.
+                Err(_) if !creates => {
+                    let code = Code::UNKNOWN_TOPIC_OR_PARTITION;
+                    let cause = "there is no such topic, and auto.create.topics.enable is false";
+                    response.refuse(own.unwrap_or_default(), code, cause);
+                    Err(code)
                 }
                 Err(_) if created == CREATED_MAX => Err(Code::LEADER_NOT_AVAILABLE),
                 Err(_) => {
                     created += 1;
-                    match create(context, call, topic.clone(), partitions).await {
+                    let outcome = create(context, call, topic.clone(), partitions).await;
+                    response.note(own.unwrap_or_default(), &outcome);
+                    match outcome {
                         Ok(()) => {
                             let info = kafka.topics(vec![topic], call).await?.remove(0);
                             info.map_err(|_| Code::LEADER_NOT_AVAILABLE)
                         }
-                        Err(code) => Err(code),
+                        Err(failure) => Err(failure.code),
                     }
                 }
             },
@@ -251,19 +267,20 @@ pub(crate) fn creation(cluster: &[TopicDefault]) -> (u32, bool) {
     (partitions.unwrap_or(1), value("auto.create.topics.enable") != Some("false"))
 }
 
-async fn create(context: &Context, call: &Call, name: String, partitions: u32) -> Result<(), Code> {
+async fn create(
+    context: &Context,
+    call: &Call,
+    name: String,
+    partitions: u32,
+) -> Result<(), Failure> {
     let request = CreateTopicRequest { name, partitions, ..CreateTopicRequest::default() };
     match context.api.execute_retried(Op::CreateTopic(request), call.clone()).await {
         Ok(_) => Ok(()),
         // A consumer that may only read waits until a producer creates the topic.
         Err(refusal) if refusal.reason() == Reason::PermissionDenied => {
-            Err(Code::UNKNOWN_TOPIC_OR_PARTITION)
+            Err(Failure::new(Code::UNKNOWN_TOPIC_OR_PARTITION, refusal.message))
         }
-        // At POLICY_VIOLATION, Java's producer asks again until it reports a timeout.
-        Err(refusal) if refusal.reason() == Reason::QuotaExceeded => {
-            Err(Code::TOPIC_AUTHORIZATION_FAILED)
-        }
-        Err(refusal) => Err(code_of(&refusal)),
+        Err(refusal) => Err(Failure::new(code_of(&refusal), refusal.message)),
     }
 }
 

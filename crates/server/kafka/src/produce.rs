@@ -38,6 +38,9 @@ const INLINE_BYTES_MAX: usize = 128 << 10;
 /// A request gets at least this time, also if it asks for less.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
+/// The longest pause that a response asks for, so that a producer soon notices a raised quota.
+const THROTTLE_MAX: Duration = Duration::from_secs(10);
+
 /// Only a closed connection notifies such a client of a failure.
 pub(crate) const ACKS_ZERO_FAILED: Malformed = Malformed("a batch with acks=0 has failed");
 
@@ -199,7 +202,8 @@ pub(crate) async fn handle(
     }
     let mut batches = Batches::default();
     let keys: Vec<_> = topics.iter().map(|(key, _)| *key).collect();
-    for (topic, (_, partitions)) in context.full_names(&keys).await.iter().zip(&topics) {
+    let names = context.full_names(&keys).await;
+    for (topic, (_, partitions)) in names.iter().zip(&topics) {
         for partition in partitions {
             let proposed = match &call {
                 Ok(call) => batches.propose((&turn, context, call), topic, partition).await,
@@ -214,11 +218,22 @@ pub(crate) async fn handle(
     }
     drop(turn);
     batches.await_outcomes().await;
+    let mut outcomes = batches.outcomes.iter();
+    for (name, (_, partitions)) in names.iter().zip(&topics) {
+        let name = name.as_ref().ok().and_then(|name| context.visible_name(name));
+        for Failure { code, message } in
+            outcomes.by_ref().take(partitions.len()).filter_map(|outcome| outcome.as_ref().err())
+        {
+            let is_missing =
+                matches!(*code, Code::UNKNOWN_TOPIC_OR_PARTITION | Code::UNKNOWN_TOPIC_ID);
+            if acks == 0 || is_missing || code.is_logged() {
+                response.refuse(name.unwrap_or_default(), *code, message);
+            }
+        }
+    }
     if acks == 0 {
-        let Some(failure) = batches.outcomes.into_iter().find_map(Result::err) else {
-            return Ok(());
-        };
-        context.log_refusal("Produce", &failure);
+        let Some(refused) = &response.refused else { return Ok(()) };
+        context.log_refusal("Produce", refused);
         return Err(ACKS_ZERO_FAILED);
     }
     let mut outcomes = batches.outcomes.into_iter();
@@ -231,7 +246,10 @@ pub(crate) async fn handle(
         response.tags();
     });
     if context.version >= 1 {
-        response.throttle();
+        let batches = topics.iter().flat_map(|(_, partitions)| partitions);
+        let largest = batches.map(|(_, records)| batch::stated_count(records)).max();
+        let delay = context.api.kafka().delay_of_batch(&context.prefix, largest.unwrap_or(1));
+        response.i32(delay.min(THROTTLE_MAX).as_millis() as i32);
     }
     response.tags();
     Ok(())

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use crate::errors::Failure;
+use crate::errors::Refused;
 use quorate_net::Caller;
 use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
@@ -30,11 +30,28 @@ impl RefusalLog {
     }
 
     /// Logs why a request of this API has failed, unless too many have failed with that code.
-    pub(crate) fn log(&self, api: &str, (client_id, caller): (&str, &Caller), failure: &Failure) {
+    pub(crate) fn log(
+        &self,
+        api: &str,
+        (client_id, user, caller): (&str, &str, &Caller),
+        Refused { topic, failure }: &Refused,
+    ) {
         let Some(omitted) = self.pass(failure.code.0) else { return };
+        let [user, topic] =
+            [user, topic.as_str()].map(|name| (!name.is_empty()).then(|| cut(name)));
         let (client_id, cause) = (cut(client_id), cut(&failure.message));
         let (from, code) = (caller.address().map(tracing::field::display), failure.code.0);
-        tracing::warn!(api, client_id, from, code, cause, omitted, "Kafka request refused");
+        tracing::warn!(
+            api,
+            topic,
+            client_id,
+            user,
+            from,
+            code,
+            cause,
+            omitted,
+            "Kafka request refused"
+        );
     }
 
     fn pass(&self, code: i16) -> Option<u64> {

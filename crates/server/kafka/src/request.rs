@@ -225,9 +225,9 @@ impl Request {
     pub(crate) fn finish(mut self) -> Decoded<Response> {
         let mut response = self.response;
         self.open.end(response.error.reason());
-        if let Some(failure) = &response.refused {
+        if let Some(refused) = &response.refused {
             let api = self.header.row().operation.name.trim_start_matches("/kafka/");
-            self.context.log_refusal(api, failure);
+            self.context.log_refusal(api, refused);
         }
         if response.buffer.len() == self.header_bytes {
             return Ok(Response::default());

@@ -11,8 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::{
     batch,
-    codec::{Decoded, ELEMENTS_MAX, Malformed, Writer},
-    errors::Failure,
+    codec::{Decoded, ELEMENTS_MAX, Malformed, Reader, Writer},
+    errors::Refused,
     frames::{self, BROKEN, Frame},
     produce::{ACKS_ZERO_FAILED, write_outcome},
     request::{NO_MEMORY, Response, ResponseFuture},
@@ -52,9 +52,11 @@ pub(crate) struct Split {
     topic: Vec<u8>,
     pending: VecDeque<Piece>,
     response: Writer,
+    /// The longest pause that the response to a batch has asked for.
+    throttle_ms: i32,
     held: Option<Permit>,
     /// Why a batch was skipped, for the node's log.
-    pub(crate) refused: Option<Failure>,
+    pub(crate) refused: Option<Refused>,
 }
 
 impl Split {
@@ -127,7 +129,10 @@ impl Split {
                 skip(input, size).await?;
                 known.buffer.extend_from_slice(&index);
                 let failure = batch::too_many_bytes(memory.message_bytes_max());
-                self.refused = Some(failure.clone());
+                let key = Bytes::copy_from_slice(&self.topic);
+                let name = Reader::new(&key, self.response.is_flexible).string().ok();
+                let topic = name.filter(|_| self.version < WITH_IDS).unwrap_or_default().to_owned();
+                self.refused = Some(Refused { topic, failure: failure.clone() });
                 write_outcome(self.version, &Err(failure), &mut known);
             }
             self.pending.push_back(Piece::Known(known.buffer));
@@ -161,7 +166,7 @@ impl Split {
         if !self.has_response {
             return Ok(Response::default());
         }
-        self.response.throttle();
+        self.response.i32(self.throttle_ms);
         self.response.tags();
         self.response.end_sized(size_of::<i32>());
         Ok(Response { bytes: self.response.buffer, _held: self.held })
@@ -175,7 +180,14 @@ impl Split {
             let piece = match self.pending.pop_front().expect("it is not empty") {
                 Piece::Known(bytes) => Bytes::from(bytes),
                 Piece::Batch(response, start) => match Bytes::from(response.await?.bytes) {
-                    bytes if self.has_response => bytes.slice(start..bytes.len() - after),
+                    bytes if self.has_response => {
+                        let end = bytes.len() - after;
+                        let field =
+                            bytes[end + usize::from(self.response.is_flexible)..].first_chunk();
+                        let asked = field.copied().map_or(0, i32::from_be_bytes);
+                        self.throttle_ms = self.throttle_ms.max(asked);
+                        bytes.slice(start..end)
+                    }
                     empty => empty,
                 },
             };

@@ -277,6 +277,12 @@ impl Handle {
         self.shared.time_of_day()
     }
 
+    /// The jump of the clocks that log time has not followed.
+    #[must_use]
+    pub fn clock_jump(&self) -> Option<Duration> {
+        self.shared.clock_jump()
+    }
+
     /// Asks the leader to accept the jump of the clocks, and returns its size; `None` if there is none. The
     /// request may be lost, so repeat it until then.
     pub fn accept_clock_jump(&self) -> Option<Duration> {

@@ -282,6 +282,12 @@ fn named(
         named.add_quota(&row.name, "keys", Some(usage.keys), quotas.keys());
         named.add_quota(&row.name, "sessions", Some(usage.sessions), quotas.sessions());
         named.add_quota(&row.name, "writes_per_second", None, quotas.writes_per_second());
+        if let quota @ 1.. = quotas.non_event_bytes() {
+            let used = usage.bytes.saturating_sub(usage.event_bytes);
+            named.add_quota(&row.name, "non_event_bytes", Some(used), quota);
+        }
+        let rate = quotas.non_event_writes_per_second();
+        named.add_quota(&row.name, "non_event_writes_per_second", None, rate);
     }
     Ok(named.encode())
 }

@@ -55,7 +55,7 @@ pub use crate::core::rows::sizes::Size;
 pub use crate::core::rows::tables::{Declaration, Hole, Owner, Quota, Restore, Streams, Table};
 pub use crate::core::rows::view::{SessionInfo, View};
 pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic, Shares};
-pub use crate::core::tenant::rows::reserved_bytes;
+pub use crate::core::tenant::rows::{ByteQuota, reserved_bytes};
 pub use crate::core::tenant::subject::IssuerRow;
 pub use auth::issuers::REFRESH_ERROR_BYTES_MAX;
 pub use cluster::clock::repair;
@@ -70,7 +70,9 @@ pub use event::filter::{check_filters, selects};
 pub use event::page::EventPage;
 pub use event::start::{check_from, check_past};
 pub use event::stream::{StreamBounds, check_start, check_stream};
-pub use event::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};
+pub use event::{
+    APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX, needs_record_limits,
+};
 pub use group::{Availability, SearchCursor};
 pub use kafka::{GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, TopicInfo};
 pub use kv::deletions::limit_deletion;

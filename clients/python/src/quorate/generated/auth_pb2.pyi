@@ -367,6 +367,8 @@ class Quotas(google.protobuf.message.Message):
     KEYS_FIELD_NUMBER: builtins.int
     SESSIONS_FIELD_NUMBER: builtins.int
     WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
+    NON_EVENT_BYTES_FIELD_NUMBER: builtins.int
+    NON_EVENT_WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
     bytes: builtins.int
     """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB,
     or 1 GiB at feature level 1.
@@ -379,6 +381,14 @@ class Quotas(google.protobuf.message.Message):
     """The puts, events and other writes that each node accepts per second. Default: 100,000, or
     2,000 at feature level 1.
     """
+    non_event_bytes: builtins.int
+    """The part of `bytes` that all but events may take. Default: 1 GiB until `bytes` is set, and then no
+    limit of its own. From feature level 2 on.
+    """
+    non_event_writes_per_second: builtins.int
+    """The part of `writes_per_second` that all but events may take. Default: 2,000 until
+    `writes_per_second` is set, and then no limit of its own. From feature level 2 on.
+    """
     def __init__(
         self,
         *,
@@ -386,13 +396,19 @@ class Quotas(google.protobuf.message.Message):
         keys: builtins.int | None = ...,
         sessions: builtins.int | None = ...,
         writes_per_second: builtins.int | None = ...,
+        non_event_bytes: builtins.int | None = ...,
+        non_event_writes_per_second: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_non_event_bytes", b"_non_event_bytes", "_non_event_writes_per_second", b"_non_event_writes_per_second", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "non_event_bytes", b"non_event_bytes", "non_event_writes_per_second", b"non_event_writes_per_second", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_bytes", b"_bytes", "_keys", b"_keys", "_non_event_bytes", b"_non_event_bytes", "_non_event_writes_per_second", b"_non_event_writes_per_second", "_sessions", b"_sessions", "_writes_per_second", b"_writes_per_second", "bytes", b"bytes", "keys", b"keys", "non_event_bytes", b"non_event_bytes", "non_event_writes_per_second", b"non_event_writes_per_second", "sessions", b"sessions", "writes_per_second", b"writes_per_second"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_bytes", b"_bytes"]) -> typing.Literal["bytes"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_keys", b"_keys"]) -> typing.Literal["keys"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_non_event_bytes", b"_non_event_bytes"]) -> typing.Literal["non_event_bytes"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_non_event_writes_per_second", b"_non_event_writes_per_second"]) -> typing.Literal["non_event_writes_per_second"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_sessions", b"_sessions"]) -> typing.Literal["sessions"] | None: ...
     @typing.overload
@@ -410,6 +426,7 @@ class Usage(google.protobuf.message.Message):
     KEYS_FIELD_NUMBER: builtins.int
     SESSIONS_FIELD_NUMBER: builtins.int
     OVERHEAD_BYTES_FIELD_NUMBER: builtins.int
+    EVENT_BYTES_FIELD_NUMBER: builtins.int
     bytes: builtins.int
     """Stored bytes."""
     keys: builtins.int
@@ -420,6 +437,8 @@ class Usage(google.protobuf.message.Message):
     """The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
     consumer groups, checkpoints, the names of deleted streams and more. 0 below feature level 2.
     """
+    event_bytes: builtins.int
+    """The part of `bytes` that events take. The rest counts against `non_event_bytes`. 0 below feature level 2."""
     def __init__(
         self,
         *,
@@ -427,8 +446,9 @@ class Usage(google.protobuf.message.Message):
         keys: builtins.int = ...,
         sessions: builtins.int = ...,
         overhead_bytes: builtins.int = ...,
+        event_bytes: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "keys", b"keys", "overhead_bytes", b"overhead_bytes", "sessions", b"sessions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "event_bytes", b"event_bytes", "keys", b"keys", "overhead_bytes", b"overhead_bytes", "sessions", b"sessions"]) -> None: ...
 
 global___Usage = Usage
 

@@ -393,6 +393,7 @@ class AppendRequest(google.protobuf.message.Message):
     CHECKS_FIELD_NUMBER: builtins.int
     CONDITION_FIELD_NUMBER: builtins.int
     REQUIRE_LOCK_FIELD_NUMBER: builtins.int
+    RECORD_LIMITS_FIELD_NUMBER: builtins.int
     stream: builtins.str
     """The stream of all events that do not name one; 1 to 512 bytes. Names that start with `$` are
     reserved.
@@ -403,6 +404,10 @@ class AppendRequest(google.protobuf.message.Message):
     """A state without a version."""
     request_id: builtins.str
     """Makes retries safe, even without event ids: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`."""
+    record_limits: builtins.bool
+    """For copies of the records of Kafka's clients: an event's data, key, headers, metadata and tags may have
+    3 MiB together, and the first three have no limits of their own. Needs feature level 2.
+    """
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
         """The events; 1 to 1,000, 4 MiB in all."""
@@ -430,9 +435,10 @@ class AppendRequest(google.protobuf.message.Message):
         checks: collections.abc.Iterable[global___StreamCheck] | None = ...,
         condition: global___AppendCondition | None = ...,
         require_lock: quorate.generated.kv_pb2.HeldLock | None = ...,
+        record_limits: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["condition", b"condition", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "require_lock", b"require_lock"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checks", b"checks", "condition", b"condition", "events", b"events", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "request_id", b"request_id", "require_lock", b"require_lock", "stream", b"stream"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["checks", b"checks", "condition", b"condition", "events", b"events", "expected", b"expected", "expected_state", b"expected_state", "expected_version", b"expected_version", "record_limits", b"record_limits", "request_id", b"request_id", "require_lock", b"require_lock", "stream", b"stream"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["expected", b"expected"]) -> typing.Literal["expected_version", "expected_state"] | None: ...
 
 global___AppendRequest = AppendRequest

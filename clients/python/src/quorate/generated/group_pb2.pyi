@@ -1014,6 +1014,7 @@ class KafkaGroup(google.protobuf.message.Message):
     TOPICS_FIELD_NUMBER: builtins.int
     LAG_FIELD_NUMBER: builtins.int
     TRUNCATED_FIELD_NUMBER: builtins.int
+    UNCOMMITTED_COUNT_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name, with its namespace."""
     protocol_type: builtins.str
@@ -1028,6 +1029,10 @@ class KafkaGroup(google.protobuf.message.Message):
     """The sum of its partitions' lags."""
     truncated: builtins.bool
     """Whether it has more than 10,000 partitions. The others are omitted, also in its lag."""
+    uncommitted_count: builtins.int
+    """The number of retained offsets in its partitions without a committed offset. `lag` omits them, because
+    only the consumers know whether they start at the beginning or at the end.
+    """
     @property
     def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The topics of its partitions, ordered by name; at most the first 10."""
@@ -1043,8 +1048,9 @@ class KafkaGroup(google.protobuf.message.Message):
         topics: collections.abc.Iterable[builtins.str] | None = ...,
         lag: builtins.int = ...,
         truncated: builtins.bool = ...,
+        uncommitted_count: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["generation", b"generation", "lag", b"lag", "member_count", b"member_count", "name", b"name", "protocol_type", b"protocol_type", "rebalancing", b"rebalancing", "topics", b"topics", "truncated", b"truncated"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["generation", b"generation", "lag", b"lag", "member_count", b"member_count", "name", b"name", "protocol_type", b"protocol_type", "rebalancing", b"rebalancing", "topics", b"topics", "truncated", b"truncated", "uncommitted_count", b"uncommitted_count"]) -> None: ...
 
 global___KafkaGroup = KafkaGroup
 

@@ -305,6 +305,7 @@ class ProduceRequest(google.protobuf.message.Message):
     SEQUENCE_FIELD_NUMBER: builtins.int
     CODEC_FIELD_NUMBER: builtins.int
     SENT_BYTES_FIELD_NUMBER: builtins.int
+    CLOCK_JUMP_MS_FIELD_NUMBER: builtins.int
     topic: builtins.str
     """The topic's name."""
     partition: builtins.int
@@ -314,6 +315,10 @@ class ProduceRequest(google.protobuf.message.Message):
     sent_bytes: builtins.int
     """The size of the batch as the producer sent it, in bytes. With 0, the topic's limits of size and
     timestamps are not checked.
+    """
+    clock_jump_ms: builtins.int
+    """How far the nodes' clocks have jumped ahead of log time, in milliseconds. Timestamps may be further ahead by
+    as much, because the producer's clock has probably jumped too.
     """
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.event_pb2.Event]:
@@ -332,9 +337,10 @@ class ProduceRequest(google.protobuf.message.Message):
         sequence: global___ProducerSequence | None = ...,
         codec: builtins.int = ...,
         sent_bytes: builtins.int = ...,
+        clock_jump_ms: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["sequence", b"sequence"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["codec", b"codec", "events", b"events", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["clock_jump_ms", b"clock_jump_ms", "codec", b"codec", "events", b"events", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
 
 global___ProduceRequest = ProduceRequest
 

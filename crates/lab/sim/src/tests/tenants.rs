@@ -35,6 +35,7 @@ planted! {
     a_session_that_any_user_can_use: ForeignSessionUsable by "session-of-its-user";
     a_replaced_value_that_is_still_counted: ReplacedValueCounted by "usage-equals-recount";
     events_that_take_the_whole_quota: EventsTakeWholeQuota by "events-leave-reserve";
+    keys_that_take_the_quota_of_events: NonEventQuotaIgnored by "quota-holds" | "events-leave-reserve";
     a_deletion_without_an_audit_event: DeletionNotAudited by "audit-once";
     a_last_administrator_that_is_removed: LastAdministratorRemoved by "administrator-remains";
     a_snapshot_that_keeps_old_credentials: DeltaKeepsCredentials by "rights-on-every-node" | "state-machine-safety";

@@ -189,6 +189,13 @@ impl Kafka<'_> {
         Err((refusal, Some(limited.until)))
     }
 
+    /// How long the rate of the namespace with this prefix would now delay a batch of so many records.
+    #[must_use]
+    pub fn delay_of_batch(self, prefix: &str, records: usize) -> Duration {
+        let namespace = prefix.strip_suffix('/');
+        namespace.map_or(Duration::ZERO, |name| self.api.rates.delay_of_batch(name, records))
+    }
+
     /// Proposes an admitted batch, and returns the future of its outcome, which need not be polled yet.
     /// Batches enter the log in the order in which these calls return. Nothing is retried.
     ///
@@ -197,9 +204,12 @@ impl Kafka<'_> {
     /// of a record or of a batch, it fails with `TOO_LARGE`.
     pub async fn produce(
         self,
-        request: ProduceRequest,
+        mut request: ProduceRequest,
         call: &Call,
     ) -> Pending<'static, Result<ProduceResponse, Refusal>> {
+        if let Some(jump) = self.api.node.clock_jump().filter(|_| self.has_level_2()) {
+            request.clock_jump_ms = u64::try_from(jump.as_millis()).unwrap_or(u64::MAX);
+        }
         let op = Op::Produce(request);
         let rights = match machine::validate(&op).and_then(|()| self.api.check_level(&op)) {
             Ok(()) => self.api.authorize(call, &op).await,
@@ -415,8 +425,7 @@ impl Kafka<'_> {
     fn report_denial<T>(self, results: Each<T>, call: &Call) -> Each<T> {
         let mut refusals = results.iter().filter_map(|result| result.as_ref().err());
         if let Some(denial) = refusals.find(|error| error.reason() == Reason::PermissionDenied) {
-            let user = call.rights.as_ref().map_or("", |rights| rights.user());
-            self.api.auth.refused(user, call.label(), denial.clone());
+            self.api.auth.refused(call.user(), call.label(), denial.clone());
         }
         results
     }

@@ -54,6 +54,10 @@ impl Denials {
             return;
         }
         metrics.record_denial(kind, is_enforced);
+        // Kafka's listener logs this itself, with the topic and the code.
+        if denial.reason() == Reason::QuotaExceeded && call.starts_with("/kafka/") {
+            return;
+        }
         let login = login.map(|name| name.to_text());
         let (kind, user) = match &login {
             Some(_) if has_jwt => (DenialKind::Login, user),

@@ -2,6 +2,7 @@
 //!
 //! A name counts for its namespace. A name of none, and a command without names, count for the
 //! caller's namespace. A caller without one has no quota, unless it may write nothing at all.
+//! A namespace has up to two accounts: one for all commands, and one for all but its events.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -14,7 +15,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Handle, to_refusal};
-use quorate_state_machine::{Rate, Requirement, Requires, Rights, namespace_of};
+use quorate_state_machine::{Rate, Requirement, Requires, Rights, namespace_of, policy};
 use quorate_types::{Duration, lock};
 
 /// A change of permissions counts as this many writes, because all open calls are authorized again.
@@ -27,6 +28,9 @@ const READERS_PER_SECOND: u64 = 100;
 /// The name of their account, which no namespace can have.
 const READERS: &[u8] = b"/";
 
+/// The quotas of a namespace's accounts. Events count only against the first.
+const QUOTAS: [&str; 2] = ["writes_per_second", "non_event_writes_per_second"];
+
 /// The rates of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Rates(Mutex<Accounts>);
@@ -35,9 +39,10 @@ pub(crate) struct Rates(Mutex<Accounts>);
 struct Accounts {
     /// The version of the permissions that the rates are from.
     version: u64,
-    /// For each namespace, its position in `limited`; `None` if it is unlimited.
-    positions: BTreeMap<Vec<u8>, Option<usize>>,
-    limited: Vec<(String, Buckets)>,
+    /// For each namespace, the position in `limited` of each of [`QUOTAS`]; `None` if it is unlimited.
+    positions: BTreeMap<Vec<u8>, [Option<usize>; 2]>,
+    /// The accounts, by their namespace and their quota.
+    limited: Vec<((String, &'static str), Buckets)>,
     /// What the current request costs each account. It is kept to save an allocation.
     costs: Vec<(usize, f64)>,
 }
@@ -55,6 +60,8 @@ struct Charge<'a> {
     request: &'a dyn Requires,
     meter: Meter,
     counts_locks: bool,
+    /// Whether its writes to streams are events.
+    adds_events: bool,
     /// The account for what belongs to no namespace.
     home: Option<&'a [u8]>,
 }
@@ -77,7 +84,7 @@ impl<'a> Charge<'a> {
             Rate::Freeing => Meter::Freeing,
         };
         let counts_locks = !matches!(rate, Rate::Counted | Rate::Commit { .. });
-        Some(Self { request: op, meter, counts_locks, home })
+        Some(Self { request: op, meter, counts_locks, adds_events: policy(op).adds_events(), home })
     }
 }
 
@@ -88,34 +95,42 @@ fn home_of(rights: &Rights) -> Option<&[u8]> {
 
 impl Accounts {
     fn configure(&mut self, namespaces: Vec<Namespace>, now: Instant) {
-        let rates = namespaces
-            .into_iter()
-            .map(|row| (row.name, row.quotas.unwrap_or_default().writes_per_second()));
-        let readers = (String::from_utf8_lossy(READERS).into_owned(), READERS_PER_SECOND);
-        let mut old: BTreeMap<String, Buckets> = self.limited.drain(..).collect();
+        let rates = namespaces.into_iter().map(|row| {
+            let quotas = row.quotas.unwrap_or_default();
+            (row.name, [quotas.writes_per_second(), quotas.non_event_writes_per_second()])
+        });
+        let readers = (String::from_utf8_lossy(READERS).into_owned(), [READERS_PER_SECOND, 0]);
+        let mut old: BTreeMap<_, Buckets> = self.limited.drain(..).collect();
         self.positions.clear();
-        for (name, rate) in rates.chain([readers]) {
-            self.positions.insert(name.clone().into(), (rate > 0).then_some(self.limited.len()));
-            if rate > 0 {
-                let kept = old.remove(&name).filter(|old| old.writes_per_second() == rate);
-                self.limited.push((name, kept.unwrap_or_else(|| Buckets::new(rate, now))));
-            }
+        for (name, rates) in rates.chain([readers]) {
+            let positions = [0, 1].map(|at| {
+                let (key, rate) = ((name.clone(), QUOTAS[at]), rates[at]);
+                (rate > 0).then(|| {
+                    let kept = old.remove(&key).filter(|old| old.writes_per_second() == rate);
+                    self.limited.push((key, kept.unwrap_or_else(|| Buckets::new(rate, now))));
+                    self.limited.len() - 1
+                })
+            });
+            self.positions.insert(name.into(), positions);
         }
     }
 
     /// Fills `costs`, and returns the meter.
-    fn price(&mut self, Charge { request, mut meter, counts_locks, home }: Charge<'_>) -> Meter {
+    fn price(&mut self, charge: Charge<'_>) -> Meter {
+        let Charge { request, mut meter, counts_locks, adds_events, home } = charge;
         let Self { positions, costs, .. } = self;
         let (mut is_charged, mut is_change) = (false, false);
         let is_per_name = matches!(meter, Meter::Write(_) | Meter::Commit);
         costs.clear();
-        let mut add = |namespace: Option<&[u8]>, count: f64| {
+        let mut add = |namespace: Option<&[u8]>, count: f64, is_event: bool| {
             let named = namespace.and_then(|name| positions.get(name));
-            let Some(&Some(account)) = named.or_else(|| positions.get(home?)) else { return };
-            match costs.iter_mut().find(|(known, _)| *known == account) {
-                Some((_, sum)) if is_per_name => *sum += count,
-                Some(_) => {}
-                None => costs.push((account, count)),
+            let Some(&[all, non_event]) = named.or_else(|| positions.get(home?)) else { return };
+            for account in all.into_iter().chain(non_event.filter(|_| !is_event)) {
+                match costs.iter_mut().find(|(known, _)| *known == account) {
+                    Some((_, sum)) if is_per_name => *sum += count,
+                    Some(_) => {}
+                    None => costs.push((account, count)),
+                }
             }
         };
         request.requires(&mut |requirement| {
@@ -149,10 +164,10 @@ impl Accounts {
                 _ => {}
             }
             is_charged = true;
-            add(namespace, count);
+            add(namespace, count, adds_events && kind == Kind::Stream);
         });
         if !is_charged {
-            add(None, 1.0);
+            add(None, 1.0, false);
         }
         meter
     }
@@ -162,10 +177,10 @@ impl Accounts {
         let meter = self.price(charge);
         let now = self.costs.first().map(|_| now())?;
         for &(account, count) in &self.costs {
-            let (name, buckets) = &mut self.limited[account];
+            let ((name, quota), buckets) = &mut self.limited[account];
             let wait = buckets.wait(meter, count, now);
             if !wait.is_zero() {
-                let refusal = rate_limited(name, buckets, meter, wait);
+                let refusal = rate_limited((name, quota), buckets, meter, wait);
                 return Some(RateLimited { refusal, until: now + wait });
             }
         }
@@ -189,7 +204,12 @@ impl Accounts {
     }
 }
 
-fn rate_limited(name: &str, buckets: &Buckets, meter: Meter, wait: Duration) -> Refusal {
+fn rate_limited(
+    (name, quota): (&str, &str),
+    buckets: &Buckets,
+    meter: Meter,
+    wait: Duration,
+) -> Refusal {
     let (limit, unit) = (buckets.per_second(meter), meter.unit());
     let futile = if meter == Meter::Freeing { ", and this one would change nothing" } else { "" };
     if name.as_bytes() == READERS {
@@ -199,12 +219,13 @@ fn rate_limited(name: &str, buckets: &Buckets, meter: Meter, wait: Duration) -> 
         );
         return refusal(Reason::RateLimited, message).with("limit", limit);
     }
+    let flag = quota.replace('_', "-");
     let message = format!(
         "namespace {name:?} has used its {limit} {unit} per second{futile}: wait {wait:.1?}, or ask \
-         an administrator to raise its writes per second with `quorate namespace update`"
+         an administrator to raise the quota with `quorate namespace update --{flag}`"
     );
     let refusal = refusal(Reason::RateLimited, message).with("namespace", name);
-    refusal.with("quota", "writes_per_second").with("limit", buckets.writes_per_second())
+    refusal.with("quota", quota).with("limit", buckets.writes_per_second())
 }
 
 impl Rates {
@@ -245,7 +266,18 @@ impl Rates {
         request: &dyn Requires,
     ) -> Result<Option<RateLimited>, Refusal> {
         let (meter, home) = (Meter::Write(Source::Waiting), home_of(rights));
-        self.charge(node, rights, Charge { request, meter, counts_locks: false, home })
+        let charge = Charge { request, meter, counts_locks: false, adds_events: true, home };
+        self.charge(node, rights, charge)
+    }
+
+    /// How long a batch of so many of Kafka's records would have to wait in a namespace. Takes nothing.
+    pub(crate) fn delay_of_batch(&self, namespace: &str, records: usize) -> Duration {
+        let mut accounts = lock(&self.0);
+        let Some(&[Some(account), _]) = accounts.positions.get(namespace.as_bytes()) else {
+            return Duration::ZERO;
+        };
+        let meter = Meter::Write(Source::Waiting);
+        accounts.limited[account].1.wait(meter, records as f64, Instant::now())
     }
 
     /// Counts a command that this node proposes for the first of these names that is in a namespace.
@@ -259,10 +291,13 @@ impl Rates {
         self.with_accounts(node, version, |accounts| {
             let namespaces =
                 names.iter().filter_map(|name| namespace_of(Kind::Cluster, name.as_bytes()));
-            let account = (*namespaces.filter_map(|name| accounts.positions.get(name)).next()?)?;
-            let (buckets, now) = (&mut accounts.limited[account].1, Instant::now());
-            let wait = buckets.wait(Meter::Background, 1.0, now);
-            buckets.take(Meter::Background, 1.0);
+            let both = *namespaces.filter_map(|name| accounts.positions.get(name)).next()?;
+            let (mut wait, now) = (Duration::ZERO, Instant::now());
+            for account in both.into_iter().flatten() {
+                let buckets = &mut accounts.limited[account].1;
+                wait = wait.max(buckets.wait(Meter::Background, 1.0, now));
+                buckets.take(Meter::Background, 1.0);
+            }
             (!wait.is_zero()).then(|| now + wait)
         })
     }
@@ -308,7 +343,6 @@ mod tests {
         kv::v1::PutRequest,
         lock::v1::AcquireRequest,
     };
-    use quorate_state_machine::policy;
 
     fn namespaces(rate: u64) -> Vec<Namespace> {
         let namespace = |(name, rate): (&str, u64)| Namespace {
@@ -350,6 +384,21 @@ mod tests {
         assert!(offer(accounts, &other, "b", now).is_none(), "a refusal takes nothing");
         assert!((0..9).all(|_| offer(accounts, &append(&[("free/x", 99)]), "a", now).is_none()));
         assert!(offer(accounts, &batch, "b", limited.until).is_none());
+    }
+
+    #[test]
+    fn only_events_exceed_the_rate_for_all_but_events() {
+        let (now, accounts, mut all) = (Instant::now(), &mut Accounts::default(), namespaces(100));
+        all[0].quotas.as_mut().unwrap().non_event_writes_per_second = Some(2);
+        accounts.configure(all, now);
+        let put = PutRequest { key: "a/k".into(), ..PutRequest::default() };
+        for (op, passed, quota) in
+            [(put.into(), 2, QUOTAS[1]), (append(&[("a/x", 1)]), 98, QUOTAS[0])]
+        {
+            assert!((0..passed).all(|_| offer(accounts, &op, "a", now).is_none()));
+            let limited = offer(accounts, &op, "a", now).expect("the rate is used up");
+            assert_eq!(limited.refusal.metadata["quota"], quota);
+        }
     }
 
     #[test]

@@ -85,17 +85,39 @@ impl Streams<'_> {
             .collect())
     }
 
-    /// The end of a message that proposes a stream; empty if no name is similar. Among many
+    /// The end of a message that proposes a stream or a topic; empty if no name is similar. Among many
     /// streams, it compares the first ones, and those with the same beginning.
     pub(super) fn nearest(&self, name: &str) -> Result<String, StoreError> {
+        if let Some((_, advice)) = self.topic_advice(name)? {
+            return Ok(format!("; {advice}"));
+        }
         let mut names = self.names("", 0)?;
         names.extend(self.names(&name[..name.floor_char_boundary(name.len() / 2)], 0)?);
         (self.proceed)();
         Ok(suggest(name, names.iter().map(String::as_str)))
     }
 
-    /// A note if the selections have only a part of a topic that began with one partition.
-    fn grown_topic_note(
+    /// If this is a topic with several partitions: whether the first is the stream of that name, and how
+    /// to read them all.
+    fn topic_advice(&self, topic: &str) -> Result<Option<(bool, String)>, StoreError> {
+        let found = catch_refusal(self.view.topics(&[topic.to_owned()]))?.unwrap_or_default();
+        let found = found.into_iter().flatten().find(|info| info.topic.bases.len() > 1);
+        Ok(found.map(|info| {
+            let prefix = format!("FROM STREAM PREFIX '{topic}:'");
+            let sources = if info.topic.grown {
+                format!("a source FROM STREAM '{topic}' and one {prefix}, combined with UNION ALL")
+            } else {
+                format!("a source {prefix}")
+            };
+            let count = info.topic.bases.len();
+            let advice =
+                format!("the topic `{topic}` has {count} partitions: read them with {sources}");
+            (info.topic.grown, advice)
+        }))
+    }
+
+    /// A note if a selection names a topic, but the selections miss some or all of its partitions.
+    fn topic_note(
         &self,
         (stream, prefix): (&str, bool),
         all: &[Selection],
@@ -105,15 +127,10 @@ impl Streams<'_> {
         let is_read = |name: &str| {
             all.iter().any(|of| of.stream == name || (of.prefix && name.starts_with(&of.stream)))
         };
-        if is_read(topic) && is_read(&format!("{topic}:")) {
-            return Ok(None);
-        }
-        let found = catch_refusal(self.view.topics(&[topic.to_owned()]))?.unwrap_or_default();
-        Ok(found.iter().flatten().any(|info| info.topic.grown).then(|| {
-            format!(
-                "this reads only a part of the topic `{topic}`: combine the stream `{topic}` and the \
-                 prefix `{topic}:` with UNION ALL"
-            )
+        Ok(self.topic_advice(topic)?.and_then(|(is_grown, advice)| {
+            let is_whole = is_read(&format!("{topic}:")) && (!is_grown || is_read(topic));
+            let what = if is_grown { "only a part of a topic" } else { "no partition" };
+            (!is_whole).then(|| format!("this reads {what}; {advice}"))
         }))
     }
 
@@ -127,7 +144,7 @@ impl Streams<'_> {
             selections.iter().map(|selection| (&selection.stream, selection.prefix)),
         );
         for (stream, prefix) in distinct.into_iter().filter(|(stream, _)| self.may_read(stream)) {
-            if let Some(note) = self.grown_topic_note((stream, prefix), selections)? {
+            if let Some(note) = self.topic_note((stream, prefix), selections)? {
                 notes.push(note);
             } else if prefix && self.names(stream, 100)?.is_empty() {
                 notes.push(format!("no stream begins with `{stream}` yet"));

@@ -4,7 +4,7 @@
 //! reports the defaults of topics and what tools ask for, as read-only.
 
 use super::{
-    catalog::{Kind, SETTINGS},
+    catalog::{Kind, REPLICAS, SETTINGS},
     settings::{DELETE, Edit, SET, SOURCE_CLUSTER, SOURCE_DEFAULT, Value},
 };
 use crate::{
@@ -44,7 +44,7 @@ fn check_id(name: &str) -> Result<(), Failure> {
 pub(super) fn describe<'a>(
     id: &'a str,
     cluster: &'a [TopicDefault],
-    replicas: &'a str,
+    [replicas, majority]: &'a [String; 2],
 ) -> Result<Vec<Entry<'a>>, Failure> {
     check_id(id)?;
     let mut all = Vec::new();
@@ -65,7 +65,7 @@ pub(super) fn describe<'a>(
     let fixed = [
         ("broker.id", id, INT, "The id of the node."),
         ("node.id", id, INT, "The id of the node."),
-        ("default.replication.factor", replicas, INT, "Every node has every partition."),
+        ("default.replication.factor", replicas.as_str(), INT, "Every node has every partition."),
         ("delete.topic.enable", "true", Kind::Switch, "Topics can be deleted."),
         // Kafbat's UI chooses its calls by this.
         ("inter.broker.protocol.version", "4.0-IV3", TEXT, "The release of Kafka that it follows."),
@@ -74,7 +74,8 @@ pub(super) fn describe<'a>(
     let defaults = SETTINGS.iter().filter_map(|topic| {
         let is_listed =
             topic.synonym.is_empty() || cluster.iter().any(|set| set.name == topic.synonym);
-        let row = (topic.synonym, topic.default?, topic.kind, topic.documentation);
+        let default = if topic.name == REPLICAS { majority.as_str() } else { topic.default? };
+        let row = (topic.synonym, default, topic.kind, topic.documentation);
         (!is_listed).then_some((row, SOURCE_DEFAULT))
     });
     for (row, source) in fixed.into_iter().map(|row| (row, SOURCE_STATIC)).chain(defaults) {

@@ -92,7 +92,7 @@ pub(super) static SETTINGS: [Setting; 38] = [
     row("local.retention.ms", Long(-2), "-2", "log.local.retention.ms", STORED),
     row(LAG_MAX, Long(1), NEVER, "log.cleaner.max.compaction.lag.ms", "Compaction reaches a record within this time."),
     row("max.decompressed.message.bytes", Int(1, INT_MAX - 8), "2147483639", "max.decompressed.message.bytes", "The largest record of a compressed batch."),
-    row(BATCH_BYTES, Int(0, INT_MAX), "1048588", "message.max.bytes", "The largest batch, as the producer sends it."),
+    row(BATCH_BYTES, Int(0, INT_MAX), "1048588", "message.max.bytes", "The largest batch, as the producer sends it. A record has at most 3 MiB and a batch 10 MiB after decompression."),
     row("message.timestamp.after.max.ms", Long(0), "3600000", "log.message.timestamp.after.max.ms", "How far a timestamp may be in the future."),
     row("message.timestamp.before.max.ms", Long(0), NEVER, "log.message.timestamp.before.max.ms", "How far a timestamp may be in the past."),
     row("message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]), "CreateTime", "log.message.timestamp.type", "Whether the producer or the cluster sets timestamps."),
@@ -139,6 +139,11 @@ impl Setting {
             item.split_once(':')
                 .is_some_and(|(partition, id)| is_number(partition) && is_number(id))
         };
+        let unit = match self.name.rsplit('.').next() {
+            Some("ms") => "a number of milliseconds",
+            Some("bytes") => "a number of bytes",
+            _ => "a number",
+        };
         let (value, hint) = match self.kind {
             Switch => {
                 let value = Some(text.to_ascii_lowercase());
@@ -148,18 +153,11 @@ impl Setting {
             Int(min, max) => {
                 // Of all levels, only gzip's have a gap.
                 let value = number(min, max).filter(|value| (*value, min, max) != (0, -1, 9));
-                (value.map(|value| value.to_string()), format!("a number from {min} to {max}"))
+                (value.map(|value| value.to_string()), format!("{unit} from {min} to {max}"))
             }
             Long(min) => {
                 let value = number(min, i64::MAX).map(|value| value.to_string());
-                (
-                    value,
-                    if min == i64::MIN {
-                        "a number".into()
-                    } else {
-                        format!("a number from {min}")
-                    },
-                )
+                (value, if min == i64::MIN { unit.into() } else { format!("{unit} from {min}") })
             }
             Ratio => {
                 let value = text.parse().ok().filter(|ratio: &f64| (0.0..=1.0).contains(ratio));

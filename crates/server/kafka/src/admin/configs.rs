@@ -89,7 +89,8 @@ pub(super) async fn create(
     execute(context, Op::CreateTopic(request), validate_only).await?;
     // Its prefix may have given it limits. The topic exists even if it cannot be read now.
     let created = if validate_only { None } else { find(context, &name).await.ok() };
-    let Some(info) = created else { return Ok((partitions, given.with_cluster(&cluster, true))) };
+    let cluster = (&cluster[..], abilities.majority);
+    let Some(info) = created else { return Ok((partitions, given.with_cluster(cluster, true))) };
     if !abilities.has_level_2 && info.is_inherited && limits == StreamLimits::default() {
         // At level 1, `retention.ms=-1` overrides the prefix in a command of its own.
         let (limits, configs) = Settings::alter(&info, edits, abilities)?;
@@ -100,7 +101,7 @@ pub(super) async fn create(
             return Ok((partitions, given));
         }
     }
-    Ok((partitions, Settings::of(&info).with_cluster(&cluster, false)))
+    Ok((partitions, Settings::described(&info).with_cluster(cluster, false)))
 }
 
 fn topic(context: &Context, kind: i8, name: &str) -> Result<String, Failure> {
@@ -187,7 +188,9 @@ pub(crate) async fn describe(
     };
     let found = found.await;
     let nodes = context.api.kafka().brokers(&context.address).await;
-    let replicas = nodes.map_or(1, |known| known.nodes.len()).to_string();
+    let majority = context.api.kafka().majority();
+    let replicas = nodes.map_or(1, |known| known.nodes.len() + known.offline.len());
+    let replicas = [replicas, majority].map(|count| count.to_string());
     offload_if(request.resources.len() > INLINE_RESOURCES_MAX).await;
     response.throttle();
     response.array(
@@ -205,11 +208,12 @@ pub(crate) async fn describe(
                 (Ok((topics, cluster)), _) => match (topic(context, *kind, name), &topics[index]) {
                     (Err(failure), _) => Err(failure),
                     (_, Err(refusal)) => Err(refusal.clone().into()),
-                    (_, Ok(info)) => Ok(entries(
-                        settings.insert(Settings::of(info).with_cluster(cluster, false)),
-                    )),
+                    (_, Ok(info)) => Ok(entries(settings.insert(
+                        Settings::described(info).with_cluster((cluster, majority), false),
+                    ))),
                 },
             };
+            response.note(if *kind == TOPIC { name } else { "" }, &described);
             response.outcome(&described);
             response.i8(*kind);
             response.string(name);
@@ -301,6 +305,7 @@ pub(crate) async fn alter(
             1 => request.alter(context, (*kind, name), edits).await,
             _ => Err(Failure::new(Code::INVALID_REQUEST, "the resource is named twice")),
         };
+        response.note(if *kind == TOPIC { name } else { "" }, &altered);
         response.outcome(&altered);
         response.i8(*kind);
         response.string(name);

@@ -22,6 +22,9 @@ const KEEP_ALL: u64 = u64::MAX;
 /// The lag of a stream that has none of its own, in milliseconds.
 const LAG_DEFAULT_MS: i128 = 600_000;
 
+/// The name under which [`Settings`] has the default of `min.insync.replicas`: a majority of the voters.
+const MAJORITY: &str = "majority";
+
 /// The operations of IncrementalAlterConfigs.
 pub(super) const SET: i8 = 0;
 pub(super) const DELETE: i8 = 1;
@@ -120,8 +123,28 @@ impl Settings {
         all
     }
 
-    /// Adds the cluster's settings. An existing topic keeps the retention that it has copied.
-    pub(super) fn with_cluster(mut self, cluster: &[TopicDefault], is_new: bool) -> Self {
+    /// Like [`Self::of`], but the limits of the prefix are not the topic's own. A tool that declares topics
+    /// would otherwise try to delete them again and again.
+    pub(super) fn described(info: &TopicInfo) -> Self {
+        let mut all = Self::of(info);
+        for Setting { name, synonym, .. } in SETTINGS.iter().filter(|_| info.is_inherited) {
+            if !info.topic.configs.contains_key(*name)
+                && let Some(value) = all.0.remove(*name)
+            {
+                all.set(synonym, &value);
+            }
+        }
+        all
+    }
+
+    /// Adds the cluster's settings, and its `majority`. An existing topic keeps the retention that it has
+    /// copied.
+    pub(super) fn with_cluster(
+        mut self,
+        (cluster, majority): (&[TopicDefault], usize),
+        is_new: bool,
+    ) -> Self {
+        self.set(MAJORITY, &majority.to_string());
         for setting in cluster.iter().filter(|setting| setting.is_set) {
             if is_new || !setting.name.starts_with("log.retention.") {
                 self.set(&setting.name, &setting.value);
@@ -133,6 +156,7 @@ impl Settings {
     /// The values of a setting. The first one applies.
     pub(super) fn values(&self, setting: &Setting) -> impl Iterator<Item = Value<'_>> + use<'_> {
         let Setting { name, synonym, default, .. } = *setting;
+        let default = self.get(MAJORITY).filter(|_| name == REPLICAS).or(default);
         let own = self.get(name).map(|value| (name, value, SOURCE_TOPIC));
         let cluster = self.get(synonym).filter(|_| synonym != name);
         let cluster = cluster.map(|value| (synonym, value, SOURCE_CLUSTER));

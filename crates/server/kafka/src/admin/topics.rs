@@ -146,6 +146,7 @@ pub(crate) async fn create(
         if context.version >= 7 {
             response.uuid(created.as_ref().map_or(NO_ID, |(id, ..)| *id));
         }
+        response.note(topic.name, &created);
         response.outcome(&created);
         match created {
             _ if context.version < 5 => {}
@@ -223,6 +224,7 @@ pub(crate) async fn grow(
             Err(failure) => Err(failure),
         };
         response.string(topic.name);
+        response.note(topic.name, &grown);
         response.outcome(&grown);
         response.tags();
     }
@@ -288,7 +290,9 @@ pub(crate) async fn delete(
             }
             _ => for_controller(failure),
         });
-        response.nullable_string(name.or_else(|| context.visible_name(full.as_ref().ok()?)));
+        let name = name.or_else(|| context.visible_name(full.as_ref().ok()?));
+        response.note(name.unwrap_or_default(), &deleted);
+        response.nullable_string(name);
         if version >= 6 {
             response.uuid(id);
         }
@@ -341,6 +345,7 @@ pub(crate) async fn trim(
             let start = trim_one(context, topic, at).await;
             response.i32(at.0);
             response.i64(start.as_ref().map_or(-1, |start| start.cast_signed()));
+            response.note(topic, &start);
             response.code_of(&start);
             response.tags();
         }

@@ -44,7 +44,11 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commi
 }
 
 /// Stores the offsets in one command, and returns the code of each.
-async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<Code>, Code> {
+async fn store(
+    context: &Context,
+    commit: &mut Commit<'_>,
+    response: &mut Writer,
+) -> Result<Vec<Code>, Code> {
     let (api, refused) = (&context.api, |refusal| Code::of_group(&refusal));
     let (group, call) = (context.group(commit.group)?, context.call().map_err(refused)?);
     api.kafka().admit_member(&group, &call).await.map_err(refused)?;
@@ -90,13 +94,9 @@ async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<Code>, 
         Ok(_) => return Err(Code::REQUEST_TIMED_OUT),
         Err(refusal) => refusal,
     };
-    Err(match (refusal.reason(), commit.instance_id) {
+    let code = match (refusal.reason(), commit.instance_id) {
         (Reason::PermissionDenied, _) => Code::TOPIC_AUTHORIZATION_FAILED,
-        (Reason::TooLarge, _) => {
-            // The response has no field for the reason.
-            tracing::warn!(group, reason = refusal.message, "Kafka offsets not committed");
-            Code::INVALID_COMMIT_OFFSET_SIZE
-        }
+        (Reason::TooLarge, _) => Code::INVALID_COMMIT_OFFSET_SIZE,
         // An unknown member would join again, and so fence its successor.
         (Reason::UnknownMember, Some(instance)) => {
             let (group, _) = api.kafka().group(&group, &call).await.map_err(refused)?.unzip();
@@ -105,8 +105,13 @@ async fn store(context: &Context, commit: &mut Commit<'_>) -> Result<Vec<Code>, 
                 members.iter().any(|member| member.instance_id.as_deref() == Some(instance));
             if is_replaced { Code::FENCED_INSTANCE_ID } else { Code::UNKNOWN_MEMBER_ID }
         }
-        _ => refused(refusal),
-    })
+        _ => Code::of_group(&refusal),
+    };
+    if code.is_logged() {
+        // The response has no field for the cause.
+        response.refuse("", code, &format!("group {group:?}: {}", refusal.message));
+    }
+    Err(code)
 }
 
 /// Handles OffsetCommit.
@@ -116,7 +121,7 @@ pub(crate) async fn handle(
     response: &mut Writer,
 ) -> Decoded<()> {
     let mut commit = decode(context.version, request)?;
-    let (stored, mut index) = (store(context, &mut commit).await, 0);
+    let (stored, mut index) = (store(context, &mut commit, response).await, 0);
     if context.version >= 3 {
         response.throttle();
     }

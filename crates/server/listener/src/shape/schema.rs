@@ -17,9 +17,10 @@ const NESTED_LISTS: [&str; 2] = ["quorate.kv.v1.TxnRequest.", "etcdserverpb.TxnR
 
 /// The lists that may be longer, by the start of their names.
 pub(super) const LONG_LISTS: [(&str, usize); 5] = [
-    // 1,000 events have up to 64 of each, and 8,000 tags in all.
+    // 1,000 events have up to 64 entries each, and 8,000 tags in all. A copy of one record of Kafka
+    // may have more headers; these take 7 MiB once they are decoded.
     ("quorate.event.v1.Event.metadata", 65_536),
-    ("quorate.event.v1.Event.headers", 65_536),
+    ("quorate.event.v1.Event.headers", 131_072),
     ("quorate.event.v1.Event.tags", 32_768),
     ("quorate.kv.v1.PutStreamRequest.puts", 16_384),
     // Peers count 32 bytes for each element of a batch, and join batches up to 2 MiB.
@@ -146,6 +147,8 @@ impl Schema {
             let max = long.map_or(ELEMENTS_MAX, |(_, max)| *max);
             let is_list = field.label() == Label::Repeated;
             let is_nested = is_list && NESTED_LISTS.iter().any(|start| name.starts_with(start));
+            // It may fill a record of Kafka's clients, and no refusal quotes it.
+            let is_long_text = name == "quorate.event.v1.Header.name";
             Field {
                 nested_list: is_nested.then(|| field.number().unsigned_abs() as usize - 1),
                 number: field.number().unsigned_abs().into(),
@@ -154,8 +157,8 @@ impl Schema {
                     Type::Message => {
                         Content::Message(self.add(field.type_name(), messages, &outer))
                     }
-                    Type::String => Content::Text,
-                    Type::Bytes => Content::Bytes,
+                    Type::String if !is_long_text => Content::Text,
+                    Type::String | Type::Bytes => Content::Bytes,
                     _ => Content::Number,
                 },
                 elements_max: is_list.then_some(max),

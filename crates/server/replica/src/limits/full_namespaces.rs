@@ -9,15 +9,15 @@ use quorate_proto::{
     auth::v1::Namespace,
     command::v1::{Outcome, outcome},
 };
-use quorate_state_machine::reserved_bytes;
+use quorate_state_machine::ByteQuota;
 use quorate_types::{Duration, Instant, lock};
 
 /// How long a refusal counts. Smaller appends may succeed meanwhile.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// For each such namespace, the bytes of its last refusal and the time of that.
+/// For each such namespace, the quota, the bytes and the time of its last refusal.
 #[derive(Debug, Default)]
-pub(crate) struct FullNamespaces(Mutex<BTreeMap<String, (u64, Instant)>>);
+pub(crate) struct FullNamespaces(Mutex<BTreeMap<String, (String, u64, Instant)>>);
 
 impl FullNamespaces {
     /// Records an outcome if a quota has refused its events, and logs the first of a series.
@@ -25,11 +25,12 @@ impl FullNamespaces {
         if let Some(outcome::Result::Refusal(refusal)) = &outcome.result
             && refusal.metadata.contains_key("reserved")
             && let Some(namespace) = refusal.metadata.get("namespace")
+            && let Some(quota) = refusal.metadata.get("quota")
             && let Some(Ok(needed)) = refusal.metadata.get("needed").map(|bytes| bytes.parse())
         {
             let mut all = lock(&self.0);
-            all.retain(|_, (_, at)| now.since(*at) < KEPT_FOR);
-            if all.insert(namespace.clone(), (needed, now)).is_none() {
+            all.retain(|_, (_, _, at)| now.since(*at) < KEPT_FOR);
+            if all.insert(namespace.clone(), (quota.clone(), needed, now)).is_none() {
                 let reason = &refusal.message;
                 tracing::warn!(namespace, reason, "namespace is full: appends are rejected");
             }
@@ -40,11 +41,11 @@ impl FullNamespaces {
     pub(crate) fn mark(&self, now: Instant, namespaces: &mut [Namespace]) {
         let all = lock(&self.0);
         for namespace in namespaces {
-            let Some(&(needed, at)) = all.get(&namespace.name) else { continue };
-            let quota = namespace.quotas.unwrap_or_default().bytes();
-            let used = namespace.usage.unwrap_or_default().bytes.saturating_add(needed);
-            namespace.rejects_events |=
-                quota > 0 && used > quota - reserved_bytes(quota) && now.since(at) < KEPT_FOR;
+            let Some((name, needed, at)) = all.get(&namespace.name) else { continue };
+            let (quotas, usage) = (namespace.quotas, namespace.usage);
+            let both = ByteQuota::both(quotas.unwrap_or_default(), usage.unwrap_or_default());
+            namespace.rejects_events |= now.since(*at) < KEPT_FOR
+                && both.iter().any(|quota| quota.name == name && quota.free_for_events() < *needed);
         }
     }
 }

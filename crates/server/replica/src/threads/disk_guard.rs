@@ -119,9 +119,11 @@ fn reusable(shared: &NodeShared) -> u64 {
     })
 }
 
-/// Stores whether this node's disk stops events, and logs a change. That of a learner never does.
+/// Stores whether this node's disk stops events, and logs a change. The leader ignores that of a
+/// learner, and that of a voter that waits for space to catch up.
 fn publish_events(shared: &NodeShared, (free, needed): (u64, u64), limit: Option<EventLimit>) {
     let rejects = limit.is_some_and(|limit| limit.spare == 0)
+        && shared.space.catch_up_needs() == 0
         && lock(&shared.status).membership.is_voter(shared.directory.node_id);
     shared.metrics.set_event_space(needed, rejects);
     match (shared.space.rejects_events.swap(rejects, Relaxed), rejects) {

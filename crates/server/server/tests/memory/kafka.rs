@@ -12,7 +12,7 @@ use crate::{ALLOCATOR, FIXED_BYTES, LIMIT, MULTIPLE, Node};
 /// What a batch may take in addition, whatever its size is with compression.
 const BATCH_BYTES: usize = 64 << 20;
 
-/// The most elements of a request's arrays, and the most records or headers of a batch.
+/// The most elements of a request's arrays, and the most records of a batch.
 const ELEMENTS_MAX: usize = 32_768;
 const RECORDS_MAX: usize = 1 << 17;
 
@@ -48,6 +48,14 @@ fn zstd(raw: &[u8], runs: usize) -> Vec<u8> {
     [b"\x28\xb5\x2f\xfd\0\x88".to_vec(), raw.collect(), runs, vec![1, 0, 0]].concat()
 }
 
+/// A small frame of Zstandard with copies of a record that has so many bytes of value and empty headers.
+fn zstd_records(value: usize, headers: usize, copies: usize) -> Vec<u8> {
+    let head = |size: usize, kind: usize| (size << 3 | kind << 1).to_le_bytes()[..3].to_vec();
+    let run = |bytes: &[u8]| [head(bytes.len(), 1), vec![bytes[0]]].concat();
+    let runs: Vec<u8> = record(value, headers).chunk_by(PartialEq::eq).flat_map(run).collect();
+    [&b"\x28\xb5\x2f\xfd\0\x88"[..], &runs.repeat(copies), &[1, 0, 0]].concat()
+}
+
 /// A frame of LZ4 whose block repeats a zero 255 times for each of so many bytes.
 fn lz4(bytes: usize) -> Vec<u8> {
     let block = [&[0x1f, 0, 1, 0][..], &vec![0xff; bytes], &[0, 0x10, 0]].concat();
@@ -80,7 +88,10 @@ impl Node {
             ("most records", 0, RECORDS_MAX, tiny.repeat(RECORDS_MAX), 1, NONE),
             ("too many records", 0, 500_000, tiny.repeat(500_000), 1, TOO_LARGE),
             ("huge count", 0, usize::MAX >> 33, tiny.clone(), 1, INVALID_RECORD),
-            ("most headers", 0, 512, record(0, 256).repeat(512), 1, NONE),
+            // A list of 257 elements has the capacity for 512.
+            ("most headers", 0, 2_015, record(0, 257).repeat(2_015), 1, NONE),
+            ("most headers of a record", 0, 1, record(0, (1 << 19) - 3), 1, NONE),
+            ("most headers and bytes", 4, 880, zstd_records(11_380, 257, 880), 1, NONE),
             ("too many headers", 0, 7_000, record(0, 256).repeat(7_000), 1, TOO_LARGE),
             ("too large", 0, 5, large.repeat(5), 2, TOO_LARGE),
             ("many batches", 0, 1, tiny.clone(), 2_000, NONE),
@@ -104,7 +115,7 @@ impl Node {
         // A request above the limit of a message: each batch gets the next offset, in their order.
         let request = produce(0, 1, &record(100_000, 0), 100);
         let response = self.measure_kafka("split", [0, 3], &request, 0).await;
-        let first = 8 + RECORDS_MAX + 512 + 2_000;
+        let first = 8 + RECORDS_MAX + 2_896 + 2_000;
         let outcome = |offset| [&[0; 10][..], &int(offset), &[0xff; 8]].concat();
         let outcomes: Vec<u8> = (first..first + 100).flat_map(outcome).collect();
         assert_eq!(

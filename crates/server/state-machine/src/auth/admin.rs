@@ -155,8 +155,11 @@ pub(crate) fn quotas_detail(response: &Answer) -> String {
     };
     let quotas = namespace.and_then(|namespace| namespace.quotas).unwrap_or_default();
     let (bytes, keys, sessions) = (quotas.bytes(), quotas.keys(), quotas.sessions());
+    let part = |part: Option<u64>| part.map(|part| format!(" (non-event: {part})"));
     format!(
-        "{bytes} bytes, {keys} keys, {sessions} sessions, {} writes/s",
-        quotas.writes_per_second()
+        "{bytes} bytes{}, {keys} keys, {sessions} sessions, {} writes/s{}",
+        part(quotas.non_event_bytes).unwrap_or_default(),
+        quotas.writes_per_second(),
+        part(quotas.non_event_writes_per_second).unwrap_or_default()
     )
 }

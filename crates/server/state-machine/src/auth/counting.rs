@@ -216,6 +216,7 @@ pub(crate) fn recount(
             ("overhead", old.rows, counted.rows),
             ("permissions", old.permissions, counted.permissions),
             ("unswept events", old.unswept, counted.unswept),
+            ("bytes of events", old.events, counted.events),
         ] {
             recount.equal(&format!("the {what} of {name:?}"), stored, counted)?;
         }

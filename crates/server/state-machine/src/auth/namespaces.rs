@@ -15,7 +15,7 @@ use crate::{
         Requirement, Retry, Table, WriteBuffer, decode,
         rows::pending::Pending,
         tenant::{
-            rows::{NamespaceRow, QUOTA_BYTES_DEFAULT, namespace_key, role_key},
+            rows::{NamespaceRow, namespace_key, role_key},
             usage::save_namespace,
         },
         text,
@@ -41,11 +41,9 @@ const DEFAULT_QUOTAS: Quotas = Quotas {
     keys: Some(100_000),
     sessions: Some(1_000),
     writes_per_second: Some(2_000),
+    non_event_bytes: None,
+    non_event_writes_per_second: None,
 };
-
-/// The defaults from level 2 on, which ordinary topics do not reach (decision 70).
-const LARGER_QUOTAS: Quotas =
-    Quotas { bytes: Some(QUOTA_BYTES_DEFAULT), writes_per_second: Some(100_000), ..DEFAULT_QUOTAS };
 
 fn merge(old: Quotas, new: Option<Quotas>) -> Quotas {
     let new = new.unwrap_or_default();
@@ -54,6 +52,10 @@ fn merge(old: Quotas, new: Option<Quotas>) -> Quotas {
         keys: new.keys.or(old.keys),
         sessions: new.sessions.or(old.sessions),
         writes_per_second: new.writes_per_second.or(old.writes_per_second),
+        non_event_bytes: new.non_event_bytes.or(old.non_event_bytes),
+        non_event_writes_per_second: new
+            .non_event_writes_per_second
+            .or(old.non_event_writes_per_second),
     }
 }
 
@@ -95,10 +97,14 @@ impl Command for CreateNamespaceRequest {
         let numbers = numbers.map(|row| decode::<NamespaceRow>(row?.1).map(|row| row.number));
         let numbers: BTreeSet<u32> = numbers.collect::<Result<_, _>>()?;
         check_count("the list of namespaces", numbers.len() + 1, NAMESPACES_MAX)?;
-        let defaults = if buffer.has_level(2) { LARGER_QUOTAS } else { DEFAULT_QUOTAS };
+        let mut defaults = DEFAULT_QUOTAS;
+        if buffer.has_level(2) {
+            // Their defaults depend on what is set later, so `NamespaceRow::quotas` adds them.
+            (defaults.bytes, defaults.writes_per_second) = (None, None);
+        }
         let mut row = NamespaceRow {
             number: (1..).find(|number| !numbers.contains(number)).expect("they are few"),
-            quotas: merge(defaults, self.quotas),
+            chosen: merge(defaults, self.quotas),
             ..NamespaceRow::default()
         };
         counting::start_counting(buffer, name, &mut row)?;
@@ -148,7 +154,7 @@ impl Command for UpdateNamespaceRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let mut row = find(buffer, &self.name)?;
-        row.quotas = merge(row.quotas, self.quotas);
+        row.chosen = merge(row.chosen, self.quotas);
         save_namespace(buffer, self.name.as_bytes(), &mut row);
         changed(buffer, UpdateNamespaceResponse { namespace: Some(row.describe(&self.name)) })
     }

@@ -183,7 +183,8 @@ pub(crate) fn compare_sizes(
             let (stored, counted) = sums.entry(served).or_default();
             *stored += (key.len() + value.len()) as u64;
             if let Some(own) = Counted::of(table, own).filter(|own| !own.skips(&key)) {
-                let (data, Overhead { rows, permissions, unswept }) = own.measure(&key, &value)?;
+                let (data, Overhead { rows, permissions, unswept, .. }) =
+                    own.measure(&key, &value)?;
                 *counted += data + rows + permissions + unswept;
             }
         }

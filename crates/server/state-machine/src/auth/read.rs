@@ -165,7 +165,8 @@ impl View {
         let has_reserves = self.has_level(2)?;
         let describe = |(key, row): Row| -> Result<Namespace, StoreError> {
             let row: NamespaceRow = decode(row)?;
-            let is_full = row.free_event_bytes() == 0 || row.awaited_bytes > 0;
+            let [all, _] = row.byte_quotas();
+            let is_full = all.free_for_events() == 0 || row.awaited_bytes > 0;
             let rejects_events = has_reserves && is_full;
             Ok(Namespace { rejects_events, ..row.describe(&text(&key[1..])?) })
         };

@@ -48,10 +48,9 @@ struct Restores {
     all: Vec<Restore>,
 }
 
-impl Restores {
-    fn epoch_in(&self, term: u64) -> u64 {
-        self.all.last().map_or(term, |last| last.epoch + term.saturating_sub(last.term))
-    }
+/// The epoch of a term after these restores.
+fn epoch_in(restores: &[Restore], term: u64) -> u64 {
+    restores.last().map_or(term, |last| last.epoch + term.saturating_sub(last.term))
 }
 
 fn key() -> Key {
@@ -77,7 +76,7 @@ pub(super) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreEr
     let (term, position) = (buffer.head.term.value(), buffer.head.position.value());
     let clock = (buffer.now.as_millis() / 1_000).saturating_sub(ORIGIN_SECONDS);
     let is_usable = (previous.epoch.max(1)..=CLOCK_EPOCH_MAX).contains(&clock);
-    let last = restores.epoch_in(term);
+    let last = epoch_in(&restores.all, term);
     let epoch = if is_usable { clock.max(last + 1) } else { last + LEAP_WITHOUT_CLOCK };
     if restores.all.len() == RESTORES_MAX {
         restores.all.remove(0);
@@ -117,6 +116,18 @@ impl Epochs {
         let next = self.restores.iter().find(|restore| narrow(restore.epoch) > epoch);
         next.map(|restore| restore.position)
     }
+
+    /// Whether a restore has leapt over this epoch. It is then that of another restore, which may have
+    /// used any backup, so nothing is known to be in common with its readers.
+    pub(crate) fn is_foreign(&self, epoch: i32) -> bool {
+        let epoch = u64::try_from(epoch).unwrap_or(0);
+        let after = self.restores.partition_point(|restore| restore.epoch <= epoch);
+        let (Some(next), known) = (self.restores.get(after), &self.restores[..after]) else {
+            return false;
+        };
+        // Each restore leaps beyond the lowest epochs, so those are terms of the first cluster.
+        epoch > epoch_in(known, next.term).max(LEAP_WITHOUT_CLOCK)
+    }
 }
 
 impl View {
@@ -129,7 +140,7 @@ impl View {
         let (head, counters) = head::load(reader)?;
         let stored = if counters.id_base == 0 { None } else { load::<Restores>(reader, &key())? };
         let restores = stored.unwrap_or_default();
-        let epoch = narrow(restores.epoch_in(head.term.value()));
+        let epoch = narrow(epoch_in(&restores.all, head.term.value()));
         let current = if counters.format >= 2 { epoch } else { Epochs::NONE };
         Ok(Epochs { current, restores: restores.all })
     }

@@ -6,7 +6,10 @@
 use crate::core::{
     Error, WriteBuffer, command,
     request_id::RequestId,
-    tenant::{rows::NamespaceRow, usage::quota_exceeded},
+    tenant::{
+        rows::{ByteQuota, NamespaceRow},
+        usage::{quota_exceeded, unit},
+    },
 };
 use quorate_proto::command::v1::{Outcome, command::Op, outcome::Result as Answer};
 use quorate_store::StoreError;
@@ -58,17 +61,20 @@ pub(crate) fn admit_sequence(
         && sequence - low_water >= ALWAYS_OPEN_SEQUENCES
         && let Some((name, row)) = home(buffer)?.filter(|(_, row)| row.free_bytes() == 0)
     {
-        let quota = row.quotas.bytes();
+        let ByteQuota { name: what, limit: quota, .. } = row.tightest(ByteQuota::free);
         if command::of(op).policy().rate.spares_freeing() && buffer.has_changed()? {
             // Events can be fetched and settled without end. A repeated settlement changes nothing.
-            let has_space = row.total().bytes / 2 < quota.max(WINDOW_BYTES_MIN);
+            let has_space = row.byte_quotas().iter().all(|quota| {
+                quota.limit == 0 || quota.used / 2 < quota.limit.max(WINDOW_BYTES_MIN)
+            });
             return Ok(has_space || !matches!(op, Op::Settle(_)));
         }
         let message = format!(
-            "namespace {name:?} has used its quota of {quota} bytes, so a session keeps only \
-             {ALWAYS_OPEN_SEQUENCES} outcomes: raise the low-water mark of the request id, or free some bytes"
+            "namespace {name:?} has used its quota of {quota} {}, so a session keeps only \
+             {ALWAYS_OPEN_SEQUENCES} outcomes: raise the low-water mark of the request id, or free some bytes",
+            unit(what)
         );
-        return Err(quota_exceeded(name, "bytes", quota, message).into());
+        return Err(quota_exceeded(name, what, quota, message).into());
     }
     Ok(true)
 }

@@ -13,10 +13,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     core::{
-        Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Requires, Retry, Table, WriteBuffer, done, invalid,
+        Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Requires, Retry, WriteBuffer, done, invalid,
         limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
         miscounted,
+        rows::block::body_bytes,
     },
     event::{
         conditions::{self, check_expectation},
@@ -24,7 +25,7 @@ use crate::{
         retention,
         span::{find_id, span_at},
         start::check_time,
-        stream::{Lookup, StreamRow, check_writable, load_stream},
+        stream::{Lookup, StreamRow, check_not_beside_topic, check_writable, load_stream},
         write,
     },
     kv::{check_held_lock, check_lock},
@@ -36,7 +37,6 @@ use quorate_proto::{
         AppendRequest, AppendResponse, AppendedStream, Event, Header, RecordedEvent,
         append_request, stream_check,
     },
-    kafka::v1::Topic,
     refusal,
 };
 use quorate_store::StoreError;
@@ -46,6 +46,9 @@ use quorate_types::plant;
 const TYPE_BYTES_MAX: usize = 256;
 /// The most data of one event, in bytes.
 pub const DATA_BYTES_MAX: usize = 1024 * 1024;
+/// The largest record of Kafka's clients, in bytes. An event is alone in a response if it is large, so
+/// this keeps each response below the 4 MiB that gRPC's clients accept by default.
+pub(crate) const RECORD_BYTES_MAX: usize = 3 << 20;
 /// The longest key of an event, in bytes.
 pub(crate) const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of labels of one event.
@@ -82,8 +85,16 @@ impl Command for AppendRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        let Self { stream, events: all, expected, request_id: _, checks, condition, require_lock } =
-            self;
+        let Self {
+            stream,
+            events: all,
+            expected,
+            request_id: _,
+            checks,
+            condition,
+            require_lock,
+            record_limits: _,
+        } = self;
         let mut is_appended = false;
         for event in all {
             let is_own = event.stream.is_empty();
@@ -119,6 +130,7 @@ impl Command for AppendRequest {
             checks: self.checks.clone(),
             condition: self.condition.clone(),
             require_lock: self.require_lock.clone(),
+            record_limits: self.record_limits,
             events: Vec::new(),
             request_id: String::new(),
         };
@@ -161,7 +173,7 @@ impl Command for AppendRequest {
         check_held_lock(self.require_lock.as_ref())?;
         let mut ids = BTreeSet::new();
         for event in &self.events {
-            if let Some(id) = check_event(event)?
+            if let Some(id) = check_event(event, self.record_limits)?
                 && !ids.insert((id, stream_of(self, event)))
             {
                 return Err(invalid(format!("the event id {id} is given twice in one request")));
@@ -184,9 +196,7 @@ pub(crate) fn append(
     for name in streams(request) {
         let row = load_stream(buffer, name)?;
         row.check_not_erasing(name)?;
-        if !row.exists() && buffer.has_level(2) {
-            check_not_beside_topic(buffer, name)?;
-        }
+        check_not_beside_topic(buffer, name, &row)?;
         targets.push(Target { name, first: row.version + 1, row });
     }
     if let Some(answer) = deduplicate(buffer, request, &targets)? {
@@ -213,25 +223,6 @@ pub(crate) fn append(
         retention::appended(buffer, name, &mut row, count, streams)?;
     }
     Ok(response)
-}
-
-/// Refuses a new stream whose name suggests that Kafka's consumers read it, although they never would:
-/// that of a topic with several partitions, or `TOPIC:0` if the first partition has another name.
-fn check_not_beside_topic(buffer: &WriteBuffer<'_>, stream: &str) -> Result<(), Error> {
-    let name = stream.strip_suffix(":0").unwrap_or(stream);
-    let key = Key::of(Table::KafkaTopic).raw(name.as_bytes());
-    let Some(topic) = buffer.load::<Topic>(&key)? else { return Ok(()) };
-    let last = topic.bases.len().saturating_sub(1);
-    let names = match (topic.grown, name == stream) {
-        (false, true) if last > 0 => format!("\"{name}:0\" to \"{name}:{last}\""),
-        (true, false) => format!("{name:?}, or \"{name}:1\" to \"{name}:{last}\""),
-        _ => return Ok(()),
-    };
-    let message = format!(
-        "{name:?} is a topic with {} partitions, and the stream {stream:?} is none of them: append to {names}",
-        last + 1
-    );
-    Err(refusal(Reason::TopicExists, message).with("topic", name).into())
 }
 
 /// Appends an event of the state machine itself, which no command contains, and returns its size. If
@@ -337,12 +328,7 @@ pub(crate) fn check_content(event: &Event) -> Result<(), Refusal> {
     check_description(event)?;
     check_size("`data`", event.data.as_ref().map_or(0, Bytes::len), DATA_BYTES_MAX)?;
     check_size("`key`", event.key.as_ref().map_or(0, Bytes::len), EVENT_KEY_BYTES_MAX)?;
-    if event.tags.len() > TAGS_MAX {
-        return Err(too_many("`tags`", event.tags.len(), TAGS_MAX));
-    }
-    for tag in &event.tags {
-        check_text("tags", tag, 1, TAG_BYTES_MAX)?;
-    }
+    check_tags(event)?;
     if event.headers.len() > HEADERS_MAX {
         return Err(too_many("`headers`", event.headers.len(), HEADERS_MAX));
     }
@@ -353,10 +339,30 @@ pub(crate) fn check_content(event: &Event) -> Result<(), Refusal> {
     check_size("`headers`", event.headers.iter().map(size).sum(), HEADERS_BYTES_MAX)
 }
 
+fn check_tags(event: &Event) -> Result<(), Refusal> {
+    if event.tags.len() > TAGS_MAX {
+        return Err(too_many("`tags`", event.tags.len(), TAGS_MAX));
+    }
+    event.tags.iter().try_for_each(|tag| check_text("tags", tag, 1, TAG_BYTES_MAX))
+}
+
+/// Like [`check_content`], for an append with `record_limits`.
+fn check_copy(event: &Event) -> Result<(), Refusal> {
+    check_description(event)?;
+    check_tags(event)?;
+    check_size("an event, with its key and headers,", body_bytes(event), RECORD_BYTES_MAX)
+}
+
+/// Whether only an append with `record_limits` accepts the content of this event.
+#[must_use]
+pub fn needs_record_limits(event: &Event) -> bool {
+    check_content(event).is_err() && check_copy(event).is_ok()
+}
+
 /// Checks one event and parses its id, if it has one.
-fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
+fn check_event(event: &Event, record_limits: bool) -> Result<Option<Uuid>, Refusal> {
     check_text("type", &event.r#type, 1, TYPE_BYTES_MAX)?;
-    check_content(event)?;
+    if record_limits { check_copy(event) } else { check_content(event) }?;
     if event.id.is_empty() {
         return Ok(None);
     }

@@ -20,5 +20,7 @@ pub(crate) mod stream;
 pub(crate) mod sweep;
 pub(crate) mod write;
 
-pub use append::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};
+pub use append::{
+    APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX, needs_record_limits,
+};
 pub(crate) use append::{append, append_own};

@@ -14,14 +14,14 @@ use crate::{
     event::{
         compact,
         conditions::{check_expectation, check_expected},
-        limits::{LimitsRow, check_change, describe, limits_detail},
+        limits::{LimitsRow, check_change, describe, limits_detail, only_removes},
         removals,
         span::{
             Span, last_version_where, span_at, spans, trim_point_without_exempt, version_until,
         },
         stream::{
-            StreamBounds, StreamRow, account, check_stream, check_writable, first_unswept,
-            removal_requirement, save_stream, stream_key, unswept_key,
+            StreamBounds, StreamRow, account, check_not_beside_topic, check_stream, check_writable,
+            first_unswept, removal_requirement, save_stream, stream_key, unswept_key,
         },
         sweep::{RemovalReport, is_spent},
         write::{Edit, rewrite},
@@ -90,6 +90,10 @@ impl Command for SetStreamLimitsRequest {
         let was_unswept = row.has_unswept_rows();
         let own = LimitsRow::own(&row).changed(self.limits);
         own.check(buffer, name).and(row.check_not_erasing(name))?;
+        // Limits from before the topic can still be removed.
+        if !(row.is_limited() && self.limits.is_some_and(only_removes)) {
+            check_not_beside_topic(buffer, name, &row)?;
+        }
         own.assign(&mut row);
         enforce(buffer, name, &mut row)?;
         let stream = Some(describe(buffer, name, &row)?);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::core::{
-    Fields, Key, Requirement, Table, WriteBuffer,
+    Error, Fields, Key, Requirement, Table, WriteBuffer,
     access::names::namespace_of,
     invalid,
     limits::{STREAM_BYTES_MAX, check_text},
@@ -19,7 +19,8 @@ use quorate_proto::{
     auth::v1::Kind,
     command::v1::{Reason, Refusal},
     event::v1::Stream,
-    refusal,
+    kafka::v1::Topic,
+    refusal, split_partition,
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::LogTime;
@@ -176,7 +177,8 @@ impl StreamRow {
     /// What it counts besides: its row, which outlasts a deletion, and the events that wait for the sweep.
     pub(crate) fn overhead(&self, name: &[u8]) -> Overhead {
         let rows = if *self == Self::default() { 0 } else { STREAM_BYTES + name.len() as u64 };
-        Overhead { rows, unswept: self.bytes_stored - self.bytes(), ..Overhead::NONE }
+        let events = self.usage(name).saturating_sub(name.len() as u64);
+        Overhead { rows, unswept: self.bytes_stored - self.bytes(), events, ..Overhead::NONE }
     }
 
     /// Whether rows of removed events are still stored.
@@ -299,6 +301,37 @@ pub(crate) fn stream_key(stream: &str) -> Key {
 /// The row of a stream; that of an empty one if it has none.
 pub(crate) fn load_stream(reader: &dyn Reader, name: &str) -> Result<StreamRow, StoreError> {
     Ok(write_buffer::load(reader, &stream_key(name))?.unwrap_or_default())
+}
+
+/// Refuses a new stream whose name suggests that Kafka's consumers read it, although they never would:
+/// that of a topic with several partitions, or `TOPIC:NUMBER` if no partition has that name.
+pub(crate) fn check_not_beside_topic(
+    buffer: &WriteBuffer<'_>,
+    stream: &str,
+    row: &StreamRow,
+) -> Result<(), Error> {
+    if row.exists() || !buffer.has_level(2) {
+        return Ok(());
+    }
+    let (name, digits) = split_partition(stream);
+    let key = Key::of(Table::KafkaTopic).raw(name.as_bytes());
+    let Some(topic) = buffer.load::<Topic>(&key)? else { return Ok(()) };
+    let (first, last) = (usize::from(topic.grown), topic.bases.len().saturating_sub(1));
+    let is_partition = digits.map_or(topic.grown, |digits| {
+        digits
+            .parse()
+            .is_ok_and(|at: usize| (first..=last).contains(&at) && at.to_string() == digits)
+    });
+    if last == 0 || is_partition {
+        return Ok(());
+    }
+    let own = if topic.grown { format!("{name:?}, or ") } else { String::new() };
+    let message = format!(
+        "{name:?} is a topic with {} partitions, and the stream {stream:?} is none of them: use \
+         {own}\"{name}:{first}\" to \"{name}:{last}\"",
+        last + 1
+    );
+    Err(refusal(Reason::TopicExists, message).with("topic", name).into())
 }
 
 /// Finds events by their positions. The lookup keeps the last block, so it must not outlive a

@@ -9,7 +9,12 @@ use prost::Message as _;
 use crate::core::{
     Error, Table, WriteBuffer, decode,
     rows::tables::last_number,
-    tenant::{payers, rows::NamespaceRow, share::prefix_namespace, usage::quota_exceeded},
+    tenant::{
+        payers,
+        rows::{ByteQuota, NamespaceRow},
+        share::prefix_namespace,
+        usage::{ask_to_raise, quota_exceeded, unit},
+    },
 };
 use quorate_store::{Reader, StoreError};
 
@@ -127,12 +132,14 @@ impl GroupRow {
         if self.open_count > 0 {
             return Ok(false);
         }
-        let quota = row.quotas.bytes();
+        let ByteQuota { name: what, limit: quota, .. } = row.tightest(ByteQuota::free_for_groups);
         let message = format!(
-            "namespace {namespace:?} has used what events may take of its quota of {quota} bytes, and group \
-             {name:?} has {} parked events: replay or drop them, free other bytes, or raise the quota",
-            self.parked_count
+            "namespace {namespace:?} has used what groups may take of its quota of {quota} {}, and group \
+             {name:?} has {} parked events: replay or drop them, free other bytes, or {}",
+            unit(what),
+            self.parked_count,
+            ask_to_raise(what)
         );
-        Err(quota_exceeded(namespace, "bytes", quota, message).into())
+        Err(quota_exceeded(namespace, what, quota, message).into())
     }
 }

@@ -69,6 +69,11 @@ fn parse(name: &str, value: &str) -> Result<Option<String>, Refusal> {
         return Err(invalid(format!("the cluster has no setting {name:.80}: use {known}")));
     };
     let wrong = |hint: &str| invalid(format!("{name} cannot be \"{value:.80}\": use {hint}"));
+    let unit = match name.rsplit('.').next() {
+        Some("ms") => " of milliseconds",
+        Some("bytes") => " of bytes",
+        _ => "",
+    };
     match bounds {
         _ if value.is_empty() => Ok(None),
         None => {
@@ -78,8 +83,8 @@ fn parse(name: &str, value: &str) -> Result<Option<String>, Refusal> {
         }
         Some((min, max)) => match value.trim().parse::<i64>() {
             Ok(number) if (min..=max).contains(&number) => Ok(Some(number.to_string())),
-            _ if max == i64::MAX => Err(wrong(&format!("a number from {min}"))),
-            _ => Err(wrong(&format!("a number from {min} to {max}"))),
+            _ if max == i64::MAX => Err(wrong(&format!("a number{unit} from {min}"))),
+            _ => Err(wrong(&format!("a number{unit} from {min} to {max}"))),
         },
     }
 }

@@ -208,9 +208,9 @@ impl Command for CommitOffsetsRequest {
                 _ => unknown.push(index),
             }
         }
-        let (is_new, mut has_grown, mut scanned) = (row.revision == 0, false, 0);
+        let (is_new, mut has_grown) = (row.revision == 0, false);
         for (topic, (_, known)) in by_topic.iter().filter(|(_, (_, known))| !known.is_empty()) {
-            has_grown |= offsets::commit(buffer, (&self.group, topic), known, &mut scanned)?;
+            has_grown |= offsets::commit(buffer, (&self.group, topic), known)?;
         }
         if row.group.members.is_empty() && unknown.len() < self.offsets.len() {
             if row.revision == 0 {

@@ -26,11 +26,11 @@ pub(crate) use groups::expire_group;
 pub use produce::RECORDS_MAX;
 pub(crate) use produce::check_first_level_batch;
 pub(crate) use producers::expire_producers;
-#[cfg(any(test, feature = "simulated"))]
-pub(crate) use producers::recount;
 pub use read::{GroupSummary, TopicInfo};
 pub use rows::PARTITIONS_MAX;
 pub use rows::Partition;
 pub(crate) use rows::require_partitions;
 pub(crate) use topics::check_first_level_topic;
 pub(crate) use topics::erase;
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) use {offsets::recount as recount_offsets, producers::recount};

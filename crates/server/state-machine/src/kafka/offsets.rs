@@ -1,6 +1,8 @@
 //! The rows of committed offsets: one for each topic and group, and one that leads there from the group.
 //!
-//! Both sides are bounded, so one entry can delete the offsets of a topic or of a group.
+//! Both sides are bounded, so one entry can delete the offsets of a topic or of a group. From level 2 on, a
+//! topic has the totals of its groups, so a commit reads no other group's offsets. Offsets of level 1 join
+//! the totals at their next commit. Until then the limits of level 1 bound them, so nothing is migrated.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +10,10 @@ use prost::Message;
 
 use crate::{
     core::{
-        Error, Fields, Key, Table, WriteBuffer,
+        Error, Fields, Key, Table, WriteBuffer, decode,
         limits::{check_size, too_many},
         rows::write_buffer::load,
-        tenant::share::{check_share_of, prefix_namespace},
+        tenant::share::{check_share, prefix_namespace},
         text,
     },
     kafka::rows::store,
@@ -45,6 +47,50 @@ struct Committed {
     metadata: String,
     #[prost(uint32, optional, tag = "3")]
     leader_epoch: Option<u32>,
+}
+
+/// The value of the row that leads from a group to its offsets in a topic.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Subscription {
+    /// The rounded size of the offsets at their last commit.
+    bytes: usize,
+    /// Whether they are in the topic's [`Totals`]. A byte after the size marks that.
+    is_counted: bool,
+}
+
+impl Subscription {
+    fn decode(value: &[u8]) -> Result<Self, StoreError> {
+        let mut fields = Fields::of_value(value);
+        Ok(Self { bytes: fields.u32()? as usize, is_counted: !fields.rest().is_empty() })
+    }
+
+    fn totals(self) -> Totals {
+        if self.is_counted {
+            Totals { groups: 1, bytes: self.bytes as u64 }
+        } else {
+            Totals::default()
+        }
+    }
+}
+
+/// The sum of the subscriptions to a topic: of all groups, or of one namespace's.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+struct Totals {
+    #[prost(uint64, tag = "1")]
+    groups: u64,
+    #[prost(uint64, tag = "2")]
+    bytes: u64,
+}
+
+/// The key of the totals of all groups. It is the prefix of the topic's other totals.
+fn totals_key(topic: &str) -> Key {
+    Key::of(Table::KafkaTopicTotals).name(topic.as_bytes())
+}
+
+/// The keys of the totals that a group is in.
+fn totals_keys(group: &str, topic: &str) -> [Key; 2] {
+    let namespace = prefix_namespace(group).unwrap_or_default();
+    [totals_key(topic), totals_key(topic).raw(namespace.as_bytes()).raw(b"/")]
 }
 
 fn offsets_key(topic: &str, group: &str) -> Key {
@@ -86,31 +132,52 @@ pub(super) fn committed(
 /// The rounded size of all offsets of a group, in bytes.
 pub(super) fn bytes_of(buffer: &WriteBuffer<'_>, group: &str) -> Result<usize, StoreError> {
     let rows = buffer.scan_prefix(subscription_key(group, ""));
-    rows.map(|row| size_in(&row?.1)).sum()
+    rows.map(|row| Ok(Subscription::decode(&row?.1)?.bytes)).sum()
 }
 
-fn size_in(value: &[u8]) -> Result<usize, StoreError> {
-    Ok(Fields::of_value(value).u32()? as usize)
+/// Replaces or deletes a subscription, and updates the topic's totals. Returns the former one.
+fn subscribe(
+    buffer: &mut WriteBuffer<'_>,
+    (group, topic): (&str, &str),
+    new: Option<Subscription>,
+) -> Result<Option<Subscription>, StoreError> {
+    let key = subscription_key(group, topic);
+    let old = buffer.get(&key)?.as_deref().map(Subscription::decode).transpose()?;
+    match new {
+        _ if new == old => return Ok(old),
+        Some(Subscription { bytes, is_counted }) => {
+            let mut value = u32::try_from(bytes).expect("it was checked").to_be_bytes().to_vec();
+            value.extend(is_counted.then_some(1));
+            buffer.put(key, value);
+        }
+        None => buffer.delete(key),
+    }
+    let [removed, added] = [old, new].map(|each| each.unwrap_or_default().totals());
+    if removed != added {
+        for key in totals_keys(group, topic) {
+            let mut totals: Totals = buffer.load(&key)?.unwrap_or_default();
+            totals.groups = (totals.groups + added.groups).saturating_sub(removed.groups);
+            totals.bytes = (totals.bytes + added.bytes).saturating_sub(removed.bytes);
+            match totals.groups {
+                0 => buffer.delete(key),
+                _ => buffer.save(key, &totals),
+            }
+        }
+    }
+    Ok(old)
 }
 
 /// Stores offsets of one topic. Returns whether they take more space than before, so that the caller
-/// must [`check_group`]. `scanned` counts the bytes of other groups' offsets that the command has read.
+/// must [`check_group`].
 pub(super) fn commit(
     buffer: &mut WriteBuffer<'_>,
     (group, topic): (&str, &str),
     offsets: &[&Offset],
-    scanned: &mut usize,
 ) -> Result<bool, Error> {
     let mut row: OffsetsRow = buffer.load(&offsets_key(topic, group))?.unwrap_or_default();
-    if row.partitions.is_empty() {
-        let groups = names(buffer, offsets_key(topic, ""))?;
-        let count = groups.len() + 1;
-        let limit = if buffer.has_level(2) { MORE_TOPIC_GROUPS_MAX } else { TOPIC_GROUPS_MAX };
-        if count > limit {
-            return Err(too_many("the topic's list of groups", count, limit).into());
-        }
-        let groups = groups.iter().map(String::as_str).chain([group]);
-        check_share_of(buffer, (topic, group), ("groups of one topic", TOPIC_GROUPS_MAX), groups)?;
+    let (is_first, is_counted) = (row.partitions.is_empty(), buffer.has_level(2));
+    if is_first && !is_counted {
+        check_groups(names(buffer, offsets_key(topic, ""))?.len() + 1, TOPIC_GROUPS_MAX)?;
     }
     for &&Offset { partition, offset, ref metadata, leader_epoch, .. } in offsets {
         let metadata = metadata.clone();
@@ -119,29 +186,42 @@ pub(super) fn commit(
     let row = row.encode_to_vec();
     // Another tenant keeps the limits of level 1, so that it leaves the topic's own groups their bytes.
     let is_guest = prefix_namespace(group) != prefix_namespace(topic);
-    let limit = if buffer.has_level(2) && !is_guest { ALL_BYTES_MAX } else { TOPIC_BYTES_MAX };
+    let limit = if is_counted && !is_guest { ALL_BYTES_MAX } else { TOPIC_BYTES_MAX };
     check_size("the metadata of the topic's offsets", row.len(), limit)?;
-    let (key, bytes) = (subscription_key(group, topic), row.len().next_multiple_of(STEP_BYTES));
+    let bytes = row.len().next_multiple_of(STEP_BYTES);
     store(buffer, topic, offsets_key(topic, group), Some(row))?;
-    let before = buffer.get(&key)?.as_deref().map_or(Ok(0), size_in)?;
-    if bytes != before {
-        buffer.put_copy(key, &u32::try_from(bytes).expect("it was checked").to_be_bytes());
+    let old = subscribe(buffer, (group, topic), Some(Subscription { bytes, is_counted }))?;
+    let has_grown = bytes > old.unwrap_or_default().bytes;
+    if has_grown && is_counted {
+        let all: Totals = buffer.load(&totals_key(topic))?.unwrap_or_default();
+        if is_first {
+            check_groups(all.groups as usize, MORE_TOPIC_GROUPS_MAX)?;
+        }
+        if is_first && is_guest {
+            check_guest(buffer, group, topic)?;
+        }
+        let what = "the list of all groups' offsets in the topic";
+        check_size(what, all.bytes as usize, ALL_GROUPS_BYTES_MAX)?;
     }
-    if bytes > before && buffer.has_level(2) {
-        let what = "the list of all groups' offsets in the topics whose offsets grow";
-        check_size(what, *scanned, ALL_GROUPS_BYTES_MAX)?;
-        *scanned += check_all_groups(buffer, topic)?;
-    }
-    Ok(bytes > before)
+    Ok(has_grown)
 }
 
-/// Checks and returns the size of the offsets of all groups in a topic, which one entry must be able to
-/// delete.
-fn check_all_groups(buffer: &WriteBuffer<'_>, topic: &str) -> Result<usize, Error> {
-    let rows = buffer.scan_prefix(offsets_key(topic, ""));
-    let bytes = rows.map(|row| row.map(|(_, row)| row.len())).sum::<Result<usize, _>>()?;
-    check_size("the offsets of all groups in the topic", bytes, ALL_GROUPS_BYTES_MAX)?;
-    Ok(bytes)
+fn check_groups(count: usize, limit: usize) -> Result<(), Error> {
+    if count > limit {
+        return Err(too_many("the topic's list of groups", count, limit).into());
+    }
+    Ok(())
+}
+
+/// Checks that a group leaves others their share of a topic outside its namespace.
+fn check_guest(buffer: &WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), Error> {
+    let (length, mut counts) = (totals_key(topic).len(), Vec::new());
+    for row in buffer.scan_prefix(totals_key(topic)).skip(1) {
+        let (key, totals) = row?;
+        counts.push((text(&key[length..])?, decode::<Totals>(totals)?.groups as usize));
+    }
+    let counts = counts.iter().map(|(prefix, count)| (prefix.as_str(), *count));
+    check_share(buffer, group, ("groups of one topic", TOPIC_GROUPS_MAX), counts)
 }
 
 /// Checks the size of all offsets of a group.
@@ -151,7 +231,7 @@ pub(super) fn check_group(buffer: &WriteBuffer<'_>, group: &str) -> Result<(), E
 }
 
 fn delete(buffer: &mut WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), StoreError> {
-    buffer.delete(subscription_key(group, topic));
+    subscribe(buffer, (group, topic), None)?;
     store(buffer, topic, offsets_key(topic, group), None)
 }
 
@@ -189,4 +269,28 @@ pub(super) fn drop_of_topic(
         }
     }
     Ok(())
+}
+
+/// Compares the totals of the topics with the subscriptions.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
+    let mut counted = BTreeMap::<_, Totals>::new();
+    for (key, value) in recount.rows(Key::of(Table::KafkaGroupTopic))? {
+        let (mut fields, own) = (Fields::of_key(&key), Subscription::decode(&value)?.totals());
+        let keys = totals_keys(&text(&fields.name()?)?, &text(fields.rest())?);
+        for key in keys.into_iter().filter(|_| own.groups > 0) {
+            let sum = counted.entry(key.bytes()).or_default();
+            (sum.groups, sum.bytes) = (sum.groups + own.groups, sum.bytes + own.bytes);
+        }
+    }
+    for (key, sum) in &counted {
+        let stored: Totals = load(recount.reader, key)?.unwrap_or_default();
+        recount.equal("a topic's groups", stored.groups, sum.groups)?;
+        recount.equal("a topic's offsets", stored.bytes, sum.bytes)?;
+    }
+    recount.equal_rows(
+        "the totals of topics",
+        counted.len() as u64,
+        Key::of(Table::KafkaTopicTotals),
+    )
 }

@@ -8,7 +8,7 @@ use crate::{
         WriteBuffer, done, invalid,
         limits::{COMMAND_BYTES_MAX, check_size, too_many},
     },
-    event::append::{check_content, check_description},
+    event::append::{RECORD_BYTES_MAX, check_content, check_description},
     kafka::{
         codecs::{self, CODECS},
         producers::{self, SequenceCheck},
@@ -28,10 +28,6 @@ pub const RECORDS_MAX: usize = 1 << 17;
 
 /// How often the type may change within a batch. Each change may cost a row of the index.
 const TYPE_CHANGES_MAX: usize = 1 << 14;
-
-/// The largest encoded size of a record, in bytes. An event is alone in a response if it is large, so
-/// this keeps each response below the 4 MiB that gRPC's clients accept by default.
-const RECORD_BYTES_MAX: usize = 3 << 20;
 
 /// Checks a record. Unlike a native event, it has one limit for its key, value and headers together.
 fn check_record(event: &Event) -> Result<(), Refusal> {

@@ -151,6 +151,9 @@ impl View {
             let next = committed_offset.and_then(|offset| u64::try_from(offset).ok());
             let lag = next.map_or(0, |next| found.end.saturating_sub(next.max(found.start)));
             summary.lag += lag;
+            if next.is_none() {
+                summary.uncommitted_count += found.end.saturating_sub(found.start);
+            }
             if summary.topics.last() != Some(&topic) && summary.topics.len() < TOPICS_NAMED {
                 summary.topics.push(topic.clone());
             }
@@ -166,7 +169,7 @@ impl View {
         Ok((summary, partitions))
     }
 
-    /// The partitions with an offset or a member. It stops soon after [`PARTITIONS_SHOWN`].
+    /// The partitions with a member, and all of each topic with an offset. It stops soon after [`PARTITIONS_SHOWN`].
     fn partitions_of(&self, group: &Group, work: &mut usize) -> Result<Partitions, StoreError> {
         let (reader, mut all) = (self.reader().as_ref(), Partitions::new());
         for topic in offsets::topics_of(reader, &group.name)? {
@@ -176,6 +179,13 @@ impl View {
             for offset in offsets::committed(reader, &group.name, &topic)? {
                 *work += 1 + offset.metadata.len() / BYTES_PER_PARTITION;
                 all.insert((offset.topic, offset.partition), (Some(offset.offset), None));
+            }
+            let count = find_topic(reader, &topic)?.map_or(0, |found| found.bases.len());
+            for partition in (0..).take(count) {
+                all.entry((topic.clone(), partition)).or_insert_with(|| {
+                    *work += 1;
+                    (None, None)
+                });
             }
         }
         // Members name topics without their namespace, with which the group's name begins.

@@ -191,9 +191,23 @@ pub(crate) fn require_partitions(
     if is_allowed { Ok(()) } else { Err(denial(rights, access, topic).into()) }
 }
 
-/// The denial names the prefix that covers the streams of any number of partitions.
+/// The denial of an access to a topic. It must not reveal the number of partitions, so its message names
+/// the narrowest grants for both kinds of topics. Its fact `grant` is one prefix that covers both.
 pub(super) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
-    rights.denial(&RequiredAccess::new(access, Kind::Stream, Names::prefix(topic)))
+    let partitions = format!("{topic}:");
+    let [single, several, both] =
+        [Names::exact(topic), Names::prefix(&partitions), Names::prefix(topic)]
+            .map(|names| RequiredAccess::new(access, Kind::Stream, names));
+    let of_several = rights.denial(&several);
+    let message = match of_several.metadata.get("grant") {
+        _ if rights.allows(&single) => of_several.message,
+        Some(grant) if !rights.allows(&several) => {
+            let message = rights.denial(&single).message;
+            format!("{message}; a topic with several partitions needs {grant}")
+        }
+        _ => rights.denial(&single).message,
+    };
+    Refusal { message, ..rights.denial(&both) }
 }
 
 /// Writes or deletes a row whose key starts with `name`, and counts it for that name's namespace.

@@ -20,7 +20,7 @@ use quorate_proto::is_legal_topic;
 use quorate_store::StoreError;
 
 /// A search for ids reads at most this many blocks of events, which may be large and of any namespace.
-const BLOCKS_MAX: usize = 16;
+pub(super) const BLOCKS_MAX: usize = 16;
 
 impl View {
     /// Whether a topic has this id, and the viewer may read or write it.
@@ -93,7 +93,8 @@ impl View {
     }
 
     /// The offset after the last record that a reader of this epoch has in common with the partition,
-    /// and the last epoch up to there. `None` if the epoch is unknown.
+    /// and the last epoch up to there. `None` if no leader has had so high an epoch. A reader of another
+    /// history is sent to the start.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -105,6 +106,11 @@ impl View {
     ) -> Result<Option<(u64, i32)>, StoreError> {
         if !(0..=epochs.current()).contains(&epoch) {
             return Ok(None);
+        }
+        if epochs.is_foreign(epoch) {
+            // Without an offset, a consumer would follow `auto.offset.reset`, which skips to the end.
+            let first = self.epoch_at(partition, partition.start, epochs)?;
+            return Ok(Some((partition.start, first.min(epoch))));
         }
         let Some(position) = epochs.last_position_of(epoch) else {
             return Ok(Some((partition.end, epoch)));

@@ -120,8 +120,9 @@ pub(super) fn check_batch(
         let cluster_name = format!("log.message.timestamp.{side}.max.ms");
         let name = &cluster_name["log.".len()..];
         let max = limit(name, &cluster_name);
-        if !partition.has_append_time && max < i64::MAX && time.abs_diff(now) > max.cast_unsigned()
-        {
+        let jump = if side == "after" { request.clock_jump_ms } else { 0 };
+        let distance = time.abs_diff(now).saturating_sub(jump);
+        if !partition.has_append_time && max < i64::MAX && distance > max.cast_unsigned() {
             let message = format!(
                 "timestamp {time} is more than {max} ms {side} the cluster's time, {now}: correct \
                  it, or raise {name} of topic {topic:?}"

@@ -175,14 +175,15 @@ impl Command for CreatePartitionsRequest {
             let row = unused_stream(buffer, name, &stream)?;
             topic.bases.push(row.version);
             if row.is_limited() {
-                set_limits(stream.clone(), Some(no_limits())).apply(buffer, call)?;
-            }
-            if limits.is_some() {
-                set_limits(stream, limits).apply(buffer, call)?;
+                set_limits(stream, Some(no_limits())).apply(buffer, call)?;
             }
         }
         topic.grown |= count == 1;
         store(buffer, name, topic_key(name), Some(topic.encode_to_vec()))?;
+        // Such a name takes limits only once it is a partition.
+        for stream in streams(name, wanted).skip(count).filter(|_| limits.is_some()) {
+            set_limits(stream, limits).apply(buffer, call)?;
+        }
         done(Done {})
     }
 }

@@ -25,7 +25,7 @@ use crate::{
             share::{check_share, prefix_namespace},
         },
     },
-    event::stream::check_writable,
+    event::stream::{check_not_beside_topic, check_writable, load_stream},
 };
 use quorate_proto::{
     auth::v1::Kind,
@@ -270,6 +270,9 @@ fn create(
             let mut query = Assignment { id: new.id, name, streams, ..Assignment::default() };
             query.adopt(buffer);
             admit_query(buffer, &queries.queries, &query)?;
+            for stream in query.outputs().filter(|_| buffer.has_level(2)) {
+                check_not_beside_topic(buffer, stream, &load_stream(buffer, stream)?)?;
+            }
             let at = queries.queries.partition_point(|other| other.name < query.name);
             queries.queries.insert(at, query);
             inputs::index(buffer, &queries, &queries.queries[at])?;

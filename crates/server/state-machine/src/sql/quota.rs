@@ -35,8 +35,12 @@ pub(super) fn wait(
     row.awaits.clone_from(name);
     row.reason.push_str(RESUMES);
     buffer.save(query_key(id), &row);
-    if namespace.awaited_bytes == 0 || needed < namespace.awaited_bytes {
-        namespace.awaited_bytes = needed;
+    let awaited = match refusal.metadata.get("quota").map(String::as_str) {
+        Some("non_event_bytes") => &mut namespace.awaited_non_event_bytes,
+        _ => &mut namespace.awaited_bytes,
+    };
+    if *awaited == 0 || needed < *awaited {
+        *awaited = needed;
     }
     save_namespace(buffer, name.as_bytes(), &mut namespace);
     Ok(())

@@ -37,6 +37,7 @@ impl View {
         dedup::recount(&recount, &counters)?;
         group::recount(&recount, head.position)?;
         kafka::recount(&recount)?;
+        kafka::recount_offsets(&recount)?;
         lock::recount(&recount)?;
         transaction::recount(&recount)?;
         crate::erasure::recount(&recount)?;

@@ -32,19 +32,27 @@ pub(super) fn check(
     }
     for namespace in view.namespaces(&Default::default()).expect(READABLE).namespaces {
         let Some(old) = before.get(&namespace.name) else { continue };
-        let (quota, new) = (namespace.quotas.unwrap_or_default().bytes(), namespace.usage);
-        // The outcome of a numbered request is stored after the check.
-        let is_numbered = policy(op).request_id().contains(':');
-        let bytes = |of: Usage| of.bytes - if is_numbered { of.overhead_bytes } else { 0 };
-        let limit = if policy(op).adds_events() { quota - quota / 10 } else { quota };
-        if has_events && quota > 0 && bytes(new.unwrap_or_default()) > bytes(*old).max(limit) {
-            return broken(format!("led to {new:?} of {quota} bytes"));
-        }
-        if let Some(refusal) = refusal
-            && refusal.metadata["namespace"] == namespace.name
-            && refusal.metadata["needed"].parse().is_ok_and(|more: u64| old.bytes + more <= limit)
+        let (quotas, new) = (namespace.quotas.unwrap_or_default(), namespace.usage);
+        for (name, quota) in
+            [("bytes", quotas.bytes()), ("non_event_bytes", quotas.non_event_bytes())]
         {
-            return broken(format!("fits beside {old:?}, and led to {refusal:?}"));
+            let used = |of: Usage| of.bytes - if name == "bytes" { 0 } else { of.event_bytes };
+            // The outcome of a numbered request is stored after the check.
+            let is_numbered = policy(op).request_id().contains(':');
+            let bytes = |of: Usage| used(of) - if is_numbered { of.overhead_bytes } else { 0 };
+            let limit = if policy(op).adds_events() { quota - quota / 10 } else { quota };
+            if has_events && quota > 0 && bytes(new.unwrap_or_default()) > bytes(*old).max(limit) {
+                return broken(format!("led to {new:?} of {quota} {name}"));
+            }
+            if let Some(refusal) = refusal
+                && refusal.metadata["namespace"] == namespace.name
+                && refusal.metadata["quota"] == name
+                && refusal.metadata["needed"]
+                    .parse()
+                    .is_ok_and(|more: u64| used(*old) + more <= limit)
+            {
+                return broken(format!("fits beside {old:?}, and led to {refusal:?}"));
+            }
         }
     }
     Ok(())

@@ -111,10 +111,11 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
     let held = held.into_iter().filter(|row| row.service.starts_with(&prefix));
     all.extend(held.map(|row| Maintenance { registered: false, ..row }.encoded_len()));
     let request = ListStreamsRequest { prefix: prefix.clone(), ..Default::default() };
+    let mut event_bytes = 0;
     for stream in view.streams(&request).expect("it is valid").streams {
         let events = view.events(&stream.name, 0, usize::MAX, usize::MAX).expect(READABLE);
         all.push(stream.name.len());
-        all.extend(events.iter().map(|event| event.encoded_len()));
+        event_bytes += events.iter().map(|event| event.encoded_len() as u64).sum::<u64>();
     }
     let request = ListRequest { prefix, ..ListRequest::default() };
     for document in view.documents(&request).expect(READABLE).documents {
@@ -128,6 +129,6 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
     }
     let sessions =
         objects.sessions.values().filter(|session| session.namespace.as_deref() == Some(namespace));
-    let bytes = all.iter().sum::<usize>() as u64;
-    Usage { bytes, keys, sessions: sessions.count() as u64, overhead_bytes: 0 }
+    let bytes = all.iter().sum::<usize>() as u64 + event_bytes;
+    Usage { bytes, keys, sessions: sessions.count() as u64, overhead_bytes: 0, event_bytes }
 }

@@ -194,6 +194,10 @@ impl Tenants {
         self.shadow.machine.head()
     }
 
+    pub(crate) fn has_level_2(&self) -> bool {
+        self.shadow.machine.feature_level() >= 2
+    }
+
     pub(crate) fn view(&self) -> View {
         View::new(self.store.snapshot())
     }
@@ -489,7 +493,10 @@ impl Tenants {
         let mut before = core::mem::take(&mut self.usage);
         for Namespace { name, quotas, usage, .. } in all.into_iter().filter(|row| !row.counting) {
             let (usage, quotas) = (usage.unwrap_or_default(), quotas.unwrap_or_default());
-            let counted = rows::recount(&view, &name, &self.objects);
+            let mut counted = rows::recount(&view, &name, &self.objects);
+            if !self.has_level_2() {
+                counted.event_bytes = 0;
+            }
             // The search across features checks the overhead, which readers cannot see.
             let data =
                 Usage { bytes: usage.bytes - usage.overhead_bytes, overhead_bytes: 0, ..usage };
@@ -505,7 +512,9 @@ impl Tenants {
                 let may_exceed = policy(&case.op).request_id().contains(':')
                     || matches!(case.op, Op::Acquire(_));
                 let bytes = |of: Usage| of.bytes - if may_exceed { of.overhead_bytes } else { 0 };
+                let non_event = |of: Usage| bytes(of) - of.event_bytes;
                 let holds = fits(bytes(old), bytes(usage), quotas.bytes())
+                    && fits(non_event(old), non_event(usage), quotas.non_event_bytes())
                     && fits(old.keys, usage.keys, quotas.keys())
                     && fits(old.sessions, usage.sessions, quotas.sessions());
                 case.require(holds, "quota-holds", || format!("led to {usage:?} of {quotas:?}"))?;

@@ -62,9 +62,9 @@ impl Partitions {
 
     /// Whether the name of a stream suggests a partition of a topic with several, but is none.
     pub(super) fn is_beside_topic(&self, stream: &str) -> bool {
-        let topic = stream.strip_suffix(":0").unwrap_or(stream);
+        let topic = stream.split(':').next().unwrap_or(stream);
         let count = self.created.get(topic).map_or(0, Vec::len);
-        count > 1 && self.names(topic, count)[0] != stream
+        count > 1 && self.names(topic, count).iter().all(|name| name != stream)
     }
 
     /// Follows the erasure of a stream's name, after which its versions start again.

@@ -209,11 +209,13 @@ impl Draw<'_> {
     }
 
     fn quotas(&mut self) -> Option<Quotas> {
+        let (bytes, non_event) = self.pick(&[(0, 0), (0, 0), (0, 1_500), (800, 0), (3_000, 0)]);
         Some(Quotas {
-            bytes: Some(self.pick(&[0, 0, 0, 800, 3_000])),
+            bytes: Some(bytes),
+            non_event_bytes: self.model.has_level_2().then_some(non_event),
             keys: Some(self.pick(&[0, 0, 1])),
             sessions: Some(self.pick(&[0, 0, 3])),
-            writes_per_second: None,
+            ..Quotas::default()
         })
     }
 
@@ -436,6 +438,7 @@ impl Draw<'_> {
                 .then_some(event::append_request::Expected::ExpectedState(exists)),
             checks: Vec::from_iter(self.one_in(4).then_some(check)),
             condition: self.one_in(4).then_some(condition),
+            record_limits: false,
             require_lock: self.fence(),
             request_id: String::new(),
         }

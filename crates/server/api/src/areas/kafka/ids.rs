@@ -55,13 +55,38 @@ fn confirm(
     ids: &[[u8; 16]],
     names: &BTreeMap<[u8; 16], String>,
 ) -> Result<Each<String>, Refusal> {
-    // A request may repeat an id, and the grants of each partition are checked for it.
+    confirm_with(ids, names, |name, id| view.has_topic_id(name, id).map_err(to_refusal))
+}
+
+/// Checks each id once: a request may repeat it, and the check covers the grants of each partition.
+fn confirm_with(
+    ids: &[[u8; 16]],
+    names: &BTreeMap<[u8; 16], String>,
+    mut has_id: impl FnMut(&str, [u8; 16]) -> Result<bool, Refusal>,
+) -> Result<Each<String>, Refusal> {
     let mut confirmed = BTreeMap::new();
     for (id, name) in names {
-        if view.has_topic_id(name, *id).map_err(to_refusal)? {
+        if has_id(name, *id)? {
             confirmed.insert(id, name);
         }
     }
     let name_of = |id| confirmed.get(id).map(|name| (*name).clone()).ok_or_else(unknown_id);
     Ok(ids.iter().map(name_of).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_id_is_checked_once_and_answered_each_time() {
+        let names = BTreeMap::from([([1; 16], "own".to_owned()), ([2; 16], "denied".to_owned())]);
+        let (ids, mut checks) = ([[2; 16], [1; 16], [3; 16]].repeat(3), 0);
+        let found = confirm_with(&ids, &names, |name, _| {
+            checks += 1;
+            Ok(name == "own")
+        });
+        let found = Vec::from_iter(found.iter().flatten().map(|name| name.as_deref().ok()));
+        assert_eq!((found, checks), ([None, Some("own"), None].repeat(3), 2));
+    }
 }

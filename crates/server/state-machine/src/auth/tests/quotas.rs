@@ -13,6 +13,7 @@ use crate::{
     testing::{Decided as _, delete, put},
 };
 use quorate_proto::{
+    auth::v1::{Quotas, UpdateNamespaceRequest},
     command::v1::{PauseQuery, Reason, command::Op, outcome::Result as Answer},
     event::v1::{AppendRequest, EraseStreamRequest, Event, ListStreamsRequest},
     group::v1::{Action, ListParkedRequest, ParkedAction, SettleParkedRequest},
@@ -113,6 +114,48 @@ fn events_leave_a_tenth_of_the_quota_to_coordination_from_level_2_on() {
     shop.wait(5_000);
     assert!(!shop.h.namespace().rejects_events);
     shop.h.ok(Op::Append(append()));
+}
+
+#[test]
+fn the_large_defaults_are_only_for_events_and_a_chosen_quota_is_for_all() {
+    let mut shop = Shop::new(0);
+    shop.h.tenant("new", "admin", Quotas::default());
+    let mut update = |quotas| {
+        let (name, quotas) = ("new".into(), Some(quotas));
+        shop.as_node(Op::UpdateNamespace(with!(UpdateNamespaceRequest { name, quotas })));
+        let now = shop.h.namespace().quotas.unwrap();
+        [now.bytes(), now.non_event_bytes(), now.non_event_writes_per_second()]
+    };
+    assert_eq!(update(with!(Quotas { keys: Some(5) })), [1 << 40, 1 << 30, 2_000]);
+    assert_eq!(update(with!(Quotas { bytes: Some(1 << 40) })), [1 << 40, 0, 2_000]);
+    assert_eq!(update(with!(Quotas { non_event_bytes: Some(7) })), [1 << 40, 7, 2_000]);
+    assert_eq!(update(with!(Quotas { bytes: Some(9), writes_per_second: Some(9) })), [9, 7, 0]);
+}
+
+#[test]
+fn the_quota_for_all_but_events_limits_each_feature_and_no_event() {
+    let large = || vec![with!(Event { r#type: "T".into(), data: Some(vec![0; 900_000].into()) })];
+    for (feature, fill, _) in FEATURES {
+        // The events of level 1 must not count either.
+        let mut shop = Shop::at_level_1(0);
+        for _ in 0..3 {
+            shop.append("shop/old", large());
+        }
+        shop.raise();
+        let (name, quotas) = ("shop".into(), Some(with!(Quotas { non_event_bytes: Some(QUOTA) })));
+        shop.as_node(Op::UpdateNamespace(with!(UpdateNamespaceRequest { name, quotas })));
+        shop.wait(1_000);
+        shop.h.ok(put("shop/k", ""));
+        (0..100).for_each(|number| fill(&mut shop, &name_of(feature, number)));
+        shop.h.view().recount().unwrap();
+        let used = shop.usage().bytes - shop.usage().event_bytes;
+        assert!(used < 4 * QUOTA, "{feature} counts {used}");
+        let refusal = shop.h.refused(put("shop/k", &"x".repeat(QUOTA as usize)));
+        assert_eq!(refusal.metadata["quota"], "non_event_bytes");
+        assert!(refusal.message.ends_with("--non-event-bytes`"), "{refusal:?}");
+        let append = with!(AppendRequest { stream: "shop/old".into(), events: large() });
+        shop.h.ok(Op::Append(append));
+    }
 }
 
 #[test]

@@ -57,13 +57,17 @@ pub(crate) struct Overhead {
     /// Those of events that are removed, but not swept.
     #[prost(uint64, tag = "3")]
     pub(crate) unswept: u64,
+    /// Those of the retained events. They are data, so they add nothing. They are here because level 1
+    /// has not counted them apart either.
+    #[prost(uint64, tag = "4")]
+    pub(crate) events: u64,
 }
 
 impl Overhead {
     pub(crate) const NONE: Self = Self::of_rows(0);
 
     pub(crate) const fn of_rows(rows: u64) -> Self {
-        Self { rows, permissions: 0, unswept: 0 }
+        Self { rows, permissions: 0, unswept: 0, events: 0 }
     }
 
     /// That of a row of the keyspace, whose key is repeated once more if it is bound to a session.
@@ -79,11 +83,17 @@ impl Overhead {
             + self.unswept.saturating_sub(FREE_UNSWEPT_BYTES)
     }
 
+    /// The bytes of events that count against the quota, also of removed ones.
+    pub(crate) const fn counted_events(self) -> u64 {
+        self.events + self.unswept.saturating_sub(FREE_UNSWEPT_BYTES)
+    }
+
     pub(crate) const fn plus(self, other: Self) -> Self {
         Self {
             rows: self.rows + other.rows,
             permissions: self.permissions + other.permissions,
             unswept: self.unswept + other.unswept,
+            events: self.events + other.events,
         }
     }
 
@@ -93,6 +103,7 @@ impl Overhead {
             rows: self.rows.saturating_sub(other.rows),
             permissions: self.permissions.saturating_sub(other.permissions),
             unswept: self.unswept.saturating_sub(other.unswept),
+            events: self.events.saturating_sub(other.events),
         }
     }
 }

@@ -360,6 +360,9 @@ declare! {
     KafkaProducerTotals = 0xd6: Internal, Exempt, Free, Kept, [];
     /// `name(namespace), time, key`: like [`Table::KafkaProducerQueue`], for the users of a namespace.
     KafkaNamespaceQueue = 0xd7: Internal, With(Table::KafkaProducer), Free, Kept, [];
+    /// `name(topic)` -> the number of its groups and the size of their offsets; with `namespace/` after the
+    /// name, those of that namespace's groups (`kafka/offsets.rs`).
+    KafkaTopicTotals = 0xd8: Internal, With(Table::KafkaOffsets), Name("topic"), Kept, [];
     /// One row while any is set: the cluster's settings for topics (`kafka/defaults.rs`).
     KafkaDefaults = 0xdf: Internal, Exempt, Free, Kept, [];
     /// `what, namespace` -> how much it uses of a share (`core/tenant/share.rs`).

@@ -14,13 +14,16 @@ use quorate_proto::{
     command::v1::{Actor, PasswordHash},
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The name of the first user, and of the role that allows everything.
 pub(crate) const ADMIN: &str = "admin";
 
-/// The default of a namespace's quota of bytes, from level 2 on.
-pub(crate) const QUOTA_BYTES_DEFAULT: u64 = 1 << 40;
+/// The quota of bytes while none is set, and its part for all but events (decision 70).
+const BYTES_DEFAULTS: (u64, u64) = (1 << 40, 1 << 30);
+
+/// The same for the writes per second.
+const WRITES_DEFAULTS: (u64, u64) = (100_000, 2_000);
 
 /// A user with its credentials.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -116,8 +119,9 @@ pub(crate) struct NamespaceRow {
     /// The smallest number from 1 that no other namespace had at its creation.
     #[prost(uint32, tag = "1")]
     pub(crate) number: u32,
+    /// From level 2 on, its bytes and writes are absent until they are set. [`Self::quotas`] has them all.
     #[prost(message, required, tag = "2")]
-    pub(crate) quotas: Quotas,
+    pub(crate) chosen: Quotas,
     /// Its bytes are only those of data.
     #[prost(message, required, tag = "3")]
     pub(crate) usage: Usage,
@@ -142,6 +146,9 @@ pub(crate) struct NamespaceRow {
     /// Paused queries resume once this many bytes are free; 0 if none waits (`sql/quota.rs`).
     #[prost(uint64, tag = "22")]
     pub(crate) awaited_bytes: u64,
+    /// The same for the quota of all but events.
+    #[prost(uint64, tag = "23")]
+    pub(crate) awaited_non_event_bytes: u64,
 }
 
 /// At most how many bytes of a namespace's replaced versions one history keeps (`history.rs`).
@@ -182,51 +189,116 @@ impl NamespaceRow {
         Ok(Self::load(reader, own)?.map(|row| (&name[..own.len()], row)))
     }
 
+    /// The quotas with their defaults. A chosen quota also ends the default of its part, so that all
+    /// objects can use it.
+    pub(crate) fn quotas(&self) -> Quotas {
+        let fill = |all: Option<u64>, part: Option<u64>, defaults: (u64, u64)| match all {
+            Some(_) => (all, part),
+            None => (Some(defaults.0), part.or(Some(defaults.1))),
+        };
+        let chosen = self.chosen;
+        let (bytes, non_event_bytes) = fill(chosen.bytes, chosen.non_event_bytes, BYTES_DEFAULTS);
+        let (writes_per_second, non_event_writes_per_second) =
+            fill(chosen.writes_per_second, chosen.non_event_writes_per_second, WRITES_DEFAULTS);
+        Quotas { bytes, writes_per_second, non_event_bytes, non_event_writes_per_second, ..chosen }
+    }
+
     /// The usage with the overhead, which is what the quotas limit.
     pub(crate) fn total(&self) -> Usage {
-        let overhead_bytes = self.overhead.unwrap_or_default().counted();
-        Usage { bytes: self.usage.bytes + overhead_bytes, overhead_bytes, ..self.usage }
+        let overhead = self.overhead.unwrap_or_default();
+        let (overhead_bytes, event_bytes) = (overhead.counted(), overhead.counted_events());
+        Usage {
+            bytes: self.usage.bytes + overhead_bytes,
+            overhead_bytes,
+            event_bytes,
+            ..self.usage
+        }
+    }
+
+    /// Its quotas of bytes. The second waits for a recount, which has yet to count the events apart.
+    pub(crate) fn byte_quotas(&self) -> [ByteQuota; 2] {
+        let [all, non_event] = ByteQuota::both(self.quotas(), self.total());
+        plant!(NonEventQuotaIgnored => let non_event = ByteQuota { limit: 0, ..non_event });
+        [all, if self.is_recounting { ByteQuota { limit: 0, ..non_event } } else { non_event }]
+    }
+
+    /// The quota of bytes that has the fewest `free` for a row that is not an event.
+    pub(crate) fn tightest(&self, free: fn(ByteQuota) -> u64) -> ByteQuota {
+        let [all, non_event] = self.byte_quotas();
+        if free(non_event) < free(all) { non_event } else { all }
     }
 
     /// The quota from which its shares of history, audit events, outcomes and decisions follow; 0 is
-    /// unlimited. The default is large for the sake of events, and raises none of these.
+    /// unlimited.
     pub(crate) fn share_bytes(&self) -> u64 {
-        match self.quotas.bytes() {
-            QUOTA_BYTES_DEFAULT => 1 << 30,
-            quota => quota,
-        }
+        let limits = self.byte_quotas().map(|quota| quota.limit);
+        limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
     }
 
-    /// How many more bytes the quota allows.
+    /// How many more bytes the quotas allow a row that is not an event.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.free_bytes_leaving(0)
+        self.tightest(ByteQuota::free).free()
     }
 
-    /// How many more bytes events may take, from level 2 on.
-    pub(crate) fn free_event_bytes(&self) -> u64 {
-        self.free_bytes_leaving(reserved_bytes(self.quotas.bytes()))
-    }
-
-    /// How many more bytes the open and parked events of groups may take. They get half of the reserve, so
-    /// that consumers keep their speed while appends are refused.
+    /// How many more bytes the open and parked events of groups may take.
     pub(crate) fn free_group_bytes(&self) -> u64 {
-        self.free_bytes_leaving(reserved_bytes(self.quotas.bytes()) / 2)
-    }
-
-    fn free_bytes_leaving(&self, reserved: u64) -> u64 {
-        match self.quotas.bytes() {
-            0 => u64::MAX,
-            quota => (quota - reserved).saturating_sub(self.total().bytes),
-        }
+        self.tightest(ByteQuota::free_for_groups).free_for_groups()
     }
 
     pub(crate) fn describe(&self, name: &str) -> Namespace {
         Namespace {
             name: name.to_owned(),
-            quotas: Some(self.quotas),
+            quotas: Some(self.quotas()),
             usage: Some(self.total()),
             counting: self.counted_to.is_some(),
             rejects_events: false,
+        }
+    }
+}
+
+/// One of the two quotas of bytes of a namespace, with its usage.
+#[derive(Clone, Copy, Debug)]
+pub struct ByteQuota {
+    /// Its field in [`Quotas`].
+    pub name: &'static str,
+    /// The bytes that count against it.
+    pub used: u64,
+    /// Its bytes; 0 is unlimited.
+    pub limit: u64,
+}
+
+impl ByteQuota {
+    /// The quota of all bytes, and that of all but events.
+    #[must_use]
+    pub fn both(quotas: Quotas, usage: Usage) -> [Self; 2] {
+        let non_event = usage.bytes.saturating_sub(usage.event_bytes);
+        [
+            Self { name: "bytes", used: usage.bytes, limit: quotas.bytes() },
+            Self { name: "non_event_bytes", used: non_event, limit: quotas.non_event_bytes() },
+        ]
+    }
+
+    /// How many more bytes it allows.
+    pub(crate) const fn free(self) -> u64 {
+        self.free_leaving(0)
+    }
+
+    /// How many more bytes a command that adds events may take, from level 2 on.
+    #[must_use]
+    pub const fn free_for_events(self) -> u64 {
+        self.free_leaving(reserved_bytes(self.limit))
+    }
+
+    /// How many more bytes the open and parked events of groups may take. They get half of the reserve, so
+    /// that consumers keep their speed while appends are refused.
+    pub(crate) const fn free_for_groups(self) -> u64 {
+        self.free_leaving(reserved_bytes(self.limit) / 2)
+    }
+
+    const fn free_leaving(self, reserved: u64) -> u64 {
+        match self.limit {
+            0 => u64::MAX,
+            limit => (limit - reserved).saturating_sub(self.used),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::core::{
     },
     tenant::{
         audit, history,
-        rows::{NamespaceRow, namespace_key, reserved_bytes},
+        rows::{ByteQuota, NamespaceRow, namespace_key, reserved_bytes},
     },
     timers::TimerKind,
 };
@@ -140,7 +140,7 @@ pub(crate) fn settle_command(
     let mut exceeded = None;
     while let Some((name, growth)) = buffer.growth.pop_first() {
         let Growth { bytes, keys, sessions, replaced, has_version, added, removed } = growth;
-        buffer.has_freed |= bytes < 0 || removed != Overhead::NONE;
+        buffer.has_freed |= bytes < 0 || Overhead { events: 0, ..removed } != Overhead::NONE;
         let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
         let (before, usage) = (row.total(), &mut row.usage);
         for (what, used, growth) in [
@@ -154,7 +154,7 @@ pub(crate) fn settle_command(
             row.overhead = Some(row.overhead.unwrap_or_default().plus(added).minus(removed));
         }
         if exceeded.is_none() && adds_events && buffer.has_level(2) {
-            exceeded = check_reserve((&name, &row), before.bytes)?;
+            exceeded = check_reserve((&name, &row), before)?;
         }
         if exceeded.is_none() {
             exceeded = check_growth(buffer, (&name, &row), before)?;
@@ -199,27 +199,43 @@ fn history_exceeded(name: &str, limit: u64) -> Refusal {
 /// The refusal for events that have grown into the reserved part of a quota.
 fn check_reserve(
     (name, row): (&[u8], &NamespaceRow),
-    before: u64,
+    before: Usage,
 ) -> Result<Option<Refusal>, StoreError> {
-    let (after, quota) = (row.total(), row.quotas.bytes());
-    let (used, reserved) = (after.bytes, reserved_bytes(quota));
-    if quota == 0 || used <= before.max(quota - reserved) {
-        return Ok(None);
-    }
-    let name = text(name)?;
+    let mut both = row.byte_quotas().into_iter().zip(ByteQuota::both(row.quotas(), before));
+    let found = both.find(|(new, old)| {
+        new.limit > 0 && new.used > old.used.max(new.limit - reserved_bytes(new.limit))
+    });
+    let Some((ByteQuota { name: what, used, limit }, old)) = found else { return Ok(None) };
+    let (name, reserved) = (text(name)?, reserved_bytes(limit));
+    let remedy = match what {
+        "bytes" => "give topics and streams a retention, trim or delete them",
+        _ => "delete keys or queries, erase deleted streams",
+    };
     let message = format!(
-        "namespace {name:?} would have {used} bytes{}, its quota is {quota}, and events must leave \
-         {reserved} of that for locks and keys: give topics and streams a retention, trim or delete them, \
-         or ask an administrator to raise the quota with `quorate namespace update`",
-        describe_overhead(after)
+        "namespace {name:?} would have {used} {}{}, its quota is {limit}, and events must leave \
+         {reserved} of that for locks and keys: {remedy}, or {}",
+        unit(what),
+        describe_overhead(row.total(), used),
+        ask_to_raise(what)
     );
-    let refusal = quota_exceeded(&name, "bytes", quota, message);
-    Ok(Some(refusal.with("needed", used - before).with("reserved", reserved)))
+    let refusal = quota_exceeded(&name, what, limit, message);
+    Ok(Some(refusal.with("needed", used - old.used).with("reserved", reserved)))
 }
 
-/// Explains the overhead if it is a large part of the bytes.
-fn describe_overhead(usage: Usage) -> String {
-    if usage.overhead_bytes <= usage.bytes / 4 {
+/// What the quota with this name counts.
+pub(crate) fn unit(quota: &str) -> &str {
+    if quota == "non_event_bytes" { "bytes other than events" } else { quota }
+}
+
+/// The next step for the quota with this name, from level 2 on.
+pub(crate) fn ask_to_raise(quota: &str) -> String {
+    let flag = quota.replace('_', "-");
+    format!("ask an administrator to raise the quota with `quorate namespace update --{flag}`")
+}
+
+/// Explains the overhead if it is a large part of the `used` bytes.
+fn describe_overhead(usage: Usage, used: u64) -> String {
+    if usage.overhead_bytes <= used / 4 || usage.overhead_bytes > used {
         return String::new();
     }
     format!(
@@ -235,13 +251,13 @@ fn check_growth(
     (name, row): (&[u8], &NamespaceRow),
     before: Usage,
 ) -> Result<Option<Refusal>, StoreError> {
-    let (after, quotas) = (row.total(), row.quotas);
-    let all = [
-        ("bytes", before.bytes, after.bytes, quotas.bytes()),
+    let (after, quotas) = (row.total(), row.quotas());
+    let bytes = row.byte_quotas().into_iter().zip(ByteQuota::both(quotas, before));
+    let mut all = bytes.map(|(new, old)| (new.name, old.used, new.used, new.limit)).chain([
         ("keys", before.keys, after.keys, quotas.keys()),
         ("sessions", before.sessions, after.sessions, quotas.sessions()),
-    ];
-    let found = all.into_iter().find(|&(_, old, used, quota)| quota > 0 && used > old.max(quota));
+    ]);
+    let found = all.find(|&(_, old, used, quota)| quota > 0 && used > old.max(quota));
     let Some((what, old, used, quota)) = found else {
         let has_grown = after.bytes > before.bytes;
         return Ok(
@@ -249,12 +265,17 @@ fn check_growth(
         );
     };
     // A paused query stores the message, so that of level 1 must stay.
-    let (name, is_detailed) = (text(name)?, what == "bytes" && buffer.has_level(2));
-    let detail = if is_detailed { describe_overhead(after) } else { String::new() };
-    let ask = if buffer.has_level(2) { "ask an administrator to " } else { "" };
+    let (name, is_detailed) = (text(name)?, what.ends_with("bytes") && buffer.has_level(2));
+    let detail = if is_detailed { describe_overhead(after, used) } else { String::new() };
+    let raise = if buffer.has_level(2) {
+        ask_to_raise(what)
+    } else {
+        "raise the quota with `quorate namespace update`".to_owned()
+    };
     let message = format!(
-        "namespace {name:?} would have {used} {what}{detail}, and its quota is {quota}: free some, or \
-         {ask}raise the quota with `quorate namespace update`"
+        "namespace {name:?} would have {used} {}{detail}, and its quota is {quota}: free some, or \
+         {raise}",
+        unit(what)
     );
     let refusal = quota_exceeded(&name, what, quota, message);
     Ok(Some(if is_detailed { refusal.with("needed", used - old) } else { refusal }))
@@ -262,8 +283,10 @@ fn check_growth(
 
 /// Stores a namespace whose usage or quotas have changed.
 pub(crate) fn save_namespace(buffer: &mut WriteBuffer<'_>, name: &[u8], row: &mut NamespaceRow) {
-    if row.awaited_bytes > 0 && row.awaited_bytes <= row.free_event_bytes() {
-        row.awaited_bytes = 0;
+    let mut awaited =
+        row.byte_quotas().into_iter().zip([row.awaited_bytes, row.awaited_non_event_bytes]);
+    if awaited.any(|(quota, bytes)| bytes > 0 && bytes <= quota.free_for_events()) {
+        (row.awaited_bytes, row.awaited_non_event_bytes) = (0, 0);
         buffer.set_timer(buffer.now.after(RESUME_DELAY), TimerKind::QueryResume, name);
     }
     buffer.save(namespace_key(name), row);

@@ -1,7 +1,7 @@
 //! Topics that grow, and the limits that level 2 has lifted.
 
 use super::*;
-use crate::PARTITIONS_MAX;
+use crate::{PARTITIONS_MAX, kafka::search::BLOCKS_MAX};
 use quorate_proto::{
     command::v1::RaiseStateFormat,
     event::v1::Header,
@@ -93,6 +93,9 @@ fn a_grant_on_the_only_partition_still_covers_it_and_no_other() {
     h.actor = app;
     let results = [0, 1].map(|index| produce(&mut h, batch("t", index, 1)));
     assert_eq!(results, [Ok((0, false)), Err(Reason::PermissionDenied)]);
+    let [grown, other] = ["t", "u"].map(|name| h.refused(delete(name)).message);
+    assert!(grown.contains(r#"grant admin stream "t:" --prefix: add"#), "{grown}");
+    assert!(other.contains(r#"stream "u": add"#) && other.ends_with(r#""u:" --prefix"#), "{other}");
 }
 
 #[test]
@@ -101,7 +104,8 @@ fn an_append_that_no_consumer_of_the_topic_would_see_is_refused_with_the_names_t
     for op in [create("t", 3), create("u", 1), grow("u", 2), append("t:0"), append("u")] {
         ok(&mut h, op);
     }
-    for (stream, names) in [("t", r#""t:0" to "t:2""#), ("u:0", r#""u", or "u:1" to "u:1""#)] {
+    let (of_t, of_u) = (r#""t:0" to "t:2""#, r#""u", or "u:1" to "u:1""#);
+    for (stream, names) in [("t", of_t), ("t:3", of_t), ("t:01", of_t), ("u:0", of_u)] {
         let refused = h.refused(append(stream));
         assert!(refused.message.ends_with(names), "{refused:?}");
     }
@@ -187,24 +191,49 @@ fn level_2_keeps_the_offsets_of_more_groups_and_more_metadata() {
     assert_eq!(ops.map(|op| refusal(&mut h, op)), [None; 2]);
 }
 
+/// A commit with 4 KiB of metadata in each of the first partitions of the topic `t`.
+fn long_commit(group: &str, partitions: u32) -> Op {
+    let first = Offset { topic: "t".into(), metadata: "m".repeat(4_096), ..Offset::default() };
+    let offsets = (0..partitions).map(|partition| Offset { partition, ..first.clone() }).collect();
+    Op::CommitOffsets(CommitOffsetsRequest { group: group.into(), offsets, ..Default::default() })
+}
+
 #[test]
-fn a_commit_reads_a_bounded_size_of_other_groups_offsets_however_many_topics_it_names() {
-    let mut h = at_level_2();
-    for topic in ["a", "b"] {
-        ok(&mut h, create(topic, 480));
-        let (topic, metadata) = (topic.to_owned(), "m".repeat(4_096));
-        let first = Offset { topic: topic.clone(), metadata, ..Offset::default() };
-        let offsets =
-            Vec::from_iter((0..480).map(|partition| Offset { partition, ..first.clone() }));
-        for group in (0..17).map(|group| format!("{topic}{group}")) {
-            let long =
-                CommitOffsetsRequest { group, offsets: offsets.clone(), ..Default::default() };
-            ok(&mut h, Op::CommitOffsets(long));
-        }
+fn a_commit_reads_no_offsets_of_other_groups_and_those_of_a_topic_are_bounded() {
+    let mut h = Harness::new();
+    ok(&mut h, create("t", 15));
+    (0..4).for_each(|group| ok(&mut h, long_commit(&format!("old{group}"), 15)));
+    raise(&mut h);
+    ok(&mut h, grow("t", 500));
+    let read_by = |h: &mut Harness, op| {
+        let before = h.store.read().bytes;
+        ok(h, op);
+        h.store.read().bytes - before
+    };
+    assert!(read_by(&mut h, commit("first", None, &[("t", 0)])) < 32 << 10);
+    (0..31).for_each(|group| ok(&mut h, long_commit(&group.to_string(), 500)));
+    for op in [commit("a/guest", None, &[("t", 0)]), long_commit("first", 1)] {
+        assert!(read_by(&mut h, op) < 32 << 10);
     }
-    ok(&mut h, create("c", 1));
-    let all = [("a", 0), ("b", 0), ("c", 0)];
-    assert_eq!(refusal(&mut h, commit("g", None, &all)), Some(Reason::TooLarge));
-    ok(&mut h, commit("g", None, &all[..2]));
-    ok(&mut h, commit("g", None, &all));
+    assert_eq!(refusal(&mut h, long_commit("last", 500)), Some(Reason::TooLarge));
+    ok(&mut h, long_commit("old0", 15));
+    ok(&mut h, Op::DeleteKafkaGroup(DeleteGroupRequest { name: "0".into(), ..Default::default() }));
+    ok(&mut h, long_commit("last", 500));
+    h.view().recount().unwrap();
+    ok(&mut h, delete("t"));
+    assert_eq!(rows_of(&h, &[Table::KafkaTopicTotals, Table::KafkaGroupTopic]), Map::new());
+}
+
+#[test]
+fn a_search_for_ids_reads_few_blocks_and_still_finds_each_topic() {
+    let mut h = at_level_2();
+    let names = Vec::from_iter((0..40).map(|number| format!("s{number}")));
+    names.iter().for_each(|name| ok(&mut h, append(name)));
+    let topics = h.view().topics(&names).unwrap();
+    let ids = Vec::from_iter(topics.into_iter().map(|topic| topic.unwrap().id));
+    // A block is read for the first half of an id, so a wrong hash shows which ones were read.
+    let forged = ids.iter().map(|id| (u128::from_be_bytes(*id) ^ 1).to_be_bytes());
+    assert_eq!(h.view().find_topic_ids("", forged.collect()).unwrap().len(), BLOCKS_MAX);
+    let found = h.view().find_topic_ids("", ids.iter().copied().collect()).unwrap();
+    assert!(ids.iter().map(|id| &found[id]).eq(&names));
 }

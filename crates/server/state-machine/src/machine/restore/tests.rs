@@ -151,6 +151,13 @@ fn a_leader_epoch_rises_with_each_restore_also_from_level_1_and_with_a_wrong_clo
     assert!(second > first + 10);
     let (last, epochs) = (position(&mut h), h.view().epochs().unwrap());
     assert_eq!([1, between, last].map(|position| epochs.of_position(position)), [0, first, second]);
+    let later = epoch_after(&h, TODAY_MS + 120_000).1.view().epochs().unwrap();
+    assert!(later.is_foreign(again), "its restore has not led to this state");
+    assert!(
+        ![0, 9, first, first + 10, second, later.current()]
+            .iter()
+            .any(|own| later.is_foreign(*own))
+    );
 }
 
 #[test]
