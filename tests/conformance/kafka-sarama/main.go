@@ -105,7 +105,14 @@ func live(servers []string, version sarama.KafkaVersion) {
 }
 
 func produce(servers []string, config *sarama.Config, topic, round string) (sent []string) {
-	producer, err := sarama.NewSyncProducer(servers, config)
+	client, err := sarama.NewClient(servers, config)
+	check("connect the producer", err)
+	defer client.Close()
+	// If two partitions open their broker at once, Sarama 1.45 may use it before it has dialed. Its idempotent
+	// producer then fails records that it never sent. This opens the broker first.
+	_, err = client.Leader(topic, 0)
+	check("find the leader", err)
+	producer, err := sarama.NewSyncProducerFromClient(client)
 	check("start the producer", err)
 	defer producer.Close()
 	var messages []*sarama.ProducerMessage
@@ -113,7 +120,9 @@ func produce(servers []string, config *sarama.Config, topic, round string) (sent
 		text := sarama.StringEncoder(fmt.Sprintf("%s-%02d", round, n))
 		messages, sent = append(messages, &sarama.ProducerMessage{Topic: topic, Key: text, Value: text}), append(sent, string(text))
 	}
-	check("produce", producer.SendMessages(messages))
+	if failures, ok := producer.SendMessages(messages).(sarama.ProducerErrors); ok {
+		check(fmt.Sprint("produce ", len(failures), " records"), failures[0])
+	}
 	return sent
 }
 
