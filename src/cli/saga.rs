@@ -1,9 +1,14 @@
-//! `quorate saga`: run, start, inspect and retry sagas.
+//! `quorate saga`: run, start, inspect and steer sagas.
+
+mod targets;
 
 use std::{fmt::Write as _, fs, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use axum::{Router, http::StatusCode, routing::get};
-use clap::{Args, Subcommand};
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser as _},
+};
 use nix::sys::signal::Signal::{SIGINT, SIGTERM};
 use serde_json::{Value, json};
 use tokio::{
@@ -22,13 +27,17 @@ use crate::cli::{
 };
 use quorate_net::{ProbeTrust, probe_config};
 use quorate_saga::{
-    self as saga, Counts, Definition, Description, Listed, Queue, Runner, Saga, Sagas, Started,
-    State, Target,
+    self as saga, Cancelled, Counts, Definition, Description, Listed, Queue, Runner, Saga, Sagas,
+    Started, State, Target,
 };
 use quorate_types::Duration;
 
 /// The largest file of a definition, in bytes; spaces do not count towards the limit of a saga.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// How many ended sagas a list has by default.
+const ENDED_DEFAULT: u64 = 100;
+const LISTED_STATES: [&str; 5] = ["running", "stuck", "completed", "compensated", "abandoned"];
 
 /// `quorate saga`.
 #[derive(Debug, Args)]
@@ -68,14 +77,34 @@ enum SagaCommand {
         /// The saga's id
         id: String,
     },
-    /// List the sagas that have not ended
-    #[command(after_help = "Example:\n  quorate saga list --stuck")]
-    List {
-        /// Only those that wait for an operator
-        #[arg(long)]
-        stuck: bool,
+    /// List the open sagas by id, or the ended ones from the newest
+    #[command(
+        after_help = "Example:\n  quorate saga list --stuck\n  quorate saga list --state compensated --limit 20"
+    )]
+    List(ListArgs),
+    /// Stop a saga's actions and compensate what has run, also a step in flight
+    #[command(
+        after_help = "Example:\n  quorate saga cancel order-7 --reason 'the customer called' --wait\n\nIt is refused with exit code 73 once all actions have succeeded. With --wait, the exit code is 0 if\nthe saga is compensated, 73 if it is stuck, and 68 if it is still running."
+    )]
+    Cancel {
+        /// The saga's id
+        id: String,
+        /// Why; it is stored in the saga's history
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        #[command(flatten)]
+        waiting: Waiting,
     },
-    /// Give a stuck saga new attempts
+    /// End a saga that you have settled by hand; it calls no compensation
+    #[command(after_help = "Example:\n  quorate saga abandon order-7 --reason 'refunded by hand'")]
+    Abandon {
+        /// The saga's id
+        id: String,
+        /// Why; it is stored in the saga's history
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Give a stuck saga new attempts, or continue one whose key was deleted
     #[command(after_help = "Example:\n  quorate saga retry order-7 --wait")]
     Retry {
         /// The saga's id
@@ -86,10 +115,33 @@ enum SagaCommand {
 }
 
 #[derive(Debug, Args)]
+struct ListArgs {
+    /// Only those that wait for an operator; the same as --state stuck
+    #[arg(long, conflicts_with_all = ["state", "ended"])]
+    stuck: bool,
+    /// Those that have ended, as far as the stream retains them
+    #[arg(long)]
+    ended: bool,
+    /// Only those in this state
+    #[arg(long, value_name = "STATE")]
+    #[arg(value_parser = PossibleValuesParser::new(LISTED_STATES).map(|name| State::named(&name).expect("it is a state")))]
+    state: Option<State>,
+    /// At most so many [default: all open sagas, or 100 ended ones]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Continue a list that its limit has cut, with the token that it printed
+    #[arg(long, value_name = "TOKEN")]
+    page: Option<String>,
+}
+
+#[derive(Debug, Args)]
 struct RunArgs {
     /// A URL that steps may call, with all paths below it; repeat it for each participant
-    #[arg(long, required = true, num_args = 1.., value_name = "URL")]
+    #[arg(long, required_unless_present = "targets", num_args = 1.., value_name = "URL")]
     allow: Vec<Target>,
+    /// More allowed URLs, each with the files of its token, headers, CA and certificate (TOML)
+    #[arg(long, value_name = "FILE")]
+    targets: Option<PathBuf>,
     /// How many sagas to work on at once; one participant gets at most half as many calls
     #[arg(long, default_value_t = 256, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
@@ -117,9 +169,20 @@ impl SagaArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         let Self { queue, command } = self;
         let sagas = Sagas::new(&context.client, queue.clone());
+        let is_cancel = matches!(command, SagaCommand::Cancel { .. });
         let (id, done, Waiting { wait }) = match command {
             SagaCommand::Run(args) => return args.run(context, queue).await,
-            SagaCommand::List { stuck } => return list(context, &sagas, stuck).await,
+            SagaCommand::List(args) => return args.run(context, &sagas).await,
+            SagaCommand::Cancel { id, reason, waiting } => {
+                match sagas.cancel(&id, &reason.unwrap_or_default()).await.map_err(failure)? {
+                    Cancelled::Now => (id, "cancelled", waiting),
+                    Cancelled::Already => (id, "unchanged", waiting),
+                }
+            }
+            SagaCommand::Abandon { id, reason } => {
+                sagas.abandon(&id, &reason.unwrap_or_default()).await.map_err(failure)?;
+                (id, "abandoned", Waiting { wait: None })
+            }
             SagaCommand::Describe { id } => {
                 return describe(context, &id, &sagas.describe(&id).await.map_err(failure)?);
             }
@@ -145,8 +208,14 @@ impl SagaArgs {
             }
         };
         match wait {
-            Some(limit) => await_end(context, queue, &id, limit).await,
+            Some(limit) => {
+                let goal = if is_cancel { State::Compensated } else { State::Completed };
+                await_end(context, queue, &id, limit, goal).await
+            }
             None if context.show.is_json() => context.show.json(&json!({"id": id, "result": done})),
+            None if done == "unchanged" => context
+                .show
+                .line(&format!("saga {id} unchanged: its compensation had already begun")),
             None => context.show.line(&format!("saga {id} {done}")),
         }
     }
@@ -158,7 +227,9 @@ fn failure(error: saga::Error) -> Error {
         saga::Error::Cluster(error) => return error.into(),
         saga::Error::Conflict(_) => Code::AlreadyExists,
         saga::Error::NotFound(_) => Code::NotFound,
-        saga::Error::Ended(_) => Code::FailedPrecondition,
+        saga::Error::Ended(_) | saga::Error::TooLate(_) | saga::Error::Unrecoverable(_) => {
+            Code::FailedPrecondition
+        }
         _ => return Error::Usage(error.to_string()),
     };
     Error::failed(error.to_string()).with_status(code)
@@ -169,6 +240,7 @@ async fn await_end(
     queue: Queue,
     id: &str,
     limit: Duration,
+    goal: State,
 ) -> Result<(), Error> {
     let is_default = queue.name() == Queue::default().name();
     let flag = if is_default { String::new() } else { format!(" --queue {}", queue.name()) };
@@ -182,8 +254,14 @@ async fn await_end(
     let Description { state, error, .. } = description;
     let what = format!("saga {id} is {state}: {}", printable(&error));
     let (code, error) = match state {
-        State::Completed => return Ok(()),
-        State::Compensated => (Code::Aborted, Error::failed(what)),
+        _ if state == goal => return Ok(()),
+        State::Completed | State::Compensated | State::Abandoned => {
+            (Code::Aborted, Error::failed(what))
+        }
+        State::Deleted => {
+            let hint = format!("compensate it with `quorate saga cancel {id}{flag}`");
+            (Code::FailedPrecondition, Error::with_hint(what, hint))
+        }
         State::Stuck => {
             let hint = format!("remove the cause, then run `quorate saga retry {id}{flag}`");
             (Code::FailedPrecondition, Error::with_hint(what, hint))
@@ -258,27 +336,101 @@ async fn each(sagas: &Sagas, visit: &mut (dyn FnMut(Listed) + Send)) -> Result<(
     }
 }
 
-async fn list(context: &Context, sagas: &Sagas, only_stuck: bool) -> Result<(), Error> {
-    let mut rows = Vec::new();
-    let mut add = |listed: Listed| {
-        if listed.is_stuck() || !only_stuck {
+/// The rows of a list, and the token of the next page.
+type Rows = (Vec<Value>, Option<String>);
+
+impl ListArgs {
+    async fn run(self, context: &Context, sagas: &Sagas) -> Result<(), Error> {
+        let state = if self.stuck { Some(State::Stuck) } else { self.state };
+        let is_ended = self.ended || !matches!(state, None | Some(State::Running | State::Stuck));
+        let (rows, next) = if is_ended {
+            let page = self.page.as_deref().map(|token| {
+                let wrong = format!("--page {token:?} is not the token of a list of ended sagas");
+                token.parse().map_err(|_| Error::Usage(wrong))
+            });
+            list_ended(sagas, state, page.transpose()?, self.limit.unwrap_or(ENDED_DEFAULT)).await
+        } else {
+            list_open(sagas, state, self.page, self.limit.unwrap_or(u64::MAX)).await
+        }
+        .map_err(failure)?;
+        if context.show.is_json() {
+            let mut all = json!({ "sagas": rows });
+            if let Some(next) = next {
+                all["next_page"] = next.into();
+            }
+            return context.show.json(&all);
+        }
+        context.show.built(|| {
+            let open = ["ID", "STATE", "STEP", "OPERATION", "FAILURES", "ERROR"];
+            if is_ended {
+                let mut table = Table::new(&["ID", "STATE", "TIME", "ERROR"]);
+                for row in &rows {
+                    let fields = ["id", "state", "time", "error"];
+                    table.row(fields.map(|field| optional(&cell(row, field)).into()));
+                }
+                return Shown::Table(table);
+            }
+            let mut table = Table::new(&open);
+            for row in &rows {
+                table.row(FIELDS.map(|field| optional(&cell(row, field)).into()));
+            }
+            Shown::Table(table)
+        })?;
+        if let Some(next) = next {
+            say(&format!("more may follow; continue with --page {}", printable(&next)));
+        }
+        Ok(())
+    }
+}
+
+async fn list_open(
+    sagas: &Sagas,
+    state: Option<State>,
+    page: Option<String>,
+    limit: u64,
+) -> Result<Rows, saga::Error> {
+    let (mut rows, mut next) = (Vec::new(), page.map(Into::into));
+    loop {
+        // With a state, most sagas of a page may be omitted.
+        let size = if state.is_some() { u64::MAX } else { limit.saturating_add(1) };
+        let page = sagas.list_at_most(next, size).await?;
+        for listed in page.sagas {
+            if state.is_some_and(|state| listed.is_stuck() != (state == State::Stuck)) {
+                continue;
+            }
+            if rows.len() as u64 == limit {
+                return Ok((rows, Some(sagas.queue().key(&listed.id))));
+            }
             rows.push(match &listed.saga {
                 Ok(saga) => summary(&listed.id, saga.state.as_str(), Some(saga), &saga.error),
                 Err(invalid) => summary(&listed.id, "malformed", None, &invalid.to_string()),
             });
         }
-    };
-    each(sagas, &mut add).await.map_err(failure)?;
-    if context.show.is_json() {
-        return context.show.json(&json!({ "sagas": rows }));
-    }
-    context.show.built(|| {
-        let mut table = Table::new(&["ID", "STATE", "STEP", "OPERATION", "FAILURES", "ERROR"]);
-        for row in &rows {
-            table.row(FIELDS.map(|field| optional(&cell(row, field)).into()));
+        next = page.next;
+        if next.is_none() {
+            return Ok((rows, None));
         }
-        Shown::Table(table)
-    })
+    }
+}
+
+async fn list_ended(
+    sagas: &Sagas,
+    state: Option<State>,
+    mut next: Option<u64>,
+    limit: u64,
+) -> Result<Rows, saga::Error> {
+    let mut rows = Vec::new();
+    loop {
+        let page = sagas.list_ended(state, next, limit - rows.len() as u64).await?;
+        for saga::Ended { id, state, error, time, .. } in page.sagas {
+            let at = time.to_timestamp().to_string();
+            rows.push(json!({"id": id, "state": state.as_str(), "time": at, "error": error}));
+        }
+        next = page.next;
+        if next.is_none() || rows.len() as u64 == limit {
+            return Ok((rows, next.map(|position| position.to_string())));
+        }
+    }
 }
 
 impl RunArgs {
@@ -288,6 +440,12 @@ impl RunArgs {
             .concurrency(self.concurrency.into())
             .ack_timeout(self.ack_timeout);
         let mut runner = self.allow.into_iter().fold(runner, Runner::allow);
+        if let Some(path) = &self.targets {
+            let wrong = |why: String| Error::Usage(format!("{}: {why}", path.display()));
+            for (prefix, credentials) in targets::read(path).map_err(wrong)? {
+                runner = runner.allow_with(prefix, credentials);
+            }
+        }
         if let Some(path) = &self.participant_tls_ca {
             let wrong = |why: String| Error::Usage(format!("{}: {why}", path.display()));
             let pem = fs::read_to_string(path).map_err(|why| wrong(why.to_string()))?;

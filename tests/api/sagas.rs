@@ -19,8 +19,11 @@ use axum::{
 use bytes::Bytes;
 use quorate::{
     client::Append,
-    pb::{Codec, event::v1::Event, saga::v1::StepRequest},
-    saga::{self, Call, Definition, Error, Outcome, Queue, Runner, Sagas, Started, State, Step},
+    pb::{Codec, cluster::v1::ListProblemsRequest, event::v1::Event, saga::v1::StepRequest},
+    saga::{
+        self, Call, Cancelled, Definition, Error, Outcome, Queue, Runner, Sagas, Started, State,
+        Step,
+    },
     testing::Cluster,
 };
 use serde_json::json;
@@ -35,6 +38,8 @@ use crate::{LIMIT, eventually, shell::Shell};
 struct Participant {
     address: String,
     calls: Mutex<Vec<(Call, Bytes)>>,
+    /// The credentials of each request.
+    secrets: Mutex<Vec<String>>,
     is_repaired: AtomicBool,
 }
 
@@ -84,6 +89,13 @@ impl Participant {
 
 async fn serve(Shared(participant): Shared<Arc<Participant>>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
+    let secrets = ["authorization", "x-api-key"].map(|name| request.headers().get(name));
+    let secrets = secrets.into_iter().flatten().map(|value| value.to_str().expect("it is ASCII"));
+    let secrets = Vec::from_iter(secrets).join(" ");
+    participant.secrets.lock().expect("no thread panics").push(secrets.clone());
+    if path.ends_with("/echo") {
+        return (StatusCode::CONFLICT, secrets).into_response();
+    }
     if let Ok(call) = Call::from_headers(request.headers()) {
         let payload = axum::body::to_bytes(request.into_body(), 1 << 16).await.expect("a body");
         return (participant.answer(&path, call, payload).await, "sold out").into_response();
@@ -289,4 +301,131 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     }
     shell.ok("kill $(cat pid)").await;
     eventually("the drain", async || runner.output().contains("drained").then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_cancellation_compensates_a_step_that_hangs_fails_or_is_stuck_but_no_confirmed_one() {
+    let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
+    let sagas = Sagas::new(&cluster.client(), Queue::default());
+    let first = participant.step("a", "http", "ok");
+    let start = async |id, second: Step| {
+        let definition = Definition::new([first.clone(), second.timeout(100 * LIMIT)]);
+        sagas.start(id, &definition).await.unwrap();
+    };
+    start("early", participant.step("b", "http", "ok")).await;
+    assert_eq!(sagas.cancel("early", "").await.unwrap(), Cancelled::Now);
+    assert_eq!(sagas.cancel("early", "again").await.unwrap(), Cancelled::Already);
+    tokio::spawn(participant.runner(&cluster).run(pending()));
+    assert_eq!(end(&sagas, "early").await, (State::Compensated, "cancelled".to_owned()));
+    assert_eq!(participant.calls("early"), "compensate a");
+
+    for (id, scheme) in [("hang", "grpc"), ("broken", "http")] {
+        start(id, participant.step("b", scheme, id)).await;
+        eventually("the action", async || participant.calls(id).contains("action b").then_some(()))
+            .await;
+        assert_eq!(sagas.cancel(id, "why").await.unwrap(), Cancelled::Now);
+        assert_eq!(end(&sagas, id).await, (State::Compensated, "cancelled: why".to_owned()));
+        assert!(participant.calls(id).ends_with("compensate b, compensate a"));
+        assert_eq!(sagas.cancel(id, "").await.unwrap(), Cancelled::Already);
+    }
+
+    start("stuck", Step::new("b", "http://forbidden")).await;
+    assert_eq!(end(&sagas, "stuck").await.0, State::Stuck);
+    sagas.cancel("stuck", "").await.unwrap();
+    assert_eq!(end(&sagas, "stuck").await.0, State::Compensated);
+
+    start("late", participant.step("b", "http", "ok").confirm(participant.url("http", "broken")))
+        .await;
+    eventually("the confirmation", async || {
+        participant.calls("late").contains("confirm").then_some(())
+    })
+    .await;
+    assert!(matches!(sagas.cancel("late", "").await, Err(Error::TooLate(_))));
+    participant.is_repaired.store(true, Relaxed);
+    assert_eq!(end(&sagas, "late").await.0, State::Completed);
+
+    let shell = Shell::new(&cluster.endpoints());
+    shell.expect("quorate saga cancel late", 73, "all its actions have succeeded").await;
+    shell.expect("quorate saga cancel hang --wait", 0, "SagaCancelled b cancelled: why").await;
+    let (mut listed, mut next) = (Vec::new(), None);
+    for _ in 0..2 {
+        let page = sagas.list_ended(Some(State::Compensated), next, 2).await.unwrap();
+        listed.extend(page.sagas.into_iter().map(|saga| saga.id));
+        next = page.next;
+    }
+    assert_eq!((listed.join(" "), next), ("stuck broken hang early".to_owned(), None));
+    shell.expect("quorate saga list --ended --limit 1 -o csv", 0, "late,completed").await;
+}
+
+#[tokio::test]
+async fn a_deleted_saga_is_a_problem_until_it_is_mended_but_a_given_up_one_is_none() {
+    let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
+    let client = cluster.client();
+    let sagas = Sagas::new(&client, Queue::default());
+    let has_problems = async |expected: &[&str]| {
+        eventually("the problems", async || {
+            let listed = client.cluster().problems(ListProblemsRequest {}).await.ok()?.problems;
+            let own = listed.iter().filter(|problem| problem.object_kind == "saga");
+            let own = own.map(|problem| format!("{} {}", problem.code().name(), problem.object));
+            let mut own = Vec::from_iter(own);
+            own.sort();
+            (own == expected).then_some(())
+        })
+        .await;
+    };
+    let shell = Shell::new(&cluster.endpoints());
+    for id in ["1", "2", "3"] {
+        sagas.start(id, &Definition::new([participant.step("a", "http", "ok")])).await.unwrap();
+    }
+    shell
+        .ok("quorate kv delete sagas/1; quorate kv delete sagas/2; quorate kv delete sagas/3")
+        .await;
+    has_problems(&["saga_deleted sagas/1", "saga_deleted sagas/2", "saga_deleted sagas/3"]).await;
+    assert_eq!(end(&sagas, "1").await.0, State::Deleted);
+    tokio::spawn(participant.runner(&cluster).run(pending()));
+    shell.expect("quorate saga cancel 1 --wait", 0, "StepCompensated a").await;
+    shell.expect("quorate saga retry 2 --wait", 0, "SagaCompleted").await;
+    shell
+        .expect(
+            "quorate saga abandon 3 --reason settled; quorate saga describe 3",
+            0,
+            "abandoned: settled",
+        )
+        .await;
+    assert_eq!(run(&sagas, "4", vec![Step::new("a", "http://forbidden")]).await.0, State::Stuck);
+    has_problems(&["saga_stuck sagas/4"]).await;
+    shell.expect("quorate kv delete sagas/4; quorate saga describe 4", 0, "abandoned").await;
+    has_problems(&[]).await;
+    let abandoned = sagas.list_ended(Some(State::Abandoned), None, 10).await.unwrap().sagas;
+    assert_eq!(Vec::from_iter(abandoned.iter().map(|saga| &saga.id)), ["4", "3"]);
+}
+
+#[tokio::test]
+async fn credentials_rotate_reach_only_their_target_and_are_not_stored() {
+    let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
+    let (sagas, shell) =
+        (Sagas::new(&cluster.client(), Queue::default()), Shell::new(&cluster.endpoints()));
+    let write = |name: &str, text: &str| fs::write(shell.dir.path().join(name), text).unwrap();
+    let url = |scheme, answer| participant.url(scheme, answer);
+    write("token", "first-secret\n");
+    write("headers", "X-Api-Key: other-secret\n");
+    let targets = format!(
+        "[[target]]\nurl = {:?}\ntoken-file = 'token'\n[[target]]\nurl = {:?}\nheaders-file = 'headers'",
+        url("http", ""),
+        url("grpc", "")
+    );
+    write("targets.toml", &targets);
+    let _runner = shell.start(&format!(
+        "quorate saga run --targets targets.toml --allow {}",
+        url("http", "public")
+    ));
+    let steps = [("a", "http", "ok"), ("b", "grpc", "ok"), ("c", "http", "public")];
+    let steps = steps.map(|(name, scheme, answer)| Step::new(name, url(scheme, answer)));
+    assert_eq!(run(&sagas, "1", steps.into()).await.0, State::Completed);
+    write("token", "second-secret");
+    let (_, error) = run(&sagas, "2", vec![Step::new("a", url("http", "echo"))]).await;
+    assert_eq!(error, "step a: refused: HTTP 409: Bearer ***");
+    let seen = participant.secrets.lock().unwrap().clone();
+    assert_eq!(seen, ["Bearer first-secret", "other-secret", "", "Bearer second-secret"]);
+    shell.expect("rm token; quorate saga run --targets targets.toml", 2, "cannot read token").await;
 }

@@ -145,8 +145,8 @@ pub(super) const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     (
         "saga",
-        "cancel abort stop kill rollback compensate delete rm remove",
-        "a saga cannot be cancelled, and is compensated only if a step fails; `quorate saga describe ID` shows its state",
+        "abort stop kill rollback compensate delete rm remove",
+        "`quorate saga cancel ID` compensates what has run; `quorate saga abandon ID` ends a saga without that",
     ),
 ];
 

@@ -207,7 +207,7 @@ fn a_mistake_is_named_in_one_line_and_a_hint_names_the_step_that_helps() {
         ("nodes", "nodes", "`quorate status`"),
         ("cluster status", "status", "`quorate status`"),
         ("cluster member add h:1", "add", "`quorate cluster add`"),
-        ("saga cancel s", "cancel", "cannot be cancelled"),
+        ("saga abort s", "abort", "`quorate saga cancel ID`"),
         ("backup restore file", "restore", "quorate node --restore"),
         ("election campaign e", "campaign", "quorate elect NAME"),
         ("elect list", "required", "`quorate election`"),

@@ -7,6 +7,7 @@ mod limits;
 mod peers;
 mod pki;
 mod probes;
+mod sagas;
 mod web;
 
 use std::net::SocketAddr;

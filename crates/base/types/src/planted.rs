@@ -104,6 +104,12 @@ pub enum Planted {
     EmptyCompensationForgotten,
     /// A saga's runner does not compensate the step whose outcome is unknown (rule G1).
     UnknownStepNotCompensated,
+    /// A cancellation does not compensate the step in flight (rule G3).
+    CancelSkipsStepInFlight,
+    /// A saga is cancelled although its confirmations have begun (rule G3).
+    CancelAfterLastAction,
+    /// A cancellation overwrites progress that it has not read (rule G3).
+    CancelWithoutComparison,
     /// The condition of an append considers only the last event.
     ConditionSeesLastEvent,
     /// Of an append to several streams, only the events of the first one are recorded.
@@ -357,6 +363,14 @@ pub enum Planted {
     ShardsFollowFailingFleet,
     /// A member serves its shards after its own deadline for the session.
     ShardServedPastDeadline,
+    /// The report of a failed load ends the grant, while its member still tries to load the shard.
+    ShardFailureEndsGrant,
+    /// A shard stays with a member that cannot load it.
+    ShardFailedLoadStays,
+    /// A member is excluded for a shard that no other member has loaded.
+    ShardFailureExcludesAtOnce,
+    /// An excluded member still gets shards.
+    ShardExclusionIgnored,
     /// A repeated batch of an idempotent producer is appended again.
     ProducerRetryAppended,
     /// A batch is appended although the one before it is missing.

@@ -1,15 +1,15 @@
 //! Runs the sagas of a queue: it fetches wake-ups from the consumer group, and does for each what
 //! its [`Machine`] asks. It makes no decision about a saga itself.
 //!
-//! A saga that has to wait is handed back to the group, so it uses no slot here. One participant
-//! gets at most half of the slots, so that one that hangs does not stall the others.
+//! A saga that has to wait is handed back to the group, so it uses no slot here. A cancellation
+//! ends that wait, and drops an action in flight.
 
 use std::{
     collections::BTreeMap,
     fmt,
     panic::resume_unwind,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -17,33 +17,32 @@ use std::{
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use quorate_client::{Client, Reason};
-use quorate_net::{ProbeTrust, probe_config};
 use quorate_proto::{
     event::v1::RecordedEvent,
     group::v1::{Action, Delivery, ExtendRequest, Extension, Group, SettleRequest, Settlement},
 };
 use quorate_runtime::Clock;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    task::JoinSet,
+    task::{JoinError, JoinSet},
     time::{Instant, MissedTickBehavior, interval, sleep_until, timeout},
 };
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
-    protocol::{Input, Invalid, Machine, Outcome, Output, Queue, Request, Scheme, State, Target},
-    sagas::Error,
-    transport::{Participant, Remote},
+    cancellations::{Cancellations, Notices},
+    credentials::{Authenticated, Credentials},
+    error::Error,
+    protocol::{Input, Invalid, Machine, Operation, Output, Queue, Request, Scheme, State, Target},
+    route::{BUSY_PAUSE, Routes},
+    transport::Participant,
 };
 
 /// The most sagas that a runner works on at once: one request extends or settles them all.
 const CONCURRENCY_MAX: usize = 1_000;
 /// The pause after a call to the cluster has failed.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a saga waits for a permit to call its participant.
-const PERMIT_WAIT: Duration = Duration::from_secs(1);
-/// For how long it is handed back after that, and further sagas do not wait for this participant.
-const BUSY_PAUSE: Duration = Duration::from_secs(5);
+/// How often the key is read while an action is in flight, in case a notice of its change is lost.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 type ClusterResult<T> = Result<T, quorate_client::Error>;
 
@@ -77,7 +76,7 @@ impl Counts {
 pub struct Runner {
     client: Client,
     queue: Queue,
-    allowed: Vec<Target>,
+    allowed: Vec<(Target, Credentials)>,
     local: BTreeMap<String, Arc<dyn Participant>>,
     tls: Option<Arc<ClientConfig>>,
     concurrency: usize,
@@ -108,8 +107,14 @@ impl Runner {
 
     /// Allows the URLs that this one [covers](Target::covers). A saga with any other URL is stuck
     /// before this runner makes a call for it.
-    pub fn allow(mut self, prefix: Target) -> Self {
-        self.allowed.push(prefix);
+    pub fn allow(self, prefix: Target) -> Self {
+        self.allow_with(prefix, Credentials::default())
+    }
+
+    /// As [`Runner::allow`], and presents credentials to these URLs. If several allowed URLs cover one,
+    /// the longest decides, also if it has no credentials.
+    pub fn allow_with(mut self, prefix: Target, credentials: Credentials) -> Self {
+        self.allowed.push((prefix, credentials));
         self
     }
 
@@ -177,42 +182,46 @@ impl Runner {
         if !(Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(&limit) {
             return Err(Invalid(format!("the ack timeout is {limit:?}; use 1s to 24h")));
         }
-        let mut allowed = self.allowed.clone();
-        for name in self.local.keys() {
-            allowed.push(format!("local://{name}").parse()?);
+        let mut routes = Routes::new(sagas.div_ceil(2));
+        for (name, participant) in &self.local {
+            routes.add(format!("local://{name}").parse()?, Arc::clone(participant));
         }
-        let mut routes: Vec<Route> = Vec::new();
-        for origin in &allowed {
-            if !routes.iter().any(|route| route.origin.has_origin_of(origin)) {
-                routes.push(Route {
-                    origin: origin.clone(),
-                    participant: self.participant(origin)?,
-                    permits: Semaphore::new(sagas.div_ceil(2)),
-                    busy_until: Mutex::new(Instant::now()),
-                });
+        for (at, (prefix, credentials)) in self.allowed.iter().enumerate() {
+            let same = self.allowed[..at].iter().filter(|(other, _)| other.is_same_prefix(prefix));
+            let is_plain = *credentials == Credentials::default();
+            let mut earlier = same.map(|(_, earlier)| earlier).peekable();
+            if is_plain && earlier.peek().is_some() {
+                continue;
             }
+            if earlier.any(|earlier| *earlier != Credentials::default()) {
+                return Err(Invalid(format!("{prefix} has credentials twice; keep one entry")));
+            }
+            let participant = self.participant(prefix, credentials);
+            let invalid = |why| Invalid(format!("cannot call {prefix}: {why}"));
+            routes.add(prefix.clone(), participant.map_err(invalid)?);
         }
         Ok(Shared {
             client: self.client.clone(),
             queue: self.queue.clone(),
-            allowed: allowed.into(),
+            allowed: routes.prefixes(),
             routes,
+            cancellations: Cancellations::new(),
             clock: Clock::start(),
             is_stopping: AtomicBool::new(false),
             counts: self.counts(),
         })
     }
 
-    fn participant(&self, origin: &Target) -> Result<Arc<dyn Participant>, Invalid> {
-        let invalid = |why: String| Invalid(format!("cannot call {origin}: {why}"));
-        if origin.scheme() == Scheme::Local {
-            let found = self.local.get(origin.host()).cloned();
-            return found.ok_or_else(|| invalid("this program has no such participant".to_owned()));
+    fn participant(
+        &self,
+        prefix: &Target,
+        credentials: &Credentials,
+    ) -> Result<Arc<dyn Participant>, String> {
+        if prefix.scheme() == Scheme::Local {
+            let found = self.local.get(prefix.host()).cloned();
+            return found.ok_or_else(|| "this program has no such participant".to_owned());
         }
-        let config = || self.tls.clone().map_or_else(|| probe_config(ProbeTrust::System), Ok);
-        let tls = origin.scheme().has_tls().then(config).transpose();
-        let tls = tls.map_err(|error| invalid(error.to_string()))?;
-        Ok(Arc::new(Remote::new(origin.scheme(), tls.as_deref())))
+        Ok(Arc::new(Authenticated::new(prefix.scheme(), credentials.clone(), self.tls.clone())?))
     }
 
     /// Returns the group's ack timeout.
@@ -262,6 +271,9 @@ async fn consume(
     let mut settlements = Vec::new();
     let mut sagas: JoinSet<ClusterResult<Settlement>> = JoinSet::new();
     let (mut fetching, mut settling, mut extending) = (None, None, None);
+    let mut early: JoinSet<ClusterResult<()>> = JoinSet::new();
+    let mut listening = shared.cancellations.listen(&shared.client, &shared.queue).boxed();
+    let mut notices = shared.cancellations.notices();
     let mut ticks = interval(ack_timeout / 3);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -269,7 +281,7 @@ async fn consume(
             settling = Some(shared.settle(std::mem::take(&mut settlements)).boxed());
         }
         let is_stopping = shared.is_stopping.load(Relaxed);
-        if is_stopping && held.is_empty() && settling.is_none() {
+        if is_stopping && held.is_empty() && early.is_empty() && settling.is_none() {
             return Ok(());
         }
         let free = concurrency - held.len() - settlements.len();
@@ -290,21 +302,32 @@ async fn consume(
                 }
             }
             Some(ended) = sagas.join_next() => {
-                let mut settlement = match ended {
-                    Ok(settlement) => settlement?,
-                    Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-                    // The runtime shuts down.
-                    Err(_) => return Ok(()),
-                };
+                let Some(mut settlement) = joined(ended)? else { return Ok(()) };
                 settlement.delivery_id = held.remove(&settlement.position).expect("it was held");
                 settlements.push(settlement);
             }
+            () = &mut listening => {}
+            notice = notices.next() => {
+                if let Some((id, position)) = notice && early.len() < concurrency && shared.cancellations.begin_early(&id) {
+                    early.spawn(Arc::clone(&shared).drive_early(id, position));
+                }
+            }
+            Some(ended) = early.join_next() => joined(ended)?.unwrap_or(()),
             _ = ticks.tick(), if extending.is_none() && !held.is_empty() => {
                 extending = Some(shared.extend(held.clone()).boxed());
             }
             () = finish(&mut settling) => {}
             () = finish(&mut extending) => {}
         }
+    }
+}
+
+/// The result of a task; `None` if the runtime shuts down.
+fn joined<T>(ended: Result<ClusterResult<T>, JoinError>) -> ClusterResult<Option<T>> {
+    match ended {
+        Ok(result) => result.map(Some),
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+        Err(_) => Ok(None),
     }
 }
 
@@ -316,49 +339,13 @@ async fn finish<T>(request: &mut Option<BoxFuture<'_, T>>) -> T {
     result
 }
 
-/// A host and port, or a participant in this process.
-struct Route {
-    origin: Target,
-    participant: Arc<dyn Participant>,
-    /// One for each call in flight.
-    permits: Semaphore,
-    busy_until: Mutex<Instant>,
-}
-
-impl Route {
-    /// Makes a call; `None` if the participant has too many in flight.
-    async fn call(&self, request: Request) -> Option<Outcome> {
-        let _permit = self.admit().await?;
-        let limit = request.timeout;
-        let call =
-            quorate_runtime::catch_panic_async(async { self.participant.call(request).await });
-        Some(match timeout(limit, call).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(panic)) => Outcome::Unknown(format!("the participant {panic}")),
-            Err(_) => Outcome::Unknown(format!("no response within {limit:?}")),
-        })
-    }
-
-    async fn admit(&self) -> Option<SemaphorePermit<'_>> {
-        const LOCKED: &str = "no thread panics with it";
-        let busy_until = *self.busy_until.lock().expect(LOCKED);
-        if Instant::now() < busy_until {
-            return self.permits.try_acquire().ok();
-        }
-        let permit = timeout(PERMIT_WAIT, self.permits.acquire()).await;
-        if permit.is_err() {
-            *self.busy_until.lock().expect(LOCKED) = Instant::now() + BUSY_PAUSE;
-        }
-        permit.ok()?.ok()
-    }
-}
-
 /// What the tasks of a runner share.
 struct Shared {
     client: Client,
     queue: Queue,
     allowed: Arc<[Target]>,
-    routes: Vec<Route>,
+    routes: Routes,
+    cancellations: Cancellations,
     clock: Clock,
     is_stopping: AtomicBool,
     counts: Arc<Counts>,
@@ -398,6 +385,7 @@ impl Shared {
     /// Works on the saga of an event, and returns the settlement without its delivery id.
     async fn handle(self: Arc<Self>, event: RecordedEvent) -> ClusterResult<Settlement> {
         let delay = match Queue::id_of(&event) {
+            Ok(id) if !self.cancellations.take_up(&id) => Some(PAUSE),
             Ok(id) => self.drive(&id, event.position).await?,
             Err(invalid) => {
                 self.skip(event.position, &invalid);
@@ -413,8 +401,47 @@ impl Shared {
         })
     }
 
-    /// Returns after how long the saga needs a runner again, if it does.
+    /// Works on a saga, and returns after how long it needs a runner again, if it does.
     async fn drive(&self, id: &str, position: u64) -> ClusterResult<Option<Duration>> {
+        let mut notices = self.cancellations.notices();
+        let delay = self.advance(id, position, &mut notices).await?;
+        Ok(delay.map(|delay| self.cancellations.hand_back(id, delay, notices)))
+    }
+
+    /// Compensates a cancelled saga while the group delays its wake-up.
+    async fn drive_early(self: Arc<Self>, id: Arc<str>, position: u64) -> ClusterResult<()> {
+        let delay = self.advance(&id, position, &mut self.cancellations.notices()).await;
+        self.cancellations.finish_early(&id);
+        delay.map(drop)
+    }
+
+    /// Makes a call; `None` if the participant has too many in flight. An action is dropped once the
+    /// key no longer has this revision.
+    async fn call(&self, request: Request, revision: u64, notices: &mut Notices) -> Option<Input> {
+        let (id, operation) = (request.call.saga_id.clone(), request.call.operation);
+        let changed = async {
+            loop {
+                let _is_notified = timeout(RECHECK_INTERVAL, notices.wait_for(&id)).await;
+                if let Ok(stored) = self.client.kv().get(self.queue.key(&id)).await
+                    && stored.as_ref().is_none_or(|stored| stored.mod_revision != revision)
+                {
+                    return stored;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = self.routes.call(request) => outcome.map(Input::Called),
+            stored = changed, if operation == Operation::Action => Some(Input::Read(stored)),
+        }
+    }
+
+    async fn advance(
+        &self,
+        id: &str,
+        position: u64,
+        notices: &mut Notices,
+    ) -> ClusterResult<Option<Duration>> {
         let mut input = match self.client.kv().get(self.queue.key(id)).await {
             Ok(stored) => Input::Read(stored),
             Err(error) => return tolerate(id, error).map(|()| Some(PAUSE)),
@@ -427,16 +454,10 @@ impl Shared {
                 Output::Call(_) if self.is_stopping.load(Relaxed) => {
                     return Ok(Some(Duration::ZERO));
                 }
-                Output::Call(request) => {
-                    let route = self
-                        .routes
-                        .iter()
-                        .find(|route| route.origin.has_origin_of(&request.target));
-                    match route.expect("each allowed target has a route").call(request).await {
-                        Some(outcome) => Input::Called(outcome),
-                        None => return Ok(Some(BUSY_PAUSE)),
-                    }
-                }
+                Output::Call(request) => match self.call(request, machine.revision(), notices).await {
+                    Some(input) => input,
+                    None => return Ok(Some(BUSY_PAUSE)),
+                },
                 Output::Write(write) => match self.client.transactions().write(write).await {
                     Ok(response) => match response.keys {
                         Some(keys) if response.succeeded => Input::Written(keys.revision),
@@ -462,7 +483,7 @@ impl Shared {
             Some(State::Completed) => _ = self.counts.completed.fetch_add(1, Relaxed),
             Some(State::Compensated) => _ = self.counts.compensated.fetch_add(1, Relaxed),
             Some(State::Stuck) => tracing::warn!(queue = self.queue.name(), id, "saga stuck"),
-            Some(State::Running) | None => {}
+            Some(State::Running | State::Abandoned | State::Deleted) | None => {}
         }
     }
 

@@ -1,34 +1,18 @@
-//! Starts, inspects and retries the sagas of a queue. It calls no participant.
+//! Starts, inspects and steers the sagas of a queue. It calls no participant.
 
-use bytes::Bytes;
-use quorate_client::{Client, EventsOf, Range, Reason};
-use quorate_proto::{event::v1::RecordedEvent, kv::v1::RangeRequest};
+use std::time::Duration;
 
-use crate::protocol::{Definition, Entry, EventType, Invalid, Queue, Saga, State};
+use quorate_client::{Client, EventsOf, Reason};
+use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue, transaction::v1::WriteRequest};
+use tokio::time::{Instant, sleep_until};
 
-/// The most keys that one page reads.
-const PAGE_KEYS: u64 = 1_000;
+use crate::{
+    error::Error,
+    protocol::{Cancellation, Definition, Entry, EventType, Found, Guard, Queue, Saga, State},
+};
 
-/// Why a call of [`Sagas`] or a [`Runner`](crate::Runner) failed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum Error {
-    /// An argument, or the content of a saga's key, is not valid.
-    #[error(transparent)]
-    Invalid(#[from] Invalid),
-    /// A saga with this id was started with another definition.
-    #[error("saga {0:?} was started before with another definition; use a new id")]
-    Conflict(String),
-    /// No saga with this id is open, and the stream retains none that has ended.
-    #[error("saga {0:?} not found")]
-    NotFound(String),
-    /// The saga with this id cannot be retried, because it has ended.
-    #[error("saga {0:?} has ended; start a new one with another id")]
-    Ended(String),
-    /// The cluster refused a call or did not answer.
-    #[error(transparent)]
-    Cluster(#[from] quorate_client::Error),
-}
+/// How often a wait reads the saga's key, whose deletion has no event.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,44 +29,66 @@ pub enum Started {
 pub struct Description {
     /// Its state.
     pub state: State,
-    /// Why it is compensated or stuck, or why its last attempt failed; else empty.
+    /// Why it is in that state, or why its last attempt failed; else empty.
     pub error: String,
-    /// Its progress; `None` if it has ended.
+    /// Its progress; `None` if it has ended, or is deleted and cannot be restored.
     pub open: Option<Saga>,
     /// Its retained events, oldest first.
     pub history: Vec<Entry>,
 }
 
-/// An open saga in a list.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Listed {
-    /// Its id.
-    pub id: String,
-    /// Its progress, or why its key is malformed.
-    pub saga: Result<Saga, Invalid>,
+/// The result of a cancellation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cancelled {
+    /// This call cancelled the saga.
+    Now,
+    /// It was cancelled before, or an action had failed. It may have ended, or be stuck.
+    Already,
 }
 
-impl Listed {
-    /// Whether it waits for an operator: it is stuck, or its key is malformed.
-    #[must_use]
-    pub fn is_stuck(&self) -> bool {
-        !self.saga.as_ref().is_ok_and(|saga| saga.state == State::Running)
+/// The key and the events of a saga.
+pub(crate) struct Reading {
+    stored: Option<KeyValue>,
+    events: Vec<RecordedEvent>,
+    history: Vec<Entry>,
+}
+
+impl Reading {
+    /// The saga's state, unless its key has that.
+    pub(crate) fn state_by_history(&self) -> Option<State> {
+        let last = self.history.last()?.kind;
+        let state = last.state_without_key();
+        // A saga that has ended since its key was read has no key now.
+        let has_ended = state != State::Deleted && last != EventType::SagaStuck;
+        (self.stored.is_none() || has_ended).then_some(state)
     }
-}
 
-/// A part of the open sagas.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Page {
-    /// The sagas, ordered by id; at most 1,000. It may be empty although more pages follow.
-    pub sagas: Vec<Listed>,
-    /// The argument for the next page; `None` on the last one.
-    pub next: Option<Bytes>,
+    /// The position of its last event.
+    pub(crate) fn position(&self) -> u64 {
+        self.events.last().map_or(0, |event| event.position)
+    }
+
+    /// The saga, unless it has ended.
+    fn found(&self, id: &str) -> Result<Found, Error> {
+        match (self.state_by_history(), &self.stored) {
+            (None, Some(stored)) => {
+                let mut found = Found::stored(stored)?;
+                let wake_ups = [EventType::SagaStarted, EventType::SagaRetried];
+                found.has_wake_up &= self.history.iter().any(|entry| wake_ups.contains(&entry.kind));
+                Ok(found)
+            }
+            (Some(State::Deleted), _) => {
+                Found::replayed(&self.events).ok_or_else(|| Error::Unrecoverable(id.to_owned()))
+            }
+            _ => Err(Error::Ended(id.to_owned())),
+        }
+    }
 }
 
 /// The sagas of a queue.
 #[derive(Clone, Debug)]
 pub struct Sagas {
-    client: Client,
+    pub(crate) client: Client,
     queue: Queue,
 }
 
@@ -91,6 +97,12 @@ impl Sagas {
     #[must_use]
     pub fn new(client: &Client, queue: Queue) -> Self {
         Self { client: client.clone(), queue }
+    }
+
+    /// Their queue.
+    #[must_use]
+    pub const fn queue(&self) -> &Queue {
+        &self.queue
     }
 
     /// Starts a saga, unless the id was used. An id is remembered while its saga is open, and while
@@ -126,18 +138,22 @@ impl Sagas {
     /// # Errors
     /// [`Error::NotFound`]; if the id or the key is malformed; those of the cluster.
     pub async fn describe(&self, id: &str) -> Result<Description, Error> {
-        // In this order, a saga that ends between the two reads is found by the second.
-        let open = self.open(id).await?;
-        let history: Vec<Entry> = self.events(id).await?.iter().filter_map(Entry::of).collect();
-        if let Some(ended) = ended(&history) {
-            return Ok(ended);
-        }
-        let saga = open.ok_or_else(|| Error::NotFound(id.to_owned()))?;
-        let error = if saga.error.is_empty() { saga.cause.clone() } else { saga.error.clone() };
-        Ok(Description { state: saga.state, error, open: Some(saga), history })
+        let reading = self.read(id).await?;
+        let Some(state) = reading.state_by_history() else {
+            let saga = reading.found(id)?.saga;
+            let error = if saga.error.is_empty() { saga.cause.clone() } else { saga.error.clone() };
+            let history = reading.history;
+            return Ok(Description { state: saga.state, error, open: Some(saga), history });
+        };
+        let open = reading.found(id).ok().map(|found| found.saga);
+        let error = match reading.history.last() {
+            Some(last) if state != State::Deleted => last.error.clone(),
+            _ => "its key was deleted while it was running".to_owned(),
+        };
+        Ok(Description { state, error, open, history: reading.history })
     }
 
-    /// Waits until a saga has ended or is stuck. Cancel-safe.
+    /// Waits until a saga is no longer running: it has ended, or is stuck or deleted. Cancel-safe.
     ///
     /// # Errors
     /// As [`Sagas::describe`].
@@ -146,60 +162,140 @@ impl Sagas {
         let mut subscription = self.client.events().subscribe(events).await?;
         let mut history = Vec::new();
         let mut is_current = false;
-        while let Some(batch) = subscription.next().await? {
+        let mut recheck = Instant::now() + RECHECK_INTERVAL;
+        loop {
+            let mut next = std::pin::pin!(subscription.next());
+            let batch = loop {
+                tokio::select! {
+                    batch = &mut next => break batch?.expect("a subscription ends only with an error"),
+                    () = sleep_until(recheck) => {
+                        // The subscription outlasts an outage, and so does the wait.
+                        if let Ok(Some(description)) = self.unless_running(id).await {
+                            return Ok(description);
+                        }
+                        recheck = Instant::now() + RECHECK_INTERVAL;
+                    }
+                }
+            };
             let own = batch.events.iter().filter(|event| event.stream == self.queue.name());
             history.extend(own.filter_map(Entry::of));
-            if let Some(ended) = ended(&history) {
-                return Ok(ended);
+            let last: Option<&Entry> = history.last();
+            if let Some(last) = last
+                && let state @ (State::Completed | State::Compensated) = last.kind.state_without_key()
+            {
+                return Ok(Description { state, error: last.error.clone(), open: None, history });
             }
-            let is_news = if is_current { !batch.events.is_empty() } else { batch.caught_up };
+            // Only the key shows whether it is deleted, still stuck, or open without any events.
+            let may_have_stopped =
+                last.is_some_and(|last| last.kind.state_without_key() == State::Abandoned);
+            let is_due = if is_current { may_have_stopped && !batch.events.is_empty() } else { batch.caught_up };
             is_current |= batch.caught_up;
-            // Only the key shows whether it is still stuck, or open although its events are removed.
-            if is_news && history.last().is_none_or(|last| last.kind == EventType::SagaStuck) {
-                let description = self.describe(id).await?;
-                if description.state != State::Running {
-                    return Ok(description);
-                }
+            if is_due && let Some(description) = self.unless_running(id).await? {
+                return Ok(description);
             }
         }
-        unreachable!("a subscription ends only with an error")
     }
 
-    /// Lists a page of the open sagas: the first with `None`, then with [`Page::next`]. Cancel-safe.
-    ///
-    /// # Errors
-    /// Those of the cluster.
-    pub async fn list(&self, page: Option<Bytes>) -> Result<Page, Error> {
-        let prefix = self.queue.key("");
-        let mut request = RangeRequest::from(Range::prefix(&prefix).limit(PAGE_KEYS));
-        if let Some(key) = page {
-            request.key = key;
+    async fn unless_running(&self, id: &str) -> Result<Option<Description>, Error> {
+        if self.open(id).await?.is_some_and(|saga| saga.state == State::Running) {
+            return Ok(None);
         }
-        let response = self.client.kv().range(request).await?;
-        let sagas = response.kvs.iter().filter_map(|stored| {
-            let id = String::from_utf8_lossy(stored.key.strip_prefix(prefix.as_bytes())?);
-            // A key with another slash belongs to a queue with a longer name.
-            let is_own = !id.contains('/');
-            is_own.then(|| Listed { id: id.into_owned(), saga: Saga::from_json(&stored.value) })
-        });
-        Ok(Page { sagas: sagas.collect(), next: response.more.then_some(response.next_key) })
+        Ok(Some(self.describe(id).await?).filter(|description| description.state != State::Running))
     }
 
-    /// Gives a stuck saga new attempts. It also wakes a running one whose events were removed.
+    /// Gives a stuck saga new attempts. It also wakes a running one whose events were removed, and
+    /// restores a [deleted](State::Deleted) one, which then continues.
     ///
     /// Not cancel-safe: if dropped, it may or may not take effect. It is safe to call it again.
     ///
     /// # Errors
-    /// [`Error::Ended`]; otherwise as [`Sagas::describe`].
+    /// [`Error::Ended`]; [`Error::Unrecoverable`]; otherwise as [`Sagas::describe`].
     pub async fn retry(&self, id: &str) -> Result<(), Error> {
-        while let Some(stored) = self.client.kv().get(self.queue.key(id)).await? {
-            let write = self.queue.retry(id, &stored)?;
-            if self.client.transactions().write(write).await?.succeeded {
+        loop {
+            let found = self.read(id).await?.found(id)?;
+            if self.write(self.queue.resume(id, found)).await? {
                 return Ok(());
             }
         }
-        self.describe(id).await?;
-        Err(Error::Ended(id.to_owned()))
+    }
+
+    /// Stops a saga's actions, and has a runner compensate the step that is due and all earlier
+    /// ones. It also restores a [deleted](State::Deleted) saga for that. It needs no runner now, and
+    /// does not wait for one. The saga stores 512 bytes of the reason, which may be empty.
+    ///
+    /// Not cancel-safe: if dropped, it may or may not take effect. It is safe to call it again.
+    ///
+    /// # Errors
+    /// [`Error::TooLate`]; [`Error::Ended`] if it is abandoned; otherwise as [`Sagas::retry`].
+    pub async fn cancel(&self, id: &str, reason: &str) -> Result<Cancelled, Error> {
+        loop {
+            let reading = self.read(id).await?;
+            let cancellation = match reading.state_by_history() {
+                Some(State::Completed) => Cancellation::TooLate,
+                Some(State::Compensated) => Cancellation::Needless,
+                _ => self.queue.cancel(id, reading.found(id)?, reason),
+            };
+            let write = match cancellation {
+                Cancellation::Write(write) => write,
+                Cancellation::Needless => return Ok(Cancelled::Already),
+                Cancellation::TooLate => return Err(Error::TooLate(id.to_owned())),
+            };
+            if self.write(write).await? {
+                return Ok(Cancelled::Now);
+            }
+        }
+    }
+
+    /// Ends a saga and leaves its steps as they are, because you have settled them by hand. A call in
+    /// flight may still take effect.
+    ///
+    /// Not cancel-safe: if dropped, it may or may not take effect. It is safe to call it again.
+    ///
+    /// # Errors
+    /// [`Error::Ended`] if it is completed or compensated; [`Error::NotFound`]; those of the cluster.
+    pub async fn abandon(&self, id: &str, reason: &str) -> Result<(), Error> {
+        loop {
+            let reading = self.read(id).await?;
+            let guard = match (reading.state_by_history(), &reading.stored) {
+                (None, Some(stored)) => Guard::Revision(stored.mod_revision),
+                (Some(State::Deleted), _) => Guard::Deleted { after: reading.position() },
+                (Some(State::Abandoned), _) => return Ok(()),
+                _ => return Err(Error::Ended(id.to_owned())),
+            };
+            if self.write(self.queue.abandon(id, guard, reason)).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns false if the saga has changed since it was read.
+    async fn write(&self, write: WriteRequest) -> Result<bool, Error> {
+        match self.client.transactions().write(write).await {
+            Ok(response) => Ok(response.succeeded),
+            Err(error) if error.reason() == Some(Reason::EventMatches) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reads a saga that has a key or an event.
+    pub(crate) async fn read(&self, id: &str) -> Result<Reading, Error> {
+        let mut earlier = None;
+        loop {
+            // In this order, a saga that ends between the two reads is found by the second.
+            let stored = self.client.kv().get(self.queue.key(id)).await?;
+            let events = self.events(id).await?;
+            let history = Vec::from_iter(events.iter().filter_map(Entry::of));
+            if stored.is_none() && history.is_empty() {
+                return Err(Error::NotFound(id.to_owned()));
+            }
+            let reading = Reading { stored, events, history };
+            // It may also have started between them, so a missing key counts only between equal histories.
+            let is_certain = !matches!(reading.state_by_history(), Some(State::Deleted | State::Abandoned));
+            if is_certain || earlier == Some(reading.position()) {
+                return Ok(reading);
+            }
+            earlier = Some(reading.position());
+        }
     }
 
     async fn open(&self, id: &str) -> Result<Option<Saga>, Error> {
@@ -217,15 +313,4 @@ impl Sagas {
         }
         Ok(events)
     }
-}
-
-/// The description of a saga whose history is complete.
-fn ended(history: &[Entry]) -> Option<Description> {
-    let last = history.last()?;
-    let state = match last.kind {
-        EventType::SagaCompleted => State::Completed,
-        EventType::SagaCompensated => State::Compensated,
-        _ => return None,
-    };
-    Some(Description { state, error: last.error.clone(), open: None, history: history.to_vec() })
 }

@@ -61,6 +61,7 @@ where
 }
 
 /// A participant in the network.
+#[derive(Clone)]
 pub(crate) struct Remote(Client<Connector, Full<Bytes>>);
 
 impl Remote {
@@ -85,9 +86,15 @@ impl Remote {
         Self(client)
     }
 
-    async fn exchange(&self, request: Request) -> Result<Outcome, String> {
+    /// Makes a call with these further headers. An error means that the outcome is unknown.
+    pub(crate) async fn exchange(
+        &self,
+        request: Request,
+        headers: HeaderMap,
+    ) -> Result<Outcome, String> {
         let is_grpc = request.target.scheme().is_grpc();
-        let request = encode(request).map_err(|error| error.to_string())?;
+        let mut request = encode(request).map_err(|error| error.to_string())?;
+        request.headers_mut().extend(headers);
         let response = self.0.request(request).await;
         let response = response.map_err(|error| causes(error.source().unwrap_or(&error)))?;
         let (mut head, mut body) = response.into_parts();
@@ -101,12 +108,6 @@ impl Remote {
             }
         }
         Ok(if is_grpc { of_grpc(head.status, &head.headers) } else { of_http(head.status, &data) })
-    }
-}
-
-impl Participant for Remote {
-    fn call(&self, request: Request) -> BoxFuture<'_, Outcome> {
-        Box::pin(async move { self.exchange(request).await.unwrap_or_else(Outcome::Unknown) })
     }
 }
 

@@ -38,10 +38,14 @@ planted! {
     a_scan_that_precedes_the_read_of_decisions: ScanBeforeRead by "decision-is-kept";
     an_id_whose_cluster_is_ignored: ClusterIdIgnored by "no-presumption";
     an_unknown_step_that_is_not_compensated: UnknownStepNotCompensated by "saga-is-atomic";
+    a_cancellation_that_skips_the_step_in_flight: CancelSkipsStepInFlight by "saga-is-atomic";
+    a_cancellation_after_the_last_action: CancelAfterLastAction by "cancel-is-in-time";
+    a_cancellation_without_a_comparison: CancelWithoutComparison by "cancel-is-in-time" | "saga-is-atomic";
     an_empty_compensation_that_is_forgotten: EmptyCompensationForgotten by "no-action-after-compensation";
 }
 
-const REACHED: [&str; 25] = [
+const REACHED: [&str; 27] = [
+    "SagaCancelled",
     "SagaCompensated",
     "SagaCompleted",
     "SagaRetried",
@@ -52,6 +56,7 @@ const REACHED: [&str; 25] = [
     "branches left to an operator",
     "branches rolled back by resolvers",
     "calls refused by the barrier",
+    "cancellations that came too late",
     "commits",
     "commits repeated",
     "commits that aborted",

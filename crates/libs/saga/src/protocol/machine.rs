@@ -15,7 +15,7 @@ use quorate_types::{Duration, LogTime, plant};
 use super::{
     call::{Call, Operation, Outcome, Request},
     definition::Step,
-    queue::{Queue, entry},
+    queue::{Guard, Queue, entry},
     state::{EventType, Saga, State},
     target::Target,
     text::{Invalid, fit},
@@ -24,13 +24,16 @@ use super::{
 /// The pause after the first failed attempt of a call; it doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long an action waits at most until its key is read again, which may show a cancellation.
+const ACTION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The pause after a write that was not confirmed, in which another runner may continue.
 const PAUSE_AFTER_WRITE: Duration = Duration::from_secs(1);
 
 /// What the machine is given.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The saga's key from a linearizable read: at first, and after [`Output::Wait`].
+    /// The saga's key from a linearizable read: at first, after [`Output::Wait`], and in place of
+    /// the outcome of a call that was dropped.
     Read(Option<KeyValue>),
     /// The outcome of [`Output::Call`].
     Called(Outcome),
@@ -112,13 +115,25 @@ impl Machine {
         output
     }
 
+    /// The mod revision of the key as the machine knows it.
+    pub(crate) const fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Why this runner must not run the saga.
     fn forbidden(&self, saga: &Saga) -> Option<String> {
-        let is_allowed = |url: &&String| {
+        let is_allowed = |url: &&str| {
             url.parse::<Target>()
                 .is_ok_and(|url| self.allowed.iter().any(|allowed| allowed.covers(&url)))
         };
-        let url = saga.definition.steps.iter().flat_map(Step::urls).find(|url| !is_allowed(url))?;
+        let steps = &saga.definition.steps;
+        // A saga that is stuck on the URL of a later step can still be cancelled.
+        let url = if saga.operation == Operation::Compensate {
+            let mut urls = steps[..=saga.step].iter().filter_map(|step| step.compensation.as_deref());
+            urls.find(|url| !is_allowed(url))?
+        } else {
+            steps.iter().flat_map(Step::urls).map(String::as_str).find(|url| !is_allowed(url))?
+        };
         Some(format!("the runner does not allow {url}; add it with --allow, then retry the saga"))
     }
 
@@ -140,7 +155,9 @@ impl Machine {
         }
         // A later time comes from a runner whose clock is ahead.
         if now < retry && retry <= now.after(PAUSE_MAX) {
-            return Output::Wait(retry);
+            let is_action = saga.operation == Operation::Action;
+            let limit = if is_action { ACTION_WAIT_MAX } else { PAUSE_MAX };
+            return Output::Wait(retry.min(now.after(limit)));
         }
         let (step, operation) = (saga.due_step(), saga.operation);
         let target = step.url(operation).and_then(|url| url.parse().ok());
@@ -182,17 +199,9 @@ impl Machine {
     }
 
     fn succeed(&self, saga: &mut Saga) -> Output {
-        let (at, count) = (saga.step, saga.definition.steps.len());
-        let (kind, operation, steps) = match saga.operation {
-            Operation::Action if at + 1 < count => {
-                (EventType::StepSucceeded, Operation::Action, at + 1..count)
-            }
-            Operation::Action => (EventType::StepSucceeded, Operation::Confirm, 0..count),
-            Operation::Confirm => (EventType::StepConfirmed, Operation::Confirm, at + 1..count),
-            Operation::Compensate => (EventType::StepCompensated, Operation::Compensate, 0..at),
-        };
-        let event = entry(&self.id, kind, &saga.due_step().name, "");
-        self.advance(saga, event, operation, steps)
+        let name = saga.due_step().name.clone();
+        let event = entry(&self.id, saga.succeed(), &name, "");
+        self.write(saga, vec![event])
     }
 
     /// Gives up an action whose outcome is unknown at its time limit.
@@ -206,35 +215,8 @@ impl Machine {
     /// Begins to compensate this many steps.
     fn fail(&self, saga: &mut Saga, error: &str, steps: usize) -> Output {
         let name = saga.due_step().name.clone();
-        saga.cause = fit(&format!("step {name}: {error}"));
-        let event = entry(&self.id, EventType::StepFailed, &name, &fit(error));
-        self.advance(saga, event, Operation::Compensate, 0..steps)
-    }
-
-    /// Continues with the next of these steps that has the operation, or ends the saga.
-    fn advance(
-        &self,
-        saga: &mut Saga,
-        event: Event,
-        operation: Operation,
-        steps: core::ops::Range<usize>,
-    ) -> Output {
-        let mut steps = steps.filter(|&at| saga.definition.steps[at].url(operation).is_some());
-        let is_undone = operation == Operation::Compensate;
-        let next = if is_undone { steps.next_back() } else { steps.next() };
-        let mut events = vec![event];
-        if let Some(step) = next {
-            (saga.operation, saga.step) = (operation, step);
-            (saga.failures, saga.deadline_ms, saga.retry_ms) = (0, 0, 0);
-            saga.error.clear();
-        } else if is_undone {
-            saga.state = State::Compensated;
-            events.push(entry(&self.id, EventType::SagaCompensated, "", &saga.cause));
-        } else {
-            saga.state = State::Completed;
-            events.push(entry(&self.id, EventType::SagaCompleted, "", ""));
-        }
-        self.write(saga, events)
+        saga.compensate(steps, &format!("step {name}: {error}"));
+        self.write(saga, vec![entry(&self.id, EventType::StepFailed, &name, &fit(error))])
     }
 
     fn stick(&self, saga: &mut Saga, error: &str) -> Output {
@@ -244,6 +226,6 @@ impl Machine {
     }
 
     fn write(&self, saga: &Saga, events: Vec<Event>) -> Output {
-        Output::Write(self.queue.transition(&self.id, self.revision, saga, events))
+        Output::Write(self.queue.transition(&self.id, Guard::Revision(self.revision), saga, events))
     }
 }

@@ -7,9 +7,8 @@
 use bytes::Bytes;
 use quorate_client::{Condition, Delete, Filter, Put, Txn};
 use quorate_proto::{
-    event::v1::{AppendRequest, Event, RecordedEvent},
+    event::v1::{AppendCondition, AppendRequest, Event, RecordedEvent},
     group::v1::{Group, Strategy},
-    kv::v1::KeyValue,
     transaction::v1::WriteRequest,
 };
 use quorate_types::Revision;
@@ -24,6 +23,15 @@ use super::{
 
 /// Each wait of a saga is an attempt of its delivery, and no saga may be parked.
 const DELIVERIES_MAX: u32 = 1_000_000_000;
+
+/// What must still hold for a write to a saga to take effect.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Guard {
+    /// Its key has this mod revision.
+    Revision(u64),
+    /// It has no key, and no event after this position.
+    Deleted { after: u64 },
+}
 
 /// The name of a queue of sagas. The default is `sagas`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +80,14 @@ impl Queue {
         }
     }
 
+    /// Whether this is the consumer group of a queue.
+    #[must_use]
+    pub fn owns(group: &Group) -> bool {
+        Self::new(&group.name).is_ok_and(|queue| {
+            group.stream == group.name && group.filters == queue.group().filters
+        })
+    }
+
     /// The id of the saga that an event is about.
     ///
     /// # Errors
@@ -113,43 +129,63 @@ impl Queue {
         Ok(self.write(keys, vec![event]))
     }
 
-    /// The write that gives an open saga new attempts and wakes a runner. `stored` is its key.
+    /// Selects the events of a saga, and possibly some of streams with longer names.
     ///
     /// # Errors
-    /// If the key holds no saga.
-    pub fn retry(&self, id: &str, stored: &KeyValue) -> Result<WriteRequest, Invalid> {
-        let saga = Saga::from_json(&stored.value)?;
-        let saga =
-            Saga { state: State::Running, failures: 0, error: String::new(), retry_ms: 0, ..saga };
-        let retried = entry(id, EventType::SagaRetried, &saga.due_step().name, "");
-        Ok(self.transition(id, stored.mod_revision, &saga, vec![retried]))
-    }
-
-    /// Selects the events of a saga, and possibly some of streams with longer names.
-    pub(crate) fn filter(&self, id: &str) -> Result<Filter, Invalid> {
+    /// If the id is malformed.
+    pub fn filter(&self, id: &str) -> Result<Filter, Invalid> {
         check_id(id)?;
         Ok(Filter::default().stream_prefix(self.name()).tag(tag(id)))
     }
 
-    /// The write that stores a saga, or deletes an ended one, if its key still has this revision.
+    /// The write that stores a saga with these events, or deletes an ended one and adds its last event.
     pub(super) fn transition(
         &self,
         id: &str,
-        revision: u64,
+        guard: Guard,
         saga: &Saga,
+        mut events: Vec<Event>,
+    ) -> WriteRequest {
+        let value = match saga.state {
+            State::Completed => {
+                events.push(entry(id, EventType::SagaCompleted, "", ""));
+                None
+            }
+            State::Compensated => {
+                events.push(entry(id, EventType::SagaCompensated, "", &saga.cause));
+                None
+            }
+            _ => Some(serde_json::to_vec(saga).expect("a saga has only text and numbers")),
+        };
+        self.guarded(id, guard, value, events)
+    }
+
+    /// The write that sets or deletes a saga's key and appends events, if the guard holds.
+    pub(super) fn guarded(
+        &self,
+        id: &str,
+        guard: Guard,
+        value: Option<Vec<u8>>,
         events: Vec<Event>,
     ) -> WriteRequest {
         let key = Bytes::from(self.key(id));
-        let keys =
-            Txn::new().when(Condition::unchanged_since(key.clone(), Revision::new(revision)));
-        let keys = match saga.state {
-            State::Completed | State::Compensated => keys.then(Delete::key(key)),
-            State::Running | State::Stuck => {
-                let value = serde_json::to_vec(saga).expect("a saga has only text and numbers");
-                keys.then(Put::new(key, value))
+        let keys = Txn::new().when(match guard {
+            Guard::Revision(revision) => {
+                Condition::unchanged_since(key.clone(), Revision::new(revision))
             }
+            Guard::Deleted { .. } => Condition::missing(key.clone()),
+        });
+        let keys = match value {
+            Some(value) => keys.then(Put::new(key, value)),
+            None => keys.then(Delete::key(key)),
         };
-        self.write(keys, events)
+        let mut write = self.write(keys, events);
+        if let (Guard::Deleted { after }, Some(append)) = (guard, &mut write.events) {
+            // The key is also missing once another operator has restored the saga and it has ended.
+            let own = Filter::default().stream_prefix(self.name()).tag(tag(id));
+            append.condition = Some(AppendCondition { none_match: vec![own.into()], after });
+        }
+        write
     }
 
     fn write(&self, keys: Txn, events: Vec<Event>) -> WriteRequest {

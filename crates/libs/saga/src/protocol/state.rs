@@ -3,6 +3,8 @@
 //! A key is `{"definition": DEFINITION}` at the start, because all other fields have defaults. Each
 //! event but `SagaStarted` has the data `{"step": NAME, "error": TEXT}`; both fields are optional.
 
+use core::ops::Range;
+
 use quorate_proto::event::v1::RecordedEvent;
 use quorate_types::LogTime;
 use serde::{Deserialize, Serialize};
@@ -11,11 +13,11 @@ use serde_json::Value;
 use super::{
     call::Operation,
     definition::{Definition, Step},
-    text::{Invalid, named},
+    text::{Invalid, fit, named},
 };
 
 named! {
-    /// The state of a saga: `running`, `stuck`, `completed` or `compensated`.
+    /// The state of a saga: `running`, `stuck`, `completed`, `compensated`, `abandoned` or `deleted`.
     #[derive(Default, Deserialize, Serialize)]
     #[serde(rename_all = "lowercase")]
     State {
@@ -27,8 +29,15 @@ named! {
         Stuck = "stuck",
         /// It has ended: all actions and confirmations succeeded.
         Completed = "completed",
-        /// It has ended: an action failed, and that step and all earlier ones are compensated.
+        /// It has ended: an action failed or was cancelled, and that step and all earlier ones are
+        /// compensated.
         Compensated = "compensated",
+        /// It has ended with its steps as they were: an operator has abandoned it, or has deleted its
+        /// key while it was stuck.
+        Abandoned = "abandoned",
+        /// Its key was deleted while it was running. It waits for an operator to cancel, retry or
+        /// abandon it.
+        Deleted = "deleted",
     }
 }
 
@@ -53,6 +62,23 @@ named! {
         SagaCompleted = "SagaCompleted",
         /// It has ended, and is compensated; `error` says why.
         SagaCompensated = "SagaCompensated",
+        /// An operator has cancelled it at this step; `error` has the reason.
+        SagaCancelled = "SagaCancelled",
+        /// It has ended, because an operator has given it up; `error` has the reason.
+        SagaAbandoned = "SagaAbandoned",
+    }
+}
+
+impl EventType {
+    /// The state of a saga that has no key, and whose last event is this one.
+    #[must_use]
+    pub const fn state_without_key(self) -> State {
+        match self {
+            Self::SagaCompleted => State::Completed,
+            Self::SagaCompensated => State::Compensated,
+            Self::SagaAbandoned | Self::SagaStuck => State::Abandoned,
+            _ => State::Deleted,
+        }
     }
 }
 
@@ -89,6 +115,21 @@ pub struct Saga {
 }
 
 impl Saga {
+    /// A saga at its start.
+    pub(super) const fn new(definition: Definition) -> Self {
+        Self {
+            state: State::Running,
+            operation: Operation::Action,
+            step: 0,
+            failures: 0,
+            error: String::new(),
+            cause: String::new(),
+            deadline_ms: 0,
+            retry_ms: 0,
+            definition,
+        }
+    }
+
     /// Parses and checks the value of a saga's key.
     ///
     /// # Errors
@@ -113,6 +154,41 @@ impl Saga {
     /// If `step` was changed to an index that the definition lacks.
     pub fn due_step(&self) -> &Step {
         &self.definition.steps[self.step]
+    }
+
+    /// Moves on after the call that was due has succeeded, and returns the event for that.
+    pub(super) fn succeed(&mut self) -> EventType {
+        let (at, count) = (self.step, self.definition.steps.len());
+        let (kind, operation, steps) = match self.operation {
+            Operation::Action if at + 1 < count => {
+                (EventType::StepSucceeded, Operation::Action, at + 1..count)
+            }
+            Operation::Action => (EventType::StepSucceeded, Operation::Confirm, 0..count),
+            Operation::Confirm => (EventType::StepConfirmed, Operation::Confirm, at + 1..count),
+            Operation::Compensate => (EventType::StepCompensated, Operation::Compensate, 0..at),
+        };
+        self.advance(operation, steps);
+        kind
+    }
+
+    /// Begins to compensate this many steps.
+    pub(super) fn compensate(&mut self, steps: usize, cause: &str) {
+        self.cause = fit(cause);
+        self.advance(Operation::Compensate, 0..steps);
+    }
+
+    /// Continues with the next of these steps that has the operation, or ends the saga.
+    fn advance(&mut self, operation: Operation, steps: Range<usize>) {
+        let mut steps = steps.filter(|&at| self.definition.steps[at].url(operation).is_some());
+        let is_undone = operation == Operation::Compensate;
+        let next = if is_undone { steps.next_back() } else { steps.next() };
+        if let Some(step) = next {
+            (self.state, self.operation, self.step) = (State::Running, operation, step);
+            (self.failures, self.deadline_ms, self.retry_ms) = (0, 0, 0);
+            self.error.clear();
+        } else {
+            self.state = if is_undone { State::Compensated } else { State::Completed };
+        }
     }
 }
 

@@ -96,6 +96,11 @@ impl Target {
         &self.authority
     }
 
+    /// Whether both cover the same URLs.
+    pub(crate) fn is_same_prefix(&self, other: &Self) -> bool {
+        self.covers(other) && other.covers(self)
+    }
+
     pub(crate) fn has_origin_of(&self, other: &Self) -> bool {
         (self.scheme, &self.host, self.port) == (other.scheme, &other.host, other.port)
     }

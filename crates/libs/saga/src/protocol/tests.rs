@@ -1,13 +1,14 @@
 //! Tests of the definitions, the targets, the machine and the barrier's decision.
 
 use quorate_proto::{
+    event::v1::RecordedEvent,
     kv::v1::{KeyValue, compare, request_op},
     transaction::v1::WriteRequest,
 };
 use quorate_types::{Duration, LogTime};
 
 use super::{
-    Decision, Definition, Input, Machine, Mark, Operation, Outcome, Output, Queue, Saga, State,
+    Cancellation, Decision, Definition, Found, Input, Machine, Mark, Operation, Outcome, Output, Queue, Saga, State,
     Step, Target, decide,
 };
 
@@ -18,6 +19,9 @@ struct World {
     revision: u64,
     now: LogTime,
     events: Vec<String>,
+    recorded: Vec<RecordedEvent>,
+    /// The key after each write, with the number of events until then.
+    versions: Vec<(KeyValue, usize)>,
     calls: Vec<String>,
 }
 
@@ -44,9 +48,12 @@ impl World {
             }),
             _ => None,
         };
-        self.events.extend(
-            write.events.into_iter().flat_map(|append| append.events).map(|event| event.r#type),
-        );
+        for event in write.events.into_iter().flat_map(|append| append.events) {
+            self.events.push(event.r#type.clone());
+            let (r#type, data) = (event.r#type, event.data);
+            self.recorded.push(RecordedEvent { r#type, data, ..RecordedEvent::default() });
+        }
+        self.versions.extend(self.stored.clone().map(|stored| (stored, self.recorded.len())));
         Input::Written(self.revision)
     }
 
@@ -146,6 +153,42 @@ fn a_stale_runner_changes_nothing_and_calls_no_further_step() {
     };
     let input = world.write(write);
     assert!(matches!(stale.step(world.now, input), Output::Wait(_)));
+}
+
+#[test]
+fn a_cancellation_compensates_the_due_step_and_the_earlier_ones_until_the_last_action_is_stored() {
+    let mut whole = World::start(&three_steps());
+    whole.run(&[]);
+    let only_a = ["compensate a"].as_slice();
+    let expected = [Some(only_a), Some(only_a), Some(&["compensate c", "compensate a"]), None, None];
+    assert_eq!(whole.versions.len(), expected.len());
+    for ((stored, _), calls) in whole.versions.into_iter().zip(expected) {
+        let cancel = |stored: &KeyValue| Queue::default().cancel("s", Found::stored(stored).unwrap(), "why");
+        let (Cancellation::Write(write), Some(calls)) = (cancel(&stored), calls) else {
+            assert!(matches!((cancel(&stored), calls), (Cancellation::TooLate, None)));
+            continue;
+        };
+        let mut world = World { stored: Some(stored), revision: 100, ..World::default() };
+        world.write(write);
+        assert!(matches!(cancel(world.stored.as_ref().unwrap()), Cancellation::Needless));
+        assert_eq!(world.run(&[]), Some(State::Compensated));
+        assert_eq!(world.calls, calls);
+    }
+}
+
+#[test]
+fn the_events_of_a_saga_restore_its_progress_at_every_point() {
+    let stuck = [("action c", refused()), ("compensate a", refused())];
+    for failing in [&[][..], &stuck[..]] {
+        let mut world = World::start(&three_steps());
+        world.run(failing);
+        let progress = |Found { saga, .. }| (saga.operation, saga.step, saga.cause, saga.definition);
+        for (stored, count) in &world.versions {
+            let replayed = Found::replayed(&world.recorded[..*count]).unwrap();
+            assert_eq!(progress(replayed), progress(Found::stored(stored).unwrap()));
+            assert!(Found::replayed(&world.recorded[1..*count]).is_none());
+        }
+    }
 }
 
 #[test]

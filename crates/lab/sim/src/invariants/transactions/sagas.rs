@@ -11,11 +11,16 @@ use quorate_saga::{Call, Definition, EventType, Operation};
 #[derive(Debug, Default)]
 pub(crate) struct Sagas(BTreeMap<String, Saga>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Saga {
     steps: Vec<Step>,
     /// Its last event, once it has ended.
     end: Option<EventType>,
+    /// How many actions the log shows as succeeded.
+    succeeded: usize,
+    /// Whether the log shows a failed action or a cancellation.
+    is_undoing: bool,
+    is_cancelled: bool,
 }
 
 #[derive(Debug)]
@@ -53,6 +58,23 @@ impl Step {
 }
 
 impl Saga {
+    /// Checks that a cancellation precedes the success of the last action, and that only compensations
+    /// follow it (rule G3).
+    fn follow(&mut self, id: &str, kind: EventType) -> Result<(), Broken> {
+        use EventType::{SagaCancelled, SagaCompensated, SagaCompleted, StepConfirmed, StepFailed, StepSucceeded};
+        let (holds, rule) = match kind {
+            SagaCancelled => (self.succeeded < self.steps.len() && !self.is_undoing, "cancel-is-in-time"),
+            StepSucceeded | StepFailed | StepConfirmed | SagaCompleted => (!self.is_cancelled, "cancel-is-final"),
+            _ => (true, ""),
+        };
+        require(holds, rule, || format!("saga {id} has the event {kind} after {self:?}"))?;
+        self.succeeded += usize::from(kind == StepSucceeded);
+        self.is_undoing |= matches!(kind, StepFailed | SagaCancelled);
+        self.is_cancelled |= kind == SagaCancelled;
+        self.end = matches!(kind, SagaCompleted | SagaCompensated).then_some(kind);
+        self.check_end(id)
+    }
+
     /// Checks that an ended saga has all its effects or none, also after late calls.
     fn check_end(&self, id: &str) -> Result<(), Broken> {
         let holds = match self.end {
@@ -88,11 +110,9 @@ impl Sagas {
                 is_cancelled: false,
                 effects: Vec::new(),
             });
-            self.0.insert(id, Saga { steps: steps.collect(), end: None });
-        } else if matches!(kind, EventType::SagaCompleted | EventType::SagaCompensated) {
-            let saga = self.0.get_mut(&id).expect("it is open");
-            saga.end = Some(kind);
-            saga.check_end(&id)?;
+            self.0.insert(id, Saga { steps: steps.collect(), ..Saga::default() });
+        } else {
+            self.0.get_mut(&id).expect("it is open").follow(&id, kind)?;
         }
         Ok(Some(kind.as_str()))
     }

@@ -1,5 +1,5 @@
-//! Starts sagas and retries the stuck ones, keeps the databases registered, and causes trouble: it
-//! deletes registrations, kills databases, and leaves branches of a previous cluster in them.
+//! Starts and cancels sagas, retries the stuck ones, keeps the databases registered, and causes trouble:
+//! it deletes registrations, kills databases, and leaves branches of a previous cluster in them.
 
 use uuid::Uuid;
 
@@ -18,7 +18,7 @@ use quorate_proto::{
         AbortRequest, DeleteResourceRequest, RegisterResourceRequest, Resource, WriteRequest,
     },
 };
-use quorate_saga::{Definition, Saga, State, Step};
+use quorate_saga::{Cancellation, Definition, Found, Saga, State, Step};
 use quorate_types::{ClusterId, Duration, SessionId, TransactionId};
 
 /// No saga is started while this many are open.
@@ -81,6 +81,7 @@ impl Operator {
             }
             6..10 => write(Txn::new().then(Put::new(GATE, "closed"))),
             10..18 => write(Txn::new().then(Delete::key(GATE))),
+            18..28 => return Ok(cancel(environment, ledger)),
             _ if ledger.sagas.open().len() < OPEN_SAGAS_MAX => self.start(environment),
             _ => return Ok(None),
         }))
@@ -117,6 +118,19 @@ fn repair(environment: &Environment, ledger: &Ledger) -> Option<Op> {
         Saga::from_json(&stored.value).ok().filter(|saga| saga.state == State::Stuck)?;
         queue().retry(id, stored).ok().map(Op::Write)
     })
+}
+
+/// Cancels any open saga. Its key may change before the write is applied.
+fn cancel(environment: &mut Environment, ledger: &mut Ledger) -> Option<Op> {
+    let open = Some(ledger.sagas.open()).filter(|open| !open.is_empty())?;
+    let id = environment.one_of(&open);
+    let found = Found::stored(ledger.model.keys.get(queue().key(&id).as_bytes())?).ok()?;
+    match queue().cancel(&id, found, "") {
+        Cancellation::Write(write) => return Some(Op::Write(write)),
+        Cancellation::Needless => {}
+        Cancellation::TooLate => ledger.counts.count("cancellations that came too late"),
+    }
+    None
 }
 
 fn register(resource: Resource) -> Op {

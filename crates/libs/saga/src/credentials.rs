@@ -1,0 +1,279 @@
+//! The credentials that a runner presents to the URLs below one allowed URL.
+//!
+//! They are read from files for each call, so that they can rotate. No error quotes such a file, and
+//! a secret that a participant repeats is removed from its response before a saga stores that.
+
+use std::{
+    fs::File,
+    io::Read as _,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
+use quorate_net::{ProbeTrust, probe_config};
+use tokio_rustls::rustls::{
+    ClientConfig,
+    client::Resumption,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+
+use crate::{
+    protocol::{Outcome, Request, Scheme},
+    transport::{Participant, Remote},
+};
+
+/// The largest file of a token or of headers, and the largest of certificates, in bytes.
+const HEADERS_BYTES_MAX: u64 = 64 << 10;
+const PEM_BYTES_MAX: u64 = 4 << 20;
+/// So many successive bytes of a secret are removed from a response, so that a part of one is too.
+const FRAGMENT_BYTES: usize = 6;
+/// The part of a response that is searched and kept, in bytes; more than a saga stores.
+const TEXT_BYTES_MAX: usize = 1_024;
+/// The beginnings of the headers that the runner or the protocol sets.
+const RESERVED: [&str; 3] = ["quorate-saga-", "grpc-", "content-"];
+const RESERVED_NAMES: [&str; 5] = ["host", "te", "connection", "transfer-encoding", "upgrade"];
+/// The beginnings of the outcomes whose text is about the credentials, in whichever encoding.
+const DENIALS: [&str; 4] = ["HTTP 401", "HTTP 403", "gRPC Unauthenticated", "gRPC PermissionDenied"];
+
+/// The files with what a runner presents to a participant; see
+/// [`Runner::allow_with`](crate::Runner::allow_with). Each call uses their current contents. While one
+/// is missing or malformed, no call is sent, and the attempt fails.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct Credentials {
+    token: Option<PathBuf>,
+    headers: Option<PathBuf>,
+    ca: Option<PathBuf>,
+    certificate: Option<(PathBuf, PathBuf)>,
+}
+
+/// The contents of the files for TLS: the CAs, and the certificate with its key.
+type Pem = (Option<Vec<u8>>, Option<(Vec<u8>, Vec<u8>)>);
+
+impl Credentials {
+    /// Sends `Authorization: Bearer` with the token in this file.
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.token = Some(path.into());
+        self
+    }
+
+    /// Sends the headers in this file, which has a line `Name: value` for each. For gRPC they are
+    /// metadata. All values count as secrets.
+    pub fn headers_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.headers = Some(path.into());
+        self
+    }
+
+    /// Trusts only the CAs in this PEM file, instead of those of [`Runner::tls`](crate::Runner::tls).
+    pub fn tls_ca(mut self, path: impl Into<PathBuf>) -> Self {
+        self.ca = Some(path.into());
+        self
+    }
+
+    /// Presents the client certificate and the key in these PEM files.
+    pub fn tls_certificate(mut self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.certificate = Some((cert.into(), key.into()));
+        self
+    }
+
+    fn read_headers(&self) -> Result<HeaderMap, String> {
+        let mut headers = HeaderMap::new();
+        if let Some(path) = &self.headers {
+            let text = read(path, HEADERS_BYTES_MAX)?;
+            for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
+                if line.trim_ascii().is_empty() {
+                    continue;
+                }
+                let wrong = |why| format!("line {number} of {} {why}", path.display());
+                let (name, value) = header(line).ok_or_else(|| wrong("is not `Name: value`"))?;
+                if RESERVED.iter().any(|start| name.as_str().starts_with(start))
+                    || RESERVED_NAMES.contains(&name.as_str())
+                {
+                    return Err(wrong("has a header that the runner sets"));
+                }
+                headers.try_append(name, value).map_err(|_| wrong("exceeds the limit of headers"))?;
+            }
+        }
+        if let Some(path) = &self.token {
+            let token = read(path, HEADERS_BYTES_MAX)?;
+            let value = sensitive(&[b"Bearer ", token.trim_ascii()].concat());
+            let value = value.ok_or_else(|| format!("{} is not one line", path.display()))?;
+            headers.insert(AUTHORIZATION, value);
+        }
+        Ok(headers)
+    }
+
+    fn read_pem(&self) -> Result<Pem, String> {
+        let pem = |path: &PathBuf| read(path, PEM_BYTES_MAX);
+        let own = self.certificate.as_ref().map(|(cert, key)| Ok((pem(cert)?, pem(key)?)));
+        let own: Result<_, String> = own.transpose();
+        Ok((self.ca.as_ref().map(pem).transpose()?, own?))
+    }
+
+    /// The messages of the parsers are omitted, because they may quote a key.
+    fn tls(&self, (ca, own): &Pem, usual: Option<&ClientConfig>) -> Result<ClientConfig, String> {
+        let mut config = match (ca.as_ref().zip(self.ca.as_ref()), usual) {
+            (Some((pem, path)), _) => probe_config(ProbeTrust::Cas(&String::from_utf8_lossy(pem)))
+                .map(Arc::unwrap_or_clone)
+                .map_err(|_| format!("{} has no valid CA in PEM", path.display()))?,
+            (None, Some(usual)) => usual.clone(),
+            (None, None) => probe_config(ProbeTrust::System)
+                .map(Arc::unwrap_or_clone)
+                .map_err(|error| error.to_string())?,
+        };
+        if let Some(((cert, key), (cert_path, key_path))) = own.as_ref().zip(self.certificate.as_ref()) {
+            let (cert_path, key_path) = (cert_path.display(), key_path.display());
+            let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert).collect();
+            let chain = chain.map_err(|_| format!("{cert_path} has no valid certificate in PEM"))?;
+            let key = PrivateKeyDer::from_pem_slice(key)
+                .map_err(|_| format!("{key_path} has no valid key in PEM"))?;
+            let own = CertifiedKey::from_der(chain, key, config.crypto_provider())
+                .map_err(|error| format!("{cert_path} and {key_path} cannot be used: {error}"))?;
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(own));
+            // A session that another target resumed would have this identity.
+            config.resumption = Resumption::disabled();
+        }
+        Ok(config)
+    }
+}
+
+fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
+    match read {
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+        Ok(count) if count as u64 > bytes_max => {
+            Err(format!("{} has more than {bytes_max} bytes", path.display()))
+        }
+        Ok(_) if bytes.trim_ascii().is_empty() => Err(format!("{} is empty", path.display())),
+        Ok(_) => Ok(bytes),
+    }
+}
+
+fn header(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = line.split_at(line.iter().position(|&byte| byte == b':')?);
+    Some((HeaderName::from_bytes(name.trim_ascii()).ok()?, sensitive(value[1..].trim_ascii())?))
+}
+
+/// A value that is neither printed nor compressed with others.
+fn sensitive(bytes: &[u8]) -> Option<HeaderValue> {
+    let mut value = HeaderValue::from_bytes(bytes).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+/// The text of an outcome without the values of these headers.
+fn redacted(text: &str, secrets: &HeaderMap) -> String {
+    if secrets.is_empty() {
+        return text.to_owned();
+    }
+    if let Some(denial) = DENIALS.iter().find(|denial| text.starts_with(**denial)) {
+        return format!("{denial}: the runner's credentials were not accepted");
+    }
+    let kept = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+    let mut is_secret = vec![false; text.len()];
+    for secret in secrets.values().map(HeaderValue::as_bytes) {
+        let secret = secret.strip_prefix(b"Bearer ").unwrap_or(secret);
+        let size = secret.len().clamp(1, FRAGMENT_BYTES);
+        let fragments = std::collections::BTreeSet::from_iter(secret.windows(size));
+        for (at, window) in text.as_bytes().windows(size).take(kept.len()).enumerate() {
+            if fragments.contains(window) {
+                is_secret[at..at + size].fill(true);
+            }
+        }
+    }
+    let mut clean = String::new();
+    for (at, letter) in kept.char_indices() {
+        if !is_secret[at] {
+            clean.push(letter);
+        } else if !clean.ends_with("***") {
+            clean.push_str("***");
+        }
+    }
+    clean
+}
+
+/// A participant in the network, with connections that no other allowed URL uses.
+pub(crate) struct Authenticated(Arc<Connections>);
+
+struct Connections {
+    scheme: Scheme,
+    credentials: Credentials,
+    usual_tls: Option<Arc<ClientConfig>>,
+    /// The connections, and the files' contents with which they are made.
+    current: Mutex<Option<(Pem, Remote)>>,
+}
+
+impl Authenticated {
+    /// Fails if the files cannot be used now.
+    pub(crate) fn new(
+        scheme: Scheme,
+        credentials: Credentials,
+        usual_tls: Option<Arc<ClientConfig>>,
+    ) -> Result<Self, String> {
+        if !scheme.has_tls() && (credentials.ca.is_some() || credentials.certificate.is_some()) {
+            return Err("a CA or a certificate needs https or grpcs".to_owned());
+        }
+        let connections = Connections { scheme, credentials, usual_tls, current: Mutex::default() };
+        connections.load()?;
+        Ok(Self(Arc::new(connections)))
+    }
+
+    async fn exchange(&self, request: Request) -> Result<Outcome, String> {
+        let (remote, headers) = if self.0.credentials == Credentials::default() {
+            self.0.load()?
+        } else {
+            let connections = Arc::clone(&self.0);
+            let loaded = tokio::task::spawn_blocking(move || connections.load()).await;
+            loaded.map_err(|error| error.to_string())??
+        };
+        Ok(match remote.exchange(request, headers.clone()).await {
+            Ok(Outcome::Succeeded) => Outcome::Succeeded,
+            Ok(Outcome::Refused(why)) => Outcome::Refused(redacted(&why, &headers)),
+            Ok(Outcome::Unknown(why)) | Err(why) => Outcome::Unknown(redacted(&why, &headers)),
+        })
+    }
+}
+
+impl Participant for Authenticated {
+    fn call(&self, request: Request) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move { self.exchange(request).await.unwrap_or_else(Outcome::Unknown) })
+    }
+}
+
+impl Connections {
+    /// Reads the files. If those for TLS have changed, later calls get new connections.
+    fn load(&self) -> Result<(Remote, HeaderMap), String> {
+        let (headers, pem) = (self.credentials.read_headers()?, self.credentials.read_pem()?);
+        let mut current = self.current.lock().expect("no thread panics with it");
+        if let Some((_, remote)) = current.as_ref().filter(|(used, _)| *used == pem) {
+            return Ok((remote.clone(), headers));
+        }
+        let tls = self.scheme.has_tls().then(|| self.credentials.tls(&pem, self.usual_tls.as_deref()));
+        let remote = Remote::new(self.scheme, tls.transpose()?.as_ref());
+        *current = Some((pem, remote.clone()));
+        Ok((remote, headers))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_removed_from_a_response_also_in_parts() {
+        let lines = ["Authorization: Bearer s3cr3t-abc/defghijk", "X-Pin: 4711"];
+        let secrets = HeaderMap::from_iter(lines.map(|line| header(line.as_bytes()).unwrap()));
+        for (text, clean) in [
+            ("HTTP 409: sold out", "HTTP 409: sold out"),
+            ("HTTP 500: é Bearer s3cr3t-abc/defghijk, 4711", "HTTP 500: é Bearer ***, ***"),
+            (r"HTTP 500: s3cr3t-abc\/defghi...", r"HTTP 500: ***\***..."),
+            ("HTTP 401: czNjcjN0", "HTTP 401: the runner's credentials were not accepted"),
+        ] {
+            assert_eq!(redacted(text, &secrets), clean);
+        }
+    }
+}
