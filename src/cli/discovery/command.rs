@@ -8,7 +8,7 @@ use crate::cli::{
     discovery::{
         bootstrap::{BootstrapArgs, bootstrap},
         describe::{DescribeArgs, describe},
-        instance::{DeregisterArgs, ReportArgs, StateArgs, deregister, report, set_state},
+        instance::{DeregisterArgs, ForgetArgs, ReportArgs, StateArgs, deregister, forget, report, set_state},
         read::{ListArgs, ResolveArgs, WatchArgs, list, resolve, watch},
         register::{RegisterArgs, register},
         values::State,
@@ -26,6 +26,9 @@ pub enum ServiceCommand {
     /// Remove an instance
     #[command(after_help = "Example:\n  quorate service deregister web web-1")]
     Deregister(DeregisterArgs),
+    /// End the problem of a service that has lost its last instance and is no longer needed
+    #[command(after_help = "Example:\n  quorate service forget web")]
+    Forget(ForgetArgs),
     /// Stop sending new calls to an instance and let it finish the current ones
     #[command(after_help = "Example:\n  quorate service drain web web-1")]
     Drain(StateArgs),
@@ -74,6 +77,7 @@ impl ServiceCommand {
                 return register(context, args).await.map_err(|error| error.exiting_with(code));
             }
             Self::Deregister(args) => deregister(context, args).await?,
+            Self::Forget(args) => forget(context, args).await?,
             Self::Drain(args) => set_state(context, args, State::Draining).await?,
             Self::Maintenance(args) => set_state(context, args, State::Maintenance).await?,
             Self::Report(args) => report(context, args).await?,

@@ -63,6 +63,22 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
     })
 }
 
+/// Flags of `service forget`.
+#[derive(Debug, Args)]
+pub struct ForgetArgs {
+    /// The service's name
+    name: String,
+}
+
+pub(super) async fn forget(context: &Context, ForgetArgs { name }: ForgetArgs) -> Result<(), Error> {
+    let request =
+        DeregisterRequest { service: name.clone(), forget_service: true, ..Default::default() };
+    let answer = context.client.discovery().deregister(request).await?;
+    context.show.answer(&answer, |_| {
+        format!("{} is not recorded as lost; any instances stay", printable(&name)).into()
+    })
+}
+
 pub(super) async fn set_state(
     context: &Context,
     args: StateArgs,

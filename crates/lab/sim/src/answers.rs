@@ -114,7 +114,7 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
             service,
             instance_id: instance,
             request_id,
-            registration_id: 0,
+            ..DeregisterRequest::default()
         }),
         Call::Append { stream, data, expected_version, once } => {
             let second = second_event(&data).filter(|_| once.is_some());

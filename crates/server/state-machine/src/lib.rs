@@ -63,7 +63,9 @@ pub use cluster::epochs::Epochs;
 pub use cluster::roster::Roster;
 pub use config::documents::check_document_name;
 pub use core::rows::pending::overlap;
-pub use discovery::{check_registration, decode_instance, validate_resolve};
+pub use discovery::{
+    OutageCause, ServiceOutage, check_registration, decode_instance, validate_resolve,
+};
 pub use election::{check_election, leader_of};
 pub use event::cursor::Selection;
 pub use event::filter::{check_filters, selects};
@@ -73,7 +75,7 @@ pub use event::stream::{StreamBounds, check_start, check_stream};
 pub use event::{
     APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX, needs_record_limits,
 };
-pub use group::{Availability, SearchCursor};
+pub use group::{Availability, GroupBacklog, OldestEvent, SearchCursor};
 pub use kafka::{GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, TopicInfo};
 pub use kv::deletions::limit_deletion;
 pub use kv::large::Scans;
@@ -89,7 +91,7 @@ pub use machine::restore::restore;
 pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};
 pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
-pub use shard::{ShardCounts, shard_event, shard_rows};
+pub use shard::{ShardCounts, ShardTrouble, shard_event, shard_rows};
 pub use snapshot::census::Census;
 pub use snapshot::delta::{
     ChunkIter, Chunks, Delta, DeltaStep, DeltaWriter, ReceivedRows, is_delta, summarize,

@@ -75,6 +75,8 @@ timer_kinds! {
     KafkaProducers = 32, "kafka-producers";
     /// The age of an empty group of Kafka's clients; the key is its name.
     KafkaGroup = 33, "kafka-group";
+    /// The end of the record of a service that has lost its last instance; the key is its name.
+    LostService = 60, "lost-service";
     /// A purge that a namespace had to wait for; the key is its number.
     Purge = 50, "purge";
     /// A namespace has the bytes that a paused query waits for; the key is the namespace.

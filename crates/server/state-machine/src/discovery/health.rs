@@ -7,10 +7,10 @@ use crate::{
     },
     discovery::{
         instances::{
-            NAME_BYTES_MAX, check_health, check_state, find, load, remove, stored_health,
+            NAME_BYTES_MAX, check_health, check_state, find, load, remove, row_key, stored_health,
             stored_state, update,
         },
-        maintenance,
+        lost, maintenance,
     },
 };
 use quorate_proto::{
@@ -190,6 +190,7 @@ impl Command for ReportProbe {
         } else if instance.removal_time.is_some_and(|at| LogTime::from_timestamp(at) <= buffer.now)
         {
             remove(buffer, &instance)?;
+            lost::record_loss(buffer, &row_key(&instance.service, &instance.instance_id), true)?;
         }
         done(Done {})
     }

@@ -26,6 +26,7 @@ use crate::{
         rows::{keyspace, write_buffer},
     },
     discovery::{
+        lost,
         maintenance::{self, CHOSEN_ID_PREFIX},
         probe,
     },
@@ -194,6 +195,7 @@ impl Command for RegisterRequest {
         // it.
         let value = instance.encode_to_vec().into();
         let revision = buffer.write_row(Keyspace::Instances, &key, value, session)?;
+        lost::forget_loss(buffer, self.service.as_bytes())?;
         let session_before = SessionId::new(before.map_or(0, |row| row.session_id));
         if session_before != session {
             close_own_session(buffer, session_before)?;
@@ -328,7 +330,7 @@ pub(super) fn remove(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Resul
     close_own_session(buffer, SessionId::new(instance.session_id))
 }
 
-/// Removes an instance.
+/// Removes an instance, or the record that a service has lost its last one.
 impl Command for DeregisterRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -352,13 +354,23 @@ impl Command for DeregisterRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
-        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)
+        if !self.forget_service {
+            return check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX);
+        }
+        if !self.instance_id.is_empty() || self.registration_id != 0 {
+            return Err(invalid("`forget_service` takes no `instance_id` and no `registration_id`"));
+        }
+        Ok(())
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let (service, id) = (&self.service, &self.instance_id);
-        let instance = find(buffer, service, id, self.registration_id)?;
-        remove(buffer, &instance)?;
+        if self.forget_service {
+            lost::forget_loss(buffer, service.as_bytes())?;
+        } else {
+            let instance = find(buffer, service, id, self.registration_id)?;
+            remove(buffer, &instance)?;
+        }
         done(DeregisterResponse { revision: buffer.head.revision.value() })
     }
 }

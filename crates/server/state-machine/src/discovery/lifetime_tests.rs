@@ -1,9 +1,9 @@
 //! What outlasts an instance and what ends it: an operator's maintenance, and staying critical.
 
-use super::maintenance::IDS_MAX;
-use crate::testing::Harness;
+use super::{lost::KEPT_FOR, maintenance::IDS_MAX};
+use crate::{Table, testing::Harness};
 use quorate_proto::{
-    command::v1::{Reason, ReportProbe, command::Op, outcome::Result as Answer},
+    command::v1::{AdvanceTime, ExpireSessions, ExpiredSession, RaiseStateFormat, Reason, ReportProbe, command::Op, outcome::Result as Answer},
     discovery::v1::{
         DeregisterRequest, Health, Instance,
         InstanceState::{self, Draining, Maintenance, Serving},
@@ -156,4 +156,51 @@ fn an_instance_is_removed_only_after_it_was_critical_and_in_service_for_its_whol
         let bad = RegisterRequest { deregister_critical_after: seconds(limit), ..request.clone() };
         assert!(h.refused(Op::Register(bad)).message.starts_with("`deregister_critical_after`"));
     }
+}
+
+impl Harness {
+    /// The command with which the leader expires a session.
+    pub(crate) fn expiry(&self, session_id: u64) -> Op {
+        let all = self.view().sessions().unwrap();
+        let epoch = all.iter().find(|info| info.session.value() == session_id).unwrap().epoch;
+        let sessions = vec![ExpiredSession { session_id, epoch }];
+        Op::ExpireSessions(ExpireSessions { term: self.term, sessions })
+    }
+}
+
+#[test]
+fn a_service_is_lost_from_the_expiry_of_its_last_instance_until_it_returns_or_is_forgotten() {
+    let mut h = Harness::new();
+    let lose = |h: &mut Harness, id| {
+        let ttl = Some(prost_types::Duration { seconds: 60, nanos: 0 });
+        let session = register(h, RegisterRequest { ttl, ..web(id) }).session_id;
+        h.apply(h.expiry(session));
+        h.view().lost_services(b"", 9).unwrap().0.len()
+    };
+    assert_eq!(lose(&mut h, "one"), 0, "level 1 records nothing");
+    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+    let empty = h.state();
+    let ends: [fn(&mut Harness); 3] = [
+        |h| {
+            register(h, web("two"));
+            deregister(h, "two");
+        },
+        |h| {
+            let (service, forget_service) = ("web".into(), true);
+            let request = DeregisterRequest { service, forget_service, ..Default::default() };
+            h.apply(Op::Deregister(request));
+        },
+        |h| {
+            h.now_ms += KEPT_FOR.as_secs() * 1_000;
+            h.apply(Op::AdvanceTime(AdvanceTime {}));
+        },
+    ];
+    for end in ends {
+        assert_eq!(lose(&mut h, "one"), 1);
+        end(&mut h);
+        let is_history = |key: &[u8]| key[0] == Table::Change as u8;
+        assert!(h.state().keys().all(|key| is_history(key) || empty.contains_key(key)));
+    }
+    register(&mut h, web("two"));
+    assert_eq!(lose(&mut h, "one"), 0, "another instance is left");
 }

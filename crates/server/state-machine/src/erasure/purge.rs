@@ -145,6 +145,31 @@ impl View {
         Ok(Erasures::load(self.reader().as_ref())?.running.len() as u64)
     }
 
+    /// The erasures that are not done, each with the id and the namespace of its user.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn unfinished_erasures(&self) -> Result<Vec<(Erasure, u64, String)>, Error> {
+        let (reader, mut found) = (self.reader().as_ref(), Vec::new());
+        for id in Erasures::load(reader)?.running {
+            if let Some(row) = write_buffer::load::<ErasureRow>(reader, &ErasureRow::key(id))? {
+                found.push((self.erasure(id)?, row.user, row.namespace));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Whether any member has purged its files for an erasure.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn is_partly_purged(&self, id: u64) -> Result<bool, StoreError> {
+        let reader = self.reader().as_ref();
+        let row = write_buffer::load::<ErasureRow>(reader, &ErasureRow::key(id))?;
+        let newest = Erasures::load(reader)?.reports.into_values().max().unwrap_or_default();
+        Ok(row.is_some_and(|row| (1..=newest).contains(&row.purge)))
+    }
+
     /// An erasure. A restricted [viewer](View::for_viewer) finds only those that it has started.
     ///
     /// # Errors

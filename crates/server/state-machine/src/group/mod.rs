@@ -21,6 +21,7 @@ mod removed;
 mod rows;
 mod settings;
 mod settle;
+mod waiting;
 
 pub(crate) use backlog::{continue_counting, count};
 pub(crate) use deliver::on_timer;
@@ -31,6 +32,7 @@ pub(crate) use recount::recount;
 pub(crate) use removed::{AffectedGroups, forget_removals, record_removal};
 pub(crate) use rows::settings;
 pub(crate) use settings::{group_names, is_behind, sweep};
+pub use waiting::{GroupBacklog, OldestEvent};
 
 #[cfg(test)]
 mod tests;

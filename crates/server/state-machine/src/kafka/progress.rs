@@ -13,6 +13,8 @@ use crate::{
         rows::page::{page_size, page_start},
         text,
     },
+    event::span::spans,
+    group::OldestEvent,
     kafka::{
         groups::{GroupRow, group_not_found},
         offsets,
@@ -21,7 +23,7 @@ use crate::{
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
-    event::v1::{ListTopicsRequest, ListTopicsResponse, TopicSummary},
+    event::v1::{ListTopicsRequest, ListTopicsResponse, PartitionSummary, TopicSummary},
     group::v1::{
         DescribeKafkaRequest, DescribeKafkaResponse, KafkaGroup, KafkaMember, KafkaPartition,
         ListKafkaRequest, ListKafkaResponse,
@@ -38,6 +40,9 @@ const PARTITIONS_SHOWN: usize = 10_000;
 const TOPICS_NAMED: usize = 10;
 /// So many bytes of a row count like a partition.
 const BYTES_PER_PARTITION: usize = 256;
+
+/// Groups with their oldest waiting records, and the name at which the next page starts.
+type Backlogs = (Vec<(KafkaGroup, OldestEvent)>, Option<Vec<u8>>);
 
 /// For each topic and partition, the committed offset and the index of its member.
 type Partitions = BTreeMap<(String, u32), (Option<i64>, Option<u32>)>;
@@ -63,11 +68,23 @@ impl View {
             let (key, value) = row?;
             work += value.len() / BYTES_PER_PARTITION;
             last = text(&key[1..])?;
-            let all = Vec::from_iter(streams_of(&decode::<Topic>(value)?));
+            let topic = decode::<Topic>(value)?;
+            let all = Vec::from_iter(streams_of(&topic));
             work += all.len();
-            let mut bytes = None;
-            for stream in all.iter().filter(|stream| self.may_read_stream(stream)) {
-                *bytes.get_or_insert(0) += load_stream(reader, stream)?.bytes();
+            let (mut bytes, mut partitions) = (None, Vec::new());
+            for (partition, (stream, &base)) in (0..).zip(all.iter().zip(&topic.bases)) {
+                if !self.may_read_stream(stream) {
+                    continue;
+                }
+                let row = load_stream(reader, stream)?;
+                *bytes.get_or_insert(0) += row.bytes();
+                partitions.extend(request.with_partitions.then(|| PartitionSummary {
+                    partition,
+                    start_offset: row.trimmed.saturating_sub(base),
+                    end_offset: row.version.saturating_sub(base),
+                    base_version: base.saturating_add(1),
+                    bytes: row.bytes(),
+                }));
             }
             response.topics.extend(bytes.map(|bytes| TopicSummary {
                 name: last.clone(),
@@ -75,6 +92,7 @@ impl View {
                 first_stream: all.first().cloned().unwrap_or_default(),
                 last_stream: all.last().cloned().unwrap_or_default(),
                 bytes,
+                partitions,
             }));
         }
         Ok(response)
@@ -123,6 +141,38 @@ impl View {
         };
         let members = group.members.into_iter().map(member).collect();
         Ok(DescribeKafkaResponse { group: Some(summary), members, partitions })
+    }
+
+    /// Those of at most `count_max` groups from a name on that have records after a committed offset.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn kafka_backlogs(&self, from: &[u8], count_max: usize) -> Result<Backlogs, Error> {
+        let (reader, all) = (self.reader().as_ref(), group_key("").prefix());
+        let (mut found, mut work) = (Vec::new(), 0);
+        for (count, row) in reader.scan(&group_key("").raw(from), all.end.as_deref()).enumerate() {
+            let (key, value) = row?;
+            if count == count_max || work >= 4 * count_max {
+                return Ok((found, Some(key[1..].to_vec())));
+            }
+            work += value.len() / BYTES_PER_PARTITION;
+            let (group, partitions) =
+                self.progress(&decode::<GroupRow>(value)?.group, &mut work)?;
+            let mut oldest = None;
+            for lagging in partitions.iter().filter(|partition| partition.lag > 0) {
+                let partition = self.partition(&lagging.topic, lagging.partition)?;
+                let version = partition.base + partition.end - lagging.lag + 1;
+                let stream = load_stream(reader, &partition.stream)?;
+                let span = spans(reader, &stream, version).next().transpose()?;
+                let next = span.map(|span| (span.position_of(version), span.time()));
+                oldest = oldest.into_iter().chain(next).min();
+            }
+            if let Some((mark, time)) = oldest {
+                let time = Some(time.before(self.head()?.time_offset));
+                found.push((group, OldestEvent { mark, time }));
+            }
+        }
+        Ok((found, None))
     }
 
     /// The summary of a group, and its partitions. Adds those that it has examined to `work`.

@@ -438,6 +438,7 @@ fn deregister(handle: Handle) -> Op {
         instance_id,
         request_id,
         registration_id,
+        forget_service: false,
     })
 }
 

@@ -9,7 +9,7 @@ use crate::{
         End, Table, WriteBuffer,
         rows::write_buffer::{Observer, RemovalObserver},
     },
-    erasure, group, lock, shard, sql,
+    discovery, erasure, group, lock, shard, sql,
 };
 use quorate_store::StoreError;
 use quorate_types::{Position, SessionId};
@@ -44,6 +44,10 @@ impl Observer for Areas {
         why: End,
     ) -> Result<(), StoreError> {
         lock::release_ended(buffer, row, why)
+    }
+
+    fn instance_expired(&self, buffer: &mut WriteBuffer<'_>, row: &[u8]) -> Result<(), StoreError> {
+        discovery::record_loss(buffer, row, false)
     }
 
     fn grant_ended(&self, buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<(), StoreError> {

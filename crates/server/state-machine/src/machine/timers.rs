@@ -8,7 +8,7 @@ use crate::{
         tenant::history,
         timers::WORK_INTERVAL,
     },
-    erasure,
+    discovery, erasure,
     event::{compact, prefixes, retention},
     group, kafka,
     kv::{self, compaction},
@@ -66,6 +66,10 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             TimerKind::KafkaProducers => kafka::expire_producers(buffer, &name()?, deadline)?,
             TimerKind::KafkaGroup => {
                 kafka::expire_group(buffer, &name()?, deadline)?;
+            }
+            TimerKind::LostService => {
+                buffer.clear_timer(deadline, TimerKind::LostService, &key);
+                discovery::forget_loss(buffer, &key)?;
             }
             TimerKind::LeftoverWork => {
                 buffer.clear_timer(deadline, TimerKind::LeftoverWork, &[]);

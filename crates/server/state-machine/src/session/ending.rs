@@ -312,6 +312,9 @@ fn release_rows(
         } else {
             buffer.delete_row(keyspace, key)?;
         }
+        if (keyspace, why) == (Keyspace::Instances, End::Expired) {
+            buffer.observer.instance_expired(buffer, key)?;
+        }
     }
     if all {
         after.clear();

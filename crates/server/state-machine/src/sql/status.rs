@@ -217,6 +217,18 @@ impl Command for ResumeQuery {
 }
 
 impl View {
+    /// The paused queries with their reasons, whatever the viewer may read.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn paused_queries(&self) -> Result<Vec<(Assignment, String)>, StoreError> {
+        let reader = self.reader().as_ref();
+        let paused = Roster::load(reader)?.queries.into_iter().filter(|query| query.is_stopped());
+        paused
+            .map(|query| QueryRow::load(reader, query.id).map(|row| (query, row.reason)))
+            .collect()
+    }
+
     /// `sql.v1.SqlService/ListQueries`.
     ///
     /// # Errors

@@ -39,6 +39,7 @@ impl View {
         kafka::recount(&recount)?;
         kafka::recount_offsets(&recount)?;
         lock::recount(&recount)?;
+        crate::discovery::recount(&recount)?;
         transaction::recount(&recount)?;
         crate::erasure::recount(&recount)?;
         overhead::compare_sizes(&recount)?;

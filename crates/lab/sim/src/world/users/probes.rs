@@ -40,9 +40,13 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
     // The registration that this node knows may be replaced before the command arrives.
     let registration_id = if health == 1 { 0 } else { seen.registration_id() };
     match (rng.below(12), seen.revision_to_probe()) {
-        (0, _) => {
-            Op::Deregister(DeregisterRequest { service, instance_id, request_id, registration_id })
-        }
+        (0, _) => Op::Deregister(DeregisterRequest {
+            service,
+            instance_id,
+            request_id,
+            registration_id,
+            forget_service: false,
+        }),
         (1 | 2, _) => {
             let state = 1 + rng.below(3) as i32;
             Op::SetInstanceState(SetInstanceStateRequest {

@@ -52,6 +52,7 @@ pub(super) const FEATURES: &[(&str, Step, Step)] = &[
     ("sequences", Shop::leave_outcomes, Shop::close),
     ("documents", Shop::publish, Shop::delete_document),
     ("instances", Shop::register, Shop::deregister),
+    ("lost", Shop::lose_services, Shop::forget_services),
     ("users", Shop::create_user_and_role, Shop::delete_user_and_role),
     ("checkpoints", Shop::stage_checkpoint, Shop::drop_query),
     ("resources", Shop::report, Shop::delete_resource),
@@ -325,6 +326,26 @@ impl Shop {
     fn deregister(&mut self, name: &str) {
         self.set_state(name, discovery::InstanceState::Serving);
         self.close(name);
+    }
+
+    fn lose_services(&mut self, name: &str) {
+        for service in [name.to_owned(), format!("{name}+")] {
+            let (instance_id, address) = ("i".repeat(256), "10.0.0.1:80".into());
+            let ttl = Some(prost_types::Duration { seconds: 60, nanos: 0 });
+            let request = with!(discovery::RegisterRequest { service, instance_id, address, ttl });
+            if let Some(Answer::Register(registered)) = self.run(Op::Register(request)) {
+                self.as_node(self.h.expiry(registered.session_id));
+            }
+        }
+    }
+
+    fn forget_services(&mut self, name: &str) {
+        for service in [name.to_owned(), format!("{name}+")] {
+            let request = with!(discovery::DeregisterRequest { service, forget_service: true });
+            if self.h.view().has_level(2).unwrap() {
+                self.free(Op::Deregister(request));
+            }
+        }
     }
 
     fn create_user_and_role(&mut self, name: &str) {

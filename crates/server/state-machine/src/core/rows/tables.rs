@@ -221,6 +221,8 @@ declare! {
     HoldSession = 0x37: Session, With(Table::Lock), Free, Released, [];
     /// `service, 0, instance id` -> an operator's maintenance (`discovery/maintenance.rs`).
     Maintenance = 0x3a: Raw(Service), Bytes(Size::Value), Free, Kept, [];
+    /// `service` -> how it has lost its last instance (`discovery/lost.rs`).
+    LostService = 0x3b: Raw(Service), Overhead(Size::Rows(2)), Free, Released, [];
     /// `last position` -> a block of events (`core/rows/block.rs`). Of `$audit`, each namespace has a
     /// share (`core/tenant/audit.rs`).
     Event = EVENT_TABLE: Event, With(Table::Stream), Both("record"), Kept, [RetentionAtRestore];

@@ -535,8 +535,7 @@ pub(crate) trait Observer: Sync {
         value: Option<&[u8]>,
     ) -> Result<(), StoreError>;
 
-    /// A session that may wait for locks has ended. Returns whether all its waits have ended too;
-    /// otherwise a later entry reports it again.
+    /// A session that may wait for locks has ended. It is reported again until this returns true.
     fn waiter_ended(
         &self,
         buffer: &mut WriteBuffer<'_>,
@@ -551,6 +550,9 @@ pub(crate) trait Observer: Sync {
         row: &[u8],
         why: End,
     ) -> Result<(), StoreError>;
+
+    /// The instance in this row was deleted because its session has expired.
+    fn instance_expired(&self, buffer: &mut WriteBuffer<'_>, row: &[u8]) -> Result<(), StoreError>;
 
     /// A grant of this lock has ended, and no waiter has taken its place.
     fn grant_ended(&self, buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<(), StoreError>;
