@@ -14,8 +14,10 @@ use crate::cli::{
 };
 use quorate_client::Reason;
 use quorate_proto::shard::v1::{
-    DefineRequest, DeleteRequest, DescribeRequest, DescribeResponse, ListRequest, PinRequest,
-    Shard, ShardEvent, ShardSet, WatchResponse, shard::State, shard_event::Change,
+    DefineRequest, DeleteRequest, DescribeRequest, DescribeResponse, ListRequest, ListResponse,
+    LoadFailure, Member, PinRequest, SetStatus, Shard, ShardEvent, ShardSet, WatchResponse, member,
+    shard::{Load, State},
+    shard_event::Change,
 };
 use quorate_shard::{lock_name, shard_of};
 use quorate_types::Duration;
@@ -28,7 +30,7 @@ pub enum ShardsCommand {
         after_help = "Examples:\n  quorate shards define carts --service cart --count 256\n  quorate shards define carts --restart-grace 1m"
     )]
     Define(Box<DefineArgs>),
-    /// List the sets with their settings
+    /// List the sets with their settings, and what they lack
     #[command(after_help = "Example:\n  quorate shards list")]
     List {
         #[command(flatten)]
@@ -37,7 +39,7 @@ pub enum ShardsCommand {
         #[arg(long)]
         stale: bool,
     },
-    /// Show the members of a set, and the shards that move, wait for a member or are pinned
+    /// Show the members of a set, and the shards that move, load, fail, wait for a member or are pinned
     #[command(
         after_help = "Examples:\n  quorate shards describe carts\n  quorate shards describe carts --all -o csv"
     )]
@@ -118,6 +120,12 @@ pub struct DefineArgs {
     /// How long a shard has no owner after its lock expired or was broken; 0s to 60s [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     lock_delay: Option<Duration>,
+    /// A load fails if its member completes none for this long; 1s to 24h [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    load_timeout: Option<Duration>,
+    /// How long a member that cannot load shards gets none, at first; 1s to 1h [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    load_backoff: Option<Duration>,
     /// Prefer the members in this zone; can be repeated, and "" prefers none
     #[arg(long = "zone", value_name = "ZONE")]
     zones: Vec<String>,
@@ -131,7 +139,7 @@ impl ShardsCommand {
             Self::List { prefix, stale } => {
                 let request = ListRequest { prefix: prefix.text(), stale, ..Default::default() };
                 let all = context.client.all_pages(request).await?;
-                show.answer(&all, |all| sets_table(&all.sets).into())
+                show.answer(&all, |all| list_table(all).into())
             }
             Self::Describe { set, all, stale } => {
                 describe(context, &read(context, set, stale).await?, all)
@@ -170,6 +178,8 @@ async fn define(context: &Context, args: DefineArgs) -> Result<(), Error> {
         (&mut set.restart_grace, args.restart_grace, "--restart-grace"),
         (&mut set.critical_grace, args.critical_grace, "--critical-grace"),
         (&mut set.lock_delay, args.lock_delay, "--lock-delay"),
+        (&mut set.load_timeout, args.load_timeout, "--load-timeout"),
+        (&mut set.load_backoff, args.load_backoff, "--load-backoff"),
     ] {
         if let Some(value) = value {
             *setting = Some(to_proto(value, flag)?);
@@ -179,7 +189,7 @@ async fn define(context: &Context, args: DefineArgs) -> Result<(), Error> {
         set.zones = args.zones.into_iter().filter(|zone| !zone.is_empty()).collect();
     }
     let defined = shards.define(DefineRequest { set: Some(set), ..Default::default() }).await?;
-    context.show.answer(&defined, |defined| sets_table(defined.set.as_slice()).into())
+    context.show.answer(&defined, |defined| sets_table(defined.set.as_slice(), None).into())
 }
 
 async fn pin(
@@ -213,8 +223,38 @@ async fn read(context: &Context, name: String, stale: bool) -> Result<DescribeRe
     Ok(all)
 }
 
-fn sets_table(sets: &[ShardSet]) -> Table {
-    Table::of(sets)
+fn list_table(all: &ListResponse) -> Table {
+    // A page from a node of release 0.1 has no statuses.
+    let known = all.sets.iter().filter(|_| all.statuses.len() == all.sets.len());
+    let statuses: BTreeMap<_, _> = known.map(|set| &set.name).zip(&all.statuses).collect();
+    let status =
+        |set: &ShardSet| statuses.get(&set.name).map_or("-".to_owned(), |found| lacks(found));
+    sets_table(&all.sets, Some(&status))
+}
+
+/// What a set lacks, with one of its errors.
+fn lacks(status: &SetStatus) -> String {
+    let counts = [
+        (status.unowned_count, "without an owner"),
+        (status.loading_count, "loading"),
+        (status.failed_count, "failed"),
+        (status.failing_member_count, "of the members failing"),
+    ];
+    let parts = counts.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<_> = parts.map(|(count, what)| format!("{count} {what}")).collect();
+    match &status.failure {
+        _ if parts.is_empty() => "ok".to_owned(),
+        Some(failure) => format!("{}; {}", parts.join(", "), explain(failure)),
+        None => parts.join(", "),
+    }
+}
+
+fn explain(LoadFailure { shard, instance_id, error, .. }: &LoadFailure) -> String {
+    printable(&format!("{instance_id} could not load shard {shard}: {error}"))
+}
+
+fn sets_table(sets: &[ShardSet], status: Option<&dyn Fn(&ShardSet) -> String>) -> Table {
+    let table = Table::of(sets)
         .column("SET", |set| printable(&set.name))
         .column("SERVICE", |set| printable(&set.service))
         .column("SHARDS", |set| set.shard_count)
@@ -223,8 +263,11 @@ fn sets_table(sets: &[ShardSet]) -> Table {
         .column("RESTART GRACE", |set| duration(set.restart_grace.as_ref()))
         .column("CRITICAL GRACE", |set| duration(set.critical_grace.as_ref()))
         .column("LOCK DELAY", |set| duration(set.lock_delay.as_ref()))
-        .column("ZONES", |set| optional(&set.zones.join(",")))
-        .into()
+        .column("ZONES", |set| optional(&set.zones.join(",")));
+    match status {
+        Some(status) => table.column("STATUS", status).into(),
+        None => table.into(),
+    }
 }
 
 /// `STATE_OWNED` as `owned`.
@@ -232,9 +275,35 @@ fn word(state: &str) -> String {
     state.trim_start_matches("STATE_").to_lowercase()
 }
 
+/// A shard's state; its load, while the owner does not serve it.
+fn shard_state(shard: &Shard) -> String {
+    match (shard.state(), shard.load()) {
+        (State::Owned, Load::Loading) => "loading".to_owned(),
+        (State::Owned, Load::Failed) => "failed".to_owned(),
+        (state, _) => word(state.as_str_name()),
+    }
+}
+
+/// A member's state; what follows from its failed loads, while it is otherwise healthy.
+fn member_state(member: &Member) -> String {
+    let is_healthy = matches!(member.state(), member::State::Active | member::State::Standby);
+    match (&member.failure, member.excluded_until) {
+        (_, Some(_)) if is_healthy => "excluded".to_owned(),
+        (Some(_), None) if is_healthy => "on trial".to_owned(),
+        _ => word(member.state().as_str_name()),
+    }
+}
+
 fn describe(context: &Context, found: &DescribeResponse, all: bool) -> Result<(), Error> {
     let show = context.show;
-    let is_notable = |shard: &&Shard| all || !shard.next.is_empty() || !shard.pin.is_empty();
+    let is_loading = |shard: &&Shard| shard.load() == Load::Loading && shard.failure.is_none();
+    let is_failed = |shard: &&Shard| shard.failure.is_some();
+    let is_notable = |shard: &&Shard| {
+        all || !shard.next.is_empty()
+            || !shard.pin.is_empty()
+            || is_loading(shard)
+            || is_failed(shard)
+    };
     let notable: Vec<&Shard> = found.shards.iter().filter(is_notable).collect();
     if show.format != OutputFormat::Table {
         let table = || if all { shards_table(&notable) } else { members_table(found) };
@@ -243,12 +312,14 @@ fn describe(context: &Context, found: &DescribeResponse, all: bool) -> Result<()
     let count = |state| found.shards.iter().filter(|shard| shard.state() == state).count();
     let set = found.set.clone().unwrap_or_default();
     show.line(&format!(
-        "{}: {} shards of the service {}; {} moving, {} without an owner\n",
+        "{}: {} shards of the service {}; {} moving, {} without an owner, {} loading, {} failed\n",
         printable(&set.name),
         set.shard_count,
         printable(&set.service),
         count(State::Preparing) + count(State::Releasing),
         count(State::Unowned),
+        found.shards.iter().filter(is_loading).count(),
+        found.shards.iter().filter(is_failed).count(),
     ))?;
     if found.members.is_empty() {
         show.line("no member has joined")?;
@@ -268,22 +339,35 @@ fn members_table(found: &DescribeResponse) -> Table {
         counts.entry(&shard.owner).or_default().0 += 1;
         counts.entry(&shard.next).or_default().1 += 1;
     }
+    let failures = found.shards.iter().filter_map(|shard| shard.failure.as_ref());
+    let failures: BTreeMap<_, _> =
+        failures.map(|failure| (&failure.instance_id, failure)).collect();
     let mut table = Table::new(&[
         "MEMBER", "ADDRESS", "ZONE", "WEIGHT", "STATE", "SHARDS", "SHARE", "INCOMING", "SINCE",
+        "ERROR",
     ]);
     for member in &found.members {
         let (owned, incoming) =
             counts.get(member.instance_id.as_str()).copied().unwrap_or_default();
+        let failure =
+            member.failure.as_ref().or_else(|| failures.get(&member.instance_id).copied());
+        let until =
+            member.excluded_until.map(|until| format!("; next trial at {}", time(Some(&until))));
+        let until = until.unwrap_or_default();
         table.row([
             printable(&member.instance_id).into(),
             printable(&member.address).into(),
             optional(&member.zone).into(),
             member.weight.into(),
-            word(member.state().as_str_name()).into(),
+            member_state(member).into(),
             owned.into(),
             format!("{:.1}%", f64::from(owned) * 100.0 / found.shards.len() as f64).into(),
             incoming.into(),
             time(member.state_time.as_ref()).into(),
+            optional(
+                &failure.map(|failure| format!("{}{until}", explain(failure))).unwrap_or_default(),
+            )
+            .into(),
         ]);
     }
     table
@@ -292,12 +376,13 @@ fn members_table(found: &DescribeResponse) -> Table {
 fn shards_table(shards: &[&Shard]) -> Table {
     Table::of(shards)
         .column("SHARD", |shard| shard.number)
-        .column("STATE", |shard| word(shard.state().as_str_name()))
+        .column("STATE", |shard| shard_state(shard))
         .column("OWNER", |shard| optional(&shard.owner))
         .column("TOKEN", |shard| id(shard.fencing_token))
         .column("NEXT", |shard| optional(&shard.next))
         .column("PIN", |shard| optional(&shard.pin))
         .column("SINCE", |shard| time(shard.state_time.as_ref()))
+        .column("ERROR", |shard| shard.failure.as_ref().map_or("-".to_owned(), explain))
         .into()
 }
 
@@ -314,6 +399,7 @@ fn locate(context: &Context, found: &DescribeResponse, key: &str) -> Result<(), 
         return context.show.json(&json!({
             "shard": number,
             "state": shard.state().as_str_name(),
+            "load": shard.load().as_str_name(),
             "owner": shard.owner,
             "address": address,
             "next": shard.next,
@@ -324,7 +410,7 @@ fn locate(context: &Context, found: &DescribeResponse, key: &str) -> Result<(), 
     context.show.built(|| {
         fields([
             ("shard", number.to_string()),
-            ("state", word(shard.state().as_str_name())),
+            ("state", shard_state(shard)),
             ("owner", shard.owner.clone()),
             ("address", address),
             ("next", shard.next.clone()),
@@ -362,22 +448,22 @@ fn change(event: &ShardEvent) -> Option<String> {
     };
     Some(match event.change.as_ref()? {
         Change::Set(set) => format!("set {}  {} shards", printable(&set.name), set.shard_count),
-        Change::Member(member) => {
-            let state = word(member.state().as_str_name());
-            format!(
-                "member {}  {state}{}",
-                printable(&member.instance_id),
-                part("", &member.address)
-            )
-        }
+        Change::Member(member) => format!(
+            "member {}  {}{}{}",
+            printable(&member.instance_id),
+            member_state(member),
+            part("", &member.address),
+            part("error ", member.failure.as_ref().map_or("", |failure| &failure.error)),
+        ),
         Change::Shard(shard) => format!(
-            "shard {}  {}{}  token {}{}{}",
+            "shard {}  {}{}  token {}{}{}{}",
             shard.number,
-            word(shard.state().as_str_name()),
+            shard_state(shard),
             part("", &shard.owner),
             id(shard.fencing_token),
             part("next ", &shard.next),
             part("pin ", &shard.pin),
+            part("error ", shard.failure.as_ref().map_or("", |failure| &failure.error)),
         ),
         Change::RemovedMember(instance) => format!("member {}  removed", printable(instance)),
         Change::Deleted(_) => "set deleted".to_owned(),

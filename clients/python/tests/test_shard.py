@@ -120,6 +120,23 @@ def test_a_move_waits_for_running_calls_and_for_a_flush_that_succeeds(client: qu
     assert "a discard" not in calls
 
 
+def test_a_member_that_cannot_load_is_excluded_with_its_error_until_it_restarts(client: quorate.Client) -> None:
+    class Broken(quorate.ShardHandler):
+        def acquire(self, grant: ShardGrant) -> None:
+            raise OSError("no\0disk " + "é" * 300)
+
+    shards, working = client.shards, quorate.ShardHandler()
+    shards.define("loads", "loads", 6, load_backoff=3600)
+    with shards.member("loads", "a:1", working, instance_id="a", ttl=60) as a:
+        eventually(lambda: len(a.shards) == 6)
+        with shards.member("loads", "b:1", Broken(), instance_id="b", ttl=60):
+            failure = eventually(lambda: (b := shards.describe("loads").members.get("b")) and b.failure)
+            assert failure.error == "OSError: no disk " + "é" * 119
+            assert {(shard.owner, shard.load) for shard in shards.describe("loads").shards} == {("a", "loaded")}
+        with shards.member("loads", "b:1", working, instance_id="b", ttl=60):
+            assert settle(client, "loads", a=3, b=3).members["b"].failure is None
+
+
 def refuses(member: quorate.Member[quorate.Blocking]) -> bool:
     with contextlib.suppress(quorate.NotOwner), member.enter("k"):
         return False

@@ -337,6 +337,39 @@ impl Handler for Panicking {
 }
 
 #[tokio::test]
+async fn a_member_whose_loads_panic_is_shown_with_its_error_and_its_shard_returns() {
+    let cluster = Cluster::start(1).await;
+    let (client, cli) = (cluster.client(), Cli::at(cluster.endpoint(1)));
+    let load_backoff = Duration::from_secs(3_600).try_into().ok();
+    let set = ShardSet { service: "counter".into(), shard_count: SHARDS, load_backoff, ..Default::default() };
+    let join = async |panics: bool| {
+        let builder = Member::builder(&client, SET, "127.0.0.1:1").define_with(set.clone());
+        let handler = Arc::new(Panicking(AtomicBool::new(panics)));
+        builder.instance_id("b").ttl(LIMIT).join(handler).await.expect("it joins")
+    };
+    let bad = join(true).await;
+    let router = Router::connect(&client, SET).await.unwrap();
+    eventually("the error at the router", async || {
+        let late = add(router.clone(), 0, Duration::from_millis(20)).await.unwrap_err();
+        late.message().ends_with("cannot load it: panicked: planted").then_some(())
+    })
+    .await;
+    let waiting = tokio::spawn(add(router.clone(), 0, LIMIT));
+    let a = Instance::start(&client, "a").await;
+    assert_eq!(waiting.await.unwrap().unwrap(), 1);
+    a.owns(6).await;
+    eventually("the exclusion", async || bad.assignment().member("b")?.excluded_until).await;
+    let described = cli.ok(&["shards", "describe", SET]).await;
+    assert!(described.contains("excluded") && described.contains("planted"), "{described}");
+    let listed = async || cli.ok(&["shards", "list"]).await.contains("planted").then_some(());
+    eventually("the list", listed).await;
+
+    bad.leave().await.expect("it has nothing to flush");
+    let _mended = join(false).await;
+    a.owns(3).await;
+}
+
+#[tokio::test]
 async fn a_member_and_a_router_report_why_they_do_not_work() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

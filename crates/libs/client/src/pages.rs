@@ -15,7 +15,7 @@ pub trait Paged: Unary + Clone {
 
 /// Each line names a request, the items of its response, and the fields in which the last page counts.
 macro_rules! paged {
-    ($($request:ty => $items:ident $(, $latest:ident)*;)*) => {$(
+    ($($request:ty => $items:ident $(+ $beside:ident)? $(, $latest:ident)*;)*) => {$(
         impl Paged for $request {
             fn after(self, page: &Self::Response) -> Option<Self> {
                 let page_token = page.next_page_token.clone();
@@ -24,6 +24,7 @@ macro_rules! paged {
 
             fn append(all: &mut Self::Response, page: Self::Response) {
                 all.$items.extend(page.$items);
+                $(all.$beside.extend(page.$beside);)?
                 all.next_page_token = page.next_page_token;
                 $(all.$latest = page.$latest;)*
             }
@@ -46,7 +47,7 @@ paged! {
     pb::group::v1::ListRequest => groups;
     pb::lock::v1::ListRequest => locks, revision;
     pb::session::v1::ListRequest => sessions, revision;
-    pb::shard::v1::ListRequest => sets;
+    pb::shard::v1::ListRequest => sets + statuses;
     pb::sql::v1::ListDefinitionsRequest => definitions;
     pb::sql::v1::ListQueriesRequest => queries, last_position;
     pb::transaction::v1::ListRequest => branches, read_time;

@@ -68,10 +68,10 @@ impl Shards {
         self.client.call(request).await
     }
 
-    /// Reports steps of moves. Not cancel-safe; repeating it is harmless.
+    /// Reports steps of moves and results of loads. Not cancel-safe; repeating it is harmless.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT for more than 256 steps.
+    /// INVALID_ARGUMENT for more than 256 of them; FAILED_PRECONDITION for results at feature level 1.
     pub async fn report(&self, request: ReportRequest) -> Result<ReportResponse, Error> {
         self.client.call(request).await
     }

@@ -14,7 +14,7 @@ use quorate_balance::{
     Balancer, BalancerBuilder, BoxFuture, Endpoint, HashKey, NotSent, Picked, Resolver, RoundRobin,
 };
 use quorate_client::{Client, ShardUpdate};
-use quorate_proto::shard::v1::{Member, shard_event::Change};
+use quorate_proto::shard::v1::{Member, shard::Load, shard_event::Change};
 use quorate_resilience::{
     backoff,
     layers::{Due, Repeatable, Replay},
@@ -210,6 +210,10 @@ impl Router {
         let (number, set) = (shard.number, &self.set);
         let why = match (assignment.member(&shard.owner), last) {
             (None, _) => "it has no owner".to_owned(),
+            (Some(owner), _) if shard.load() == Load::Failed => {
+                let error = shard.failure.as_ref().map_or("", |failure| &failure.error);
+                format!("its owner {:?} cannot load it: {error}", owner.instance_id)
+            }
             (Some(_), Some(last)) => format!("the last attempt failed: {}", last.message()),
             (Some(owner), None) => {
                 format!("its owner {:?} at {} is not connected", owner.instance_id, owner.address)

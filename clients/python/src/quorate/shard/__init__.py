@@ -3,7 +3,7 @@
 Members and routers behave like those of the Rust crate `quorate-shard`, and can be mixed with them.
 """
 
-from .assignment import Assignment, MemberStatus, Shard, ShardSet, shard_of
+from .assignment import Assignment, LoadFailure, MemberStatus, Shard, ShardSet, shard_of
 from .handler import ShardGrant, ShardHandler
 from .member import Member, ShardGuard
 from .router import Router
@@ -11,6 +11,7 @@ from .service import Shards
 
 __all__ = [
     "Assignment",
+    "LoadFailure",
     "Member",
     "MemberStatus",
     "Router",

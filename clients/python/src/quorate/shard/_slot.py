@@ -13,6 +13,8 @@ Callback = Literal["prepare", "acquire", "release", "discard"]
 
 _PAUSE_FIRST_SECONDS = 0.05
 _PAUSE_MAX_SECONDS = 5.0
+# A failure that the assignment does not show is reported again, because the cluster may have been upgraded.
+_ATTEMPTS_PER_REPORT = 12
 
 
 class Role(NamedTuple):
@@ -25,6 +27,15 @@ class Role(NamedTuple):
 
 
 NONE = Role("none")
+
+
+class LoadResult(NamedTuple):
+    """The result of a load, which differs from what the assignment shows."""
+
+    token: int
+    shown: str
+    # None for a success; otherwise it grows with the attempts.
+    round: int | None
 
 
 def role_in(shard: Shard, instance_id: str, session_id: int) -> Role:
@@ -52,6 +63,9 @@ class Slot:
     # The newest grant that must not be served again, whatever an older snapshot shows.
     ended: int = 0
     failures: int = 0
+    # The load according to the assignment, and the last result that the cluster has answered.
+    shown: str = "unspecified"
+    reported_result: LoadResult | None = None
 
     def assign(self, role: Role) -> None:
         released = Role("release", role.token)
@@ -103,3 +117,16 @@ class Slot:
         if self.role.kind == "prepare":
             return self.has_state and not self.loaded and not is_stopping
         return self.role.kind == "release" and not self.has_state
+
+    def due_result(self, is_stopping: bool) -> LoadResult | None:
+        """The result of its load, if the cluster lacks it. A failure does not give the grant away."""
+        kind, token, _ = self.goal(is_stopping)
+        if kind != "serve" or self.shown == "loaded":
+            return None
+        if self.loaded == token:
+            result = LoadResult(token, self.shown, None)
+        elif self.failures and self.shown != "failed":
+            result = LoadResult(token, self.shown, (self.failures - 1) // _ATTEMPTS_PER_REPORT)
+        else:
+            return None
+        return None if result == self.reported_result else result

@@ -1,6 +1,7 @@
 """Carries out the decisions of a member's slots: callbacks and reports. It runs on the background thread."""
 
 import asyncio
+import contextlib
 import inspect
 import itertools
 from collections.abc import Iterable
@@ -15,6 +16,7 @@ from .handler import ShardGrant, ShardHandler
 # The first member of a set gets all its shards. Loads have their own limit, so that they delay no flush.
 _CALLBACKS_MAX = 64
 _STEPS_MAX = 256
+_ERROR_BYTES_MAX = 256
 _PAUSE_SECONDS = 0.2
 
 
@@ -35,6 +37,7 @@ class Worker:
         self._view = view
         self._handler = handler
         self._reports: set[Slot] = set()
+        self._results: set[Slot] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_cancelled = False
         self._loading = asyncio.Semaphore(_CALLBACKS_MAX)
@@ -59,6 +62,7 @@ class Worker:
             if role != NONE or number in self.slots:
                 slot = self.slots.setdefault(number, Slot(number))
                 slot.assign(role)
+                slot.shown = shards[number].load if is_known else "unspecified"
                 self.advance(slot)
 
     def set_session(self, session_id: int) -> None:
@@ -80,6 +84,8 @@ class Worker:
         """Starts the callback or queues the report that is due."""
         if self._is_cancelled or self._core.runner.is_closed:
             return
+        if slot.due_result(self.is_stopping):
+            self._results.add(slot)
         if not slot.is_running and (callback := slot.due(self.is_stopping)):
             slot.is_running = True
             self.spawn(self._run(slot, callback))
@@ -96,8 +102,11 @@ class Worker:
                     slot.loaded, self.discarded = 0, self.discarded + 1
                 has_succeeded = await self._call(callback, ShardGrant(self._view.name, slot.number, goal.token))
                 slot.completed(callback, goal.token, has_succeeded)
-        if not has_succeeded and slot.due(self.is_stopping) == callback:
-            await self._view.until(lambda: slot.goal(self.is_stopping) != goal, slot.pause())
+        if not has_succeeded and slot.due(self.is_stopping) == callback and slot.goal(self.is_stopping) == goal:
+            pause = slot.pause()
+            self._results.add(slot)
+            self._view.notify()
+            await self._view.until(lambda: slot.goal(self.is_stopping) != goal, pause)
         slot.is_running = False
         self.advance(slot)
         self._view.notify()
@@ -126,23 +135,61 @@ class Worker:
         return True
 
     async def send_reports(self) -> None:
-        """Sends the steps that are due, one report at a time, until the cluster has answered them."""
-        while await self._view.until(lambda: self._reports):
+        """Sends the steps and results that are due, one report at a time, until the cluster has answered them.
+
+        They are sent apart, because a cluster at feature level 1 refuses results.
+        """
+        while await self._view.until(lambda: self._reports or self._results):
             self._reports = {slot for slot in self._reports if slot.has_report(self.is_stopping)}
-            steps = [(slot, slot.role) for slot in itertools.islice(self._reports, _STEPS_MAX)]
-            if not steps:
-                continue
-            request = pb.shard.ReportRequest(name=self._view.name, session_id=self.session_id)
+            await (self._send_steps() if self._reports else self._send_results())
+            if self._is_cancelled or self._core.runner.is_closed:
+                return
+
+    async def _send_steps(self) -> None:
+        steps = [(slot, slot.role) for slot in itertools.islice(self._reports, _STEPS_MAX)]
+        request = pb.shard.ReportRequest(name=self._view.name, session_id=self.session_id)
+        for slot, role in steps:
+            grants = request.ready if role.kind == "prepare" else request.released
+            grants.add(shard=slot.number, fencing_token=role.token)
+        if await self._send(request):
             for slot, role in steps:
-                grants = request.ready if role.kind == "prepare" else request.released
-                grants.add(shard=slot.number, fencing_token=role.token)
-            try:
-                await self._core.call(request, pb.shard.ReportResponse)
-            except Exception as error:
-                if self._is_cancelled or self._core.runner.is_closed:
-                    return
+                slot.reported = role
+
+    async def _send_results(self) -> None:
+        due = [(slot, result) for slot in self._results if (result := slot.due_result(self.is_stopping))]
+        self._results = {slot for slot, _ in due}
+        request = pb.shard.ReportRequest(name=self._view.name, session_id=self.session_id)
+        for slot, result in due[:_STEPS_MAX]:
+            if result.round is None:
+                request.loaded.add(shard=slot.number, fencing_token=result.token)
+            else:
+                error = _excerpt(self.failures.get(slot.number))
+                request.failed.add(shard=slot.number, fencing_token=result.token, error=error)
+        if due and await self._send(request):
+            for slot, result in due[:_STEPS_MAX]:
+                slot.reported_result = result
+
+    async def _send(self, request: pb.shard.ReportRequest) -> bool:
+        """Returns whether the cluster has answered, or is too old for the report."""
+        try:
+            await self._core.call(request, pb.shard.ReportResponse)
+        except Exception as error:
+            if as_error(error).reason == "FEATURE_LEVEL_TOO_LOW":
+                return True
+            if not (self._is_cancelled or self._core.runner.is_closed):
                 log.warning("report of shards failed set=%s error=%s", self._view.name, as_error(error))
                 await asyncio.sleep(_PAUSE_SECONDS)
-            else:
-                for slot, role in steps:
-                    slot.reported = role
+            return False
+        return True
+
+
+def _excerpt(error: Exception | None) -> str:
+    """The start of an exception, as one line."""
+    if error is None:
+        return ""
+    text = type(error).__name__
+    # The application's `__str__` may raise too.
+    with contextlib.suppress(Exception):
+        text = f"{text}: {error}".removesuffix(": ")
+    line = "".join(char if char.isprintable() else " " for char in text[:_ERROR_BYTES_MAX])
+    return line.encode()[:_ERROR_BYTES_MAX].decode(errors="ignore")

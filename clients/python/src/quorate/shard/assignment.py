@@ -29,17 +29,41 @@ class ShardSet:
     critical_grace: float
     lock_delay: float
     zones: tuple[str, ...]
+    load_timeout: float = 60
+    load_backoff: float = 30
 
     @staticmethod
     def _of(message: pb.shard.ShardSet) -> "ShardSet":
         names = ("hand_over_timeout", "restart_grace", "critical_grace", "lock_delay")
         times = {name: seconds(getattr(message, name)) for name in names}
+        times["load_timeout"] = seconds(message.load_timeout) or ShardSet.load_timeout
+        times["load_backoff"] = seconds(message.load_backoff) or ShardSet.load_backoff
         return from_message(ShardSet, message, zones=tuple(message.zones), **times)
 
 
 @dataclass(frozen=True)
+class LoadFailure:
+    """The last of a series of failed loads, as in `pb.shard.LoadFailure`."""
+
+    shard: int
+    instance_id: str
+    error: str
+    count: int
+    first_time: datetime
+
+    @staticmethod
+    def _in(parent: pb.shard.Member | pb.shard.Shard) -> "LoadFailure | None":
+        if not parent.HasField("failure"):
+            return None
+        return from_message(LoadFailure, parent.failure, first_time=parent.failure.first_time.ToDatetime(timezone.utc))
+
+
+@dataclass(frozen=True)
 class MemberStatus:
-    """An instance that has joined a set, as in `pb.shard.Member`. `address` is `host:port`."""
+    """An instance that has joined a set, as in `pb.shard.Member`. `address` is `host:port`.
+
+    It has a `failure` if others can load a shard that it could not, and then gets none before `excluded_until`.
+    """
 
     id: str
     address: str
@@ -47,15 +71,24 @@ class MemberStatus:
     zone: str
     weight: int
     session_id: int
+    failure: LoadFailure | None = None
+    excluded_until: datetime | None = None
 
     @staticmethod
     def _of(member: pb.shard.Member) -> "MemberStatus":
-        return from_message(MemberStatus, member, id=member.instance_id, state=_state(member))
+        until = member.excluded_until.ToDatetime(timezone.utc) if member.HasField("excluded_until") else None
+        failure, state = LoadFailure._in(member), _state(member)
+        return from_message(
+            MemberStatus, member, id=member.instance_id, state=state, failure=failure, excluded_until=until
+        )
 
 
 @dataclass(frozen=True)
 class Shard:
-    """A shard, as in `pb.shard.Shard`. `owner`, `next` and `pin` are ids of members, or empty."""
+    """A shard, as in `pb.shard.Shard`. `owner`, `next` and `pin` are ids of members, or empty.
+
+    `load` is "unspecified" without an owner, or with one that reports nothing.
+    """
 
     number: int
     state: Literal["unowned", "owned", "preparing", "releasing"] = "unowned"
@@ -66,11 +99,15 @@ class Shard:
     next_session_id: int = 0
     pin: str = ""
     state_time: datetime | None = None
+    load: Literal["unspecified", "loading", "loaded", "failed"] = "unspecified"
+    failure: LoadFailure | None = None
 
     @staticmethod
     def _of(shard: pb.shard.Shard) -> "Shard":
         time = shard.state_time.ToDatetime(timezone.utc) if shard.HasField("state_time") else None
-        return from_message(Shard, shard, state=_state(shard), state_time=time)
+        load = pb.shard.Shard.Load.Name(shard.load).removeprefix("LOAD_").lower()
+        failure = LoadFailure._in(shard)
+        return from_message(Shard, shard, state=_state(shard), state_time=time, load=load, failure=failure)
 
 
 def _state(message: pb.shard.Member | pb.shard.Shard) -> Any:

@@ -40,7 +40,9 @@ class ShardHandler:
     def acquire(self, grant: ShardGrant) -> object:
         """Loads a shard, which is served once this returns. At most 64 run at once.
 
-        After an exception it is called again, with pauses of 50 ms to 5 s, while the grant lasts.
+        After an exception it is called again, with pauses of 50 ms to 5 s, while the grant lasts. The cluster moves
+        the shard to another member if this keeps failing, or exceeds the set's `load_timeout`. Each reader of the
+        set sees the first 256 bytes of the exception.
         """
 
     def release(self, grant: ShardGrant) -> object:

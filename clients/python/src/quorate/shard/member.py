@@ -184,9 +184,15 @@ class Member(Scope[F]):
         done = await self._core.call(instance, pb.discovery.RegisterResponse)
         instance.instance_id, instance.registration_id = done.instance_id, done.registration_id
         request = pb.shard.JoinRequest(
-            name=self._view.name, instance_id=instance.instance_id, session_id=instance.session_id
+            name=self._view.name, instance_id=instance.instance_id, session_id=instance.session_id, reports_loads=True
         )
-        await self._core.call(request, pb.shard.JoinResponse)
+        try:
+            await self._core.call(request, pb.shard.JoinResponse)
+        except QuorateError as error:
+            if error.reason != "FEATURE_LEVEL_TOO_LOW":
+                raise
+            request.reports_loads, request.request_id = False, ""
+            await self._core.call(request, pb.shard.JoinResponse)
 
     async def _live(self) -> None:
         worker = self._worker

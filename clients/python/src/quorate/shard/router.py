@@ -173,6 +173,8 @@ class Router(Scope[F]):
             pause = min(2 * pause, _PAUSE_MAX_SECONDS)
         shard, owner = self._locate(key)
         why = (last or f"its owner {owner.id!r} at {owner.address} is not connected") if owner else "it has no owner"
+        if shard.load == "failed" and shard.failure:
+            why = f"its owner {shard.owner!r} cannot load it: {shard.failure.error}"
         name = self._view.name
         raise Unavailable(
             f"shard {shard.number} of {name!r} was not served in time: {why}; see `quorate shards describe {name}`",

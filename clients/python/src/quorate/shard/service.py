@@ -33,6 +33,8 @@ class Shards(Handle[F]):
         critical_grace: Seconds = 30,
         lock_delay: Seconds = 0,
         zones: Sequence[str] = (),
+        load_timeout: Seconds | None = None,
+        load_backoff: Seconds | None = None,
         if_not_exists: bool = False,
     ) -> ShardSet:
         """Creates a set, or replaces all its settings. Raises `ShardSetExists` for another service or count.
@@ -47,6 +49,8 @@ class Shards(Handle[F]):
             critical_grace: How long a critical member keeps its shards; at most 1 h.
             lock_delay: How long a shard has no owner after its lock has expired or was broken; at most 60 s.
             zones: Members in these zones get all shards while one of them can take shards.
+            load_timeout: A load fails if its member completes none for this long; 1 s to 24 h, default 60 s.
+            load_backoff: The first exclusion of a member that cannot load shards; 1 s to 1 h, default 30 s.
             if_not_exists: Leaves the settings of an existing set unchanged.
         """
         if isinstance(zones, str):
@@ -61,6 +65,8 @@ class Shards(Handle[F]):
             critical_grace=duration(critical_grace),
             lock_delay=duration(lock_delay),
             zones=zones,
+            load_timeout=duration(load_timeout),
+            load_backoff=duration(load_backoff),
         )
         request = pb.shard.DefineRequest(set=settings, if_not_exists=if_not_exists)
         return ShardSet._of((await self._core.call(request, pb.shard.DefineResponse)).set)

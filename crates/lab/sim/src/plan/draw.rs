@@ -5,7 +5,7 @@ use crate::{
     plan::{
         DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, damage,
         seeds::{
-            DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM,
+            DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, DELTAS_FROM, DOCUMENTS_FROM, FAILING_LOADS_FROM, GROUPS_FROM,
             HOVERING_FROM, LEASES_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SHARDS_FROM,
             SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, TOPICS_FROM, TRANSACTIONS_FROM,
             UPGRADES_FROM,
@@ -47,6 +47,7 @@ pub fn draw(seed: u64) -> Plan {
         && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
         && !is_modelled;
     settings.shards = seed >= SHARDS_FROM && seed % 9 == SHARDS_FROM % 9 && !is_modelled;
+    settings.failing_loads = settings.shards && seed >= FAILING_LOADS_FROM && !(seed / 9).is_multiple_of(3);
     settings.topics = seed >= TOPICS_FROM && seed % 9 == TOPICS_FROM % 9 && !is_modelled;
     if is_modelled || settings.has_application() {
         (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
@@ -213,6 +214,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
             && !OF_OLDER_TESTS.contains(&seed),
         transactions: false,
         shards: false,
+        failing_loads: false,
         topics: false,
         successors: false,
         owner_kills: 0,

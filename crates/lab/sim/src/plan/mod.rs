@@ -28,7 +28,7 @@ pub(crate) use seeds::{
 };
 #[cfg(test)]
 pub(crate) use seeds::{
-    DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
+    DELTAS_FROM, DOCUMENTS_FROM, FAILING_LOADS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
     QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, TOPICS_FROM,
     UPGRADES_FROM,
 };
@@ -162,6 +162,9 @@ pub struct Settings {
     /// Whether the members of a shard set come and go. Such a plan has the limits of `transactions`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub shards: bool,
+    /// Whether those members report their loads, and some cannot load some shards.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub failing_loads: bool,
     /// Whether Kafka's producers and groups work, and streams are compacted and erased. Such a plan has
     /// the limits of `transactions`, and no `transactions` or `shards`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

@@ -54,3 +54,6 @@ pub(crate) const SHARDS_FROM: u64 = 200_000;
 
 /// From this seed on, a third ninth has topics, compaction and erasure, with the same exceptions.
 pub(crate) const TOPICS_FROM: u64 = 300_000;
+
+/// From this seed on, the members in two of three plans with shards report their loads, and some fail.
+pub(crate) const FAILING_LOADS_FROM: u64 = 600_000;

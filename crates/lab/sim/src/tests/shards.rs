@@ -1,10 +1,10 @@
 //! The sweep finds each planted bug in shards. Without a bug, the same seeds hold, and reach each case
-//! of the rules S1 to S8.
+//! of the rules S1 to S10.
 
 use super::planted::finds_among;
 use crate::{
     Counts,
-    plan::{SHARDS_FROM, draw},
+    plan::{FAILING_LOADS_FROM, SHARDS_FROM, draw},
     run,
 };
 use quorate_types::Planted;
@@ -16,18 +16,26 @@ fn has_shards(seed: u64) -> bool {
     draw(seed).settings.shards
 }
 
+/// The number of seeds for failing loads; two in 27 have them.
+const LOADS_SWEEP: u64 = 81;
+
+fn has_failing_loads(seed: u64) -> bool {
+    draw(seed).settings.failing_loads
+}
+
 macro_rules! planted {
-    ($($name:ident: $bug:ident by $($rule:literal)|+;)*) => {
+    ($first:ident, $seeds:ident, $runs:ident; $($name:ident: $bug:ident by $($rule:literal)|+;)*) => {
         $(
             #[test]
             fn $name() {
-                finds_among(Planted::$bug, SHARDS_FROM, SWEEP, &[$($rule),+], has_shards);
+                finds_among(Planted::$bug, $first, $seeds, &[$($rule),+], $runs);
             }
         )*
     };
 }
 
 planted! {
+    SHARDS_FROM, SWEEP, has_shards;
     a_shard_that_is_granted_before_its_release: ShardGrantedWhenReady by "shard-hand-over";
     a_time_out_that_leaves_the_lock_of_a_shard: ShardTimeoutWithoutBreak by "shard-one-owner" | "shard-hand-over";
     a_release_of_a_shard_with_an_old_token: ShardReleaseIgnoresToken by "shard-hand-over";
@@ -37,6 +45,14 @@ planted! {
     shards_that_do_not_wait_for_a_restart: ShardGraceIgnored by "shard-grace" | "shard-moves-needed";
     shards_that_follow_a_failing_fleet: ShardsFollowFailingFleet by "shard-critical";
     a_shard_that_is_served_past_the_deadline: ShardServedPastDeadline by "shard-served-once";
+}
+
+planted! {
+    FAILING_LOADS_FROM, LOADS_SWEEP, has_failing_loads;
+    a_failed_load_that_ends_its_grant: ShardFailureEndsGrant by "shard-hand-over";
+    a_shard_that_stays_after_a_failed_load: ShardFailedLoadStays by "shard-loads-served";
+    a_member_that_is_excluded_without_proof: ShardFailureExcludesAtOnce by "shard-exclusion";
+    an_excluded_member_that_gets_shards: ShardExclusionIgnored by "shard-exclusion";
 }
 
 const REACHED: [&str; 26] = [
@@ -70,14 +86,32 @@ const REACHED: [&str; 26] = [
 
 #[test]
 fn shards_hold_if_nothing_is_planted_and_reach_each_case() {
+    hold((SHARDS_FROM..SHARDS_FROM + SWEEP).filter(|&seed| has_shards(seed)), &REACHED);
+}
+
+#[test]
+fn shards_with_failing_loads_hold_if_nothing_is_planted_and_reach_each_case() {
+    let seeds = FAILING_LOADS_FROM..FAILING_LOADS_FROM + LOADS_SWEEP;
+    let reached = [
+        "shard loads failed",
+        "shard loads that succeeded later",
+        "shard loads timed out",
+        "shard members excluded",
+        "shard members rehabilitated",
+        "shards moved on",
+    ];
+    hold(seeds.filter(|&seed| has_failing_loads(seed)), &reached);
+}
+
+fn hold(seeds: impl Iterator<Item = u64>, reached: &[&str]) {
     let mut counts = Counts::default();
-    for seed in (SHARDS_FROM..SHARDS_FROM + SWEEP).filter(|&seed| has_shards(seed)) {
+    for seed in seeds {
         let report = run(&draw(seed), false);
         assert_eq!(report.broken, None, "seed {seed}");
         counts.add(&report.counts);
     }
     let missing: Vec<_> =
-        REACHED.iter().filter(|event| !counts.events.contains_key(*event)).collect();
+        reached.iter().filter(|event| !counts.events.contains_key(*event)).collect();
     assert!(missing.is_empty(), "{missing:?} are not in {:?}", counts.events);
 }
 

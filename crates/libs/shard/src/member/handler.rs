@@ -24,6 +24,9 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Loads a shard; it is served once this succeeds. After a failure it is called again, with
     /// pauses of 50 ms to 5 s, while the grant lasts. At most 64 run at once.
+    ///
+    /// The cluster moves the shard to another member if this keeps failing, or exceeds the set's
+    /// `load_timeout`. Each reader of the set sees the first 256 bytes of the error.
     fn acquire(&self, grant: &Grant) -> impl Future<Output = Result<(), BoxError>> + Send;
 
     /// Flushes a shard and drops its state; the next owner gets it once this succeeds. After a

@@ -63,8 +63,14 @@ impl Membership {
             instance_id: self.instance.instance_id.clone(),
             session_id: self.instance.session_id,
             request_id: String::new(),
+            reports_loads: true,
         };
-        client.shards().join(request).await.map(drop)
+        match client.shards().join(request.clone()).await {
+            Err(error) if error.reason() == Some(Reason::FeatureLevelTooLow) => {
+                client.shards().join(JoinRequest { reports_loads: false, ..request }).await.map(drop)
+            }
+            joined => joined.map(drop),
+        }
     }
 
     /// Stays a member until the order to end or a permanent refusal, and then flushes all shards and

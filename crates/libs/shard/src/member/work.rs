@@ -3,7 +3,8 @@
 use std::{convert::Infallible, sync::Arc};
 
 use quorate_balance::{BoxError, BoxFuture};
-use quorate_proto::shard::v1::ReportRequest;
+use quorate_client::Reason;
+use quorate_proto::shard::v1::{FailedLoad, ReportRequest};
 use quorate_runtime::catch_panic_async;
 use quorate_types::Duration;
 use tokio::{
@@ -21,6 +22,9 @@ use crate::protocol::Callback;
 
 /// The most shards that are loaded at once; the first member of a set gets all of them.
 const ACQUIRING_MAX: usize = 64;
+
+/// The longest error in a report, in bytes.
+const ERROR_BYTES_MAX: usize = 256;
 
 /// The pause after a failed report.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -108,24 +112,41 @@ pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infall
     }
 }
 
-/// Sends the steps that are due, one report at a time, until the cluster has answered them.
+/// The start of a callback's error, as one line.
+fn excerpt(failure: Option<&Error>) -> String {
+    let Some(Error::Callback { message, .. }) = failure else { return String::new() };
+    message[..message.floor_char_boundary(ERROR_BYTES_MAX)].replace(char::is_control, " ")
+}
+
+/// Sends the steps and results that are due, one report at a time, until the cluster has answered them.
 pub(super) async fn send_reports(shared: &Shared) -> Infallible {
     let shards = shared.client.shards();
     loop {
-        let report = shared.until(|state| state.machine.report()).await;
+        let due = shared.until(|state| {
+            let report = state.machine.report().or_else(|| state.machine.report_loads())?;
+            let failed = Vec::from_iter(report.failed.iter().map(|grant| FailedLoad {
+                shard: grant.shard,
+                fencing_token: grant.fencing_token,
+                error: excerpt(state.failures.get(&grant.shard)),
+            }));
+            Some((report, failed))
+        });
+        let (report, failed) = due.await;
         let request = ReportRequest {
             name: shared.set.to_string(),
             session_id: report.session.value(),
             ready: report.ready.clone(),
             released: report.released.clone(),
             request_id: String::new(),
+            loaded: report.loaded.clone(),
+            failed,
         };
         match shards.report(request).await {
-            Ok(_) => shared.lock().machine.reported(&report),
-            Err(error) => {
+            Err(error) if error.reason() != Some(Reason::FeatureLevelTooLow) => {
                 tracing::warn!(set = &*shared.set, %error, "report of shards failed");
                 sleep_until(Instant::now() + PAUSE).await;
             }
+            _ => shared.lock().machine.reported(&report),
         }
     }
 }

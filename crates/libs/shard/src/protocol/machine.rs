@@ -5,9 +5,9 @@
 //! shard is served at or after the member's own deadline for its session.
 //!
 //! After each input, the driver starts the callbacks of [`Machine::poll`] and sends
-//! [`Machine::report`]. It also polls at [`Machine::next_deadline`].
+//! [`Machine::report`] and [`Machine::report_loads`]. It also polls at [`Machine::next_deadline`].
 
-use quorate_proto::shard::v1::{Grant, Shard, shard::State};
+use quorate_proto::shard::v1::{Grant, Shard, shard::{Load, State}};
 use quorate_resilience::backoff;
 use quorate_types::{Duration, FencingToken, Instant, LogTime, SessionId, plant};
 
@@ -19,6 +19,10 @@ const STEPS_MAX: usize = 256;
 /// The pause after a failed callback. It doubles with each failure, up to the maximum.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// A failure that the assignment does not show is reported again after this many attempts, because
+/// the cluster may have been upgraded.
+const ATTEMPTS_PER_REPORT: u32 = 12;
 
 /// What the application must do with a shard. [`Machine::completed`] takes the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +48,7 @@ pub enum Admission {
     Refuse,
 }
 
-/// The steps for a `ReportRequest`.
+/// The steps or the results of loads for a `ReportRequest`; never both, because level 1 refuses results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The reporting session.
@@ -53,7 +57,21 @@ pub struct Report {
     pub ready: Vec<Grant>,
     /// The shards that it has released.
     pub released: Vec<Grant>,
+    /// The shards that it has loaded.
+    pub loaded: Vec<Grant>,
+    /// The shards that it could not load so far.
+    pub failed: Vec<Grant>,
     steps: Vec<(u32, Role)>,
+    results: Vec<(u32, LoadResult)>,
+}
+
+/// The result of a load, which differs from what the assignment shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LoadResult {
+    token: FencingToken,
+    shown: Load,
+    /// `None` for a success; otherwise it grows with the attempts.
+    round: Option<u32>,
 }
 
 /// The member's part in a shard, according to the assignment.
@@ -91,6 +109,9 @@ struct Slot {
     calls: u32,
     /// The role for which the cluster has confirmed a report.
     reported: Role,
+    /// The load according to the assignment, and the last result that the cluster has answered.
+    shown: Load,
+    reported_result: Option<LoadResult>,
     /// The newest grant that must not be served again, whatever an older snapshot shows.
     ended: FencingToken,
     /// The failures in this role, and the end of the pause after the last one.
@@ -121,6 +142,17 @@ impl Slot {
             Role::Serve(token) | Role::Release(token) => Role::Release(token),
             _ => Role::None,
         }
+    }
+
+    fn due_result(&self) -> Option<LoadResult> {
+        let Role::Serve(token) = self.role else { return None };
+        let round = match (self.held == Held::Loaded(token), self.shown) {
+            (_, Load::Loaded) | (false, Load::Failed) => return None,
+            (true, _) => None,
+            (false, _) => Some(self.failures.checked_sub(1)? / ATTEMPTS_PER_REPORT),
+        };
+        let result = Some(LoadResult { token, shown: self.shown, round });
+        result.filter(|_| result != self.reported_result)
     }
 
     fn due(&self, stopping: bool) -> Option<Callback> {
@@ -193,6 +225,7 @@ impl Machine {
         for number in 0..self.slots.len() {
             let role = shards.get(number).map_or(Role::None, |shard| self.role_in(shard));
             self.slots[number].assign(role);
+            self.slots[number].shown = shards.get(number).map_or(Load::Unspecified, Shard::load);
         }
     }
 
@@ -292,8 +325,26 @@ impl Machine {
         (!report.steps.is_empty()).then_some(report)
     }
 
-    /// Records that the cluster has answered a report.
+    /// The same for the results of loads. A failure does not give the grant away, so the attempts
+    /// continue whether or not the cluster has learned of it (rule S9).
+    #[must_use]
+    pub fn report_loads(&self) -> Option<Report> {
+        let session = self.session.filter(|_| !self.stopping)?;
+        let mut report = Report { session, ..Report::default() };
+        let due = (0..).zip(&self.slots).filter_map(|(shard, slot)| Some((shard, slot.due_result()?)));
+        for (shard, result) in due.take(STEPS_MAX) {
+            let grants = if result.round.is_none() { &mut report.loaded } else { &mut report.failed };
+            grants.push(Grant { shard, fencing_token: result.token.value() });
+            report.results.push((shard, result));
+        }
+        (!report.results.is_empty()).then_some(report)
+    }
+
+    /// Records that the cluster has answered a report, or that its feature level is too low for it.
     pub fn reported(&mut self, report: &Report) {
+        for &(shard, result) in &report.results {
+            self.slots[shard as usize].reported_result = Some(result);
+        }
         for &(shard, role) in &report.steps {
             self.slots[shard as usize].reported = role;
         }

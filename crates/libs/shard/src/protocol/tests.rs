@@ -1,7 +1,7 @@
 //! The published vectors, and a member's decisions for given assignments.
 
 use quorate_proto::shard::v1::{
-    Grant, Member, Shard, ShardEvent, ShardSet, member, shard::State, shard_event::Change,
+    Grant, Member, Shard, ShardEvent, ShardSet, member, shard::{Load, State}, shard_event::Change,
 };
 use quorate_types::{Duration, FencingToken, Instant, LogTime, SessionId};
 
@@ -168,6 +168,29 @@ fn a_failed_acquire_is_repeated_with_growing_pauses_while_the_grant_lasts() {
     assert_eq!(show(&mut machine, row(State::Releasing, ME, 7, OTHER)), Some(Discard));
     machine.completed(now, 0, true);
     assert_eq!(machine.report().unwrap().released.len(), 1);
+}
+
+#[test]
+fn the_result_of_a_load_is_reported_until_the_assignment_shows_it_or_the_cluster_has_answered() {
+    let shown = |load: Load| Shard { load: load.into(), ..row(State::Owned, ME, 7, 0) };
+    let (mut machine, grant) = (joined(), [Grant { shard: 0, fencing_token: 7 }]);
+    show(&mut machine, shown(Load::Unspecified));
+    assert_eq!(machine.report_loads(), None);
+    machine.completed(NOW, 0, false);
+    let report = machine.report_loads().unwrap();
+    assert_eq!((&report.failed[..], machine.report()), (&grant[..], None));
+    machine.reported(&report);
+    assert_eq!(machine.report_loads(), None, "a cluster of level 1 never shows it");
+
+    let again = machine.next_deadline().unwrap();
+    assert_eq!(due(&mut machine, again), Some(Acquire(TOKEN)));
+    machine.completed(again, 0, true);
+    machine.reported(&machine.report_loads().unwrap());
+    assert_eq!(machine.report_loads(), None);
+    show(&mut machine, shown(Load::Failed));
+    assert_eq!(machine.report_loads().unwrap().loaded, grant, "a late copy is corrected");
+    show(&mut machine, shown(Load::Loaded));
+    assert_eq!(machine.report_loads(), None);
 }
 
 #[test]

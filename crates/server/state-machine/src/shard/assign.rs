@@ -31,6 +31,8 @@ pub(super) struct Candidate<'a> {
     /// The member's weight; at least 1.
     pub(super) weight: u32,
     pub(super) zone: &'a str,
+    /// How many moves to it may begin only for the sake of the balance.
+    pub(super) intake: usize,
 }
 
 /// Where a shard is.
@@ -42,6 +44,8 @@ pub(super) enum Placement {
     Owned { owner: usize, is_replaced: bool },
     /// The shard is being handed over.
     Moving { next: usize },
+    /// The shard is outside the balance, because it or its owner has failed loads.
+    Fixed,
 }
 
 /// A shard.
@@ -49,6 +53,8 @@ pub(super) enum Placement {
 pub(super) struct Slot {
     pub(super) place: Placement,
     pub(super) pin: Option<usize>,
+    /// Some load of it has failed, so other shards move first.
+    pub(super) has_failed: bool,
 }
 
 /// What to do next, as pairs of a shard and a member.
@@ -94,7 +100,7 @@ impl<'a> Balance<'a> {
         };
         let mut total = 0;
         for slot in slots {
-            if balance.pin(slot).is_none() {
+            if balance.pin(slot).is_none() && slot.place != Placement::Fixed {
                 total += 1;
                 if let Some(holder) = balance.holder(slot) {
                     balance.excess[holder] += 1;
@@ -124,6 +130,7 @@ impl<'a> Balance<'a> {
             Placement::Owned { owner: member, .. } | Placement::Moving { next: member } => {
                 Some(member)
             }
+            Placement::Fixed => None,
         }
     }
 
@@ -233,6 +240,21 @@ impl<'a> Balance<'a> {
                 moves.push((shard, member));
             }
         }
+        self.even_out(slots, optional, limit, &mut moves);
+        moves
+    }
+
+    /// Adds moves of a surplus, out of the `optional` pairs of a shard and its owner.
+    fn even_out(
+        &mut self,
+        slots: &[Slot],
+        mut optional: Vec<(usize, usize)>,
+        limit: usize,
+        moves: &mut Vec<(usize, usize)>,
+    ) {
+        let mut intakes: Vec<_> = self.members.iter().map(|member| member.intake).collect();
+        self.recipients.retain(|(.., member)| intakes[*member] > 0);
+        optional.sort_by_key(|(shard, _)| slots[*shard].has_failed);
         for is_within_zone in [true, false] {
             optional.retain(|&(shard, owner)| {
                 if moves.len() == limit || self.excess[owner] <= 0 {
@@ -243,10 +265,13 @@ impl<'a> Balance<'a> {
                 self.add(owner, -1);
                 self.add(member, 1);
                 moves.push((shard, member));
+                intakes[member] -= 1;
+                if intakes[member] == 0 {
+                    self.recipients.retain(|(.., other)| *other != member);
+                }
                 false
             });
         }
-        moves
     }
 }
 

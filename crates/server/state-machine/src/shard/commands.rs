@@ -3,6 +3,7 @@
 use prost::Message as _;
 
 use super::{
+    loads::{self, ERROR_BYTES_MAX},
     members::presence,
     rows::{self, Control, MemberRow, Part, ServiceSets, ShardRow, load_set},
     schedule::{cancel_pass, request_pass, set_deadline},
@@ -258,7 +259,8 @@ impl Command for JoinRequest {
             control.save(buffer, name);
         }
         let mut row = stored.clone().unwrap_or_default();
-        (row.member.instance_id, row.member.session_id) = (id.clone(), self.session_id);
+        row.join(buffer, &set, self.session_id, self.reports_loads);
+        row.member.instance_id.clone_from(id);
         row.observe(buffer, &set)?;
         let state = row.own_state(&set);
         // Only a pass knows whether a member outside the preferred zones is still needed.
@@ -306,7 +308,7 @@ fn check_instance(
     Err(refusal(reason, message).with("service", service).with("instance_id", id).into())
 }
 
-/// Executes the steps of moves that still apply (rule S3).
+/// Executes the steps of moves, and records the results of loads, that still apply (rule S3).
 impl Command for ReportRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -331,9 +333,12 @@ impl Command for ReportRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)?;
-        let steps = self.ready.len() + self.released.len();
+        let steps = self.ready.len() + self.released.len() + self.loaded.len() + self.failed.len();
         if steps > STEPS_MAX {
             return Err(too_many("the report", steps, STEPS_MAX));
+        }
+        for failed in &self.failed {
+            check_text("error", &failed.error, 0, ERROR_BYTES_MAX)?;
         }
         check_session(self.session_id)
     }
@@ -341,7 +346,7 @@ impl Command for ReportRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let set = load_set(buffer, &self.name)?;
         own_session(buffer, self.session_id)?;
-        let mut ignored = Vec::new();
+        let mut ignored = loads::record(buffer, &set, self)?;
         for grant in &self.ready {
             if !ready(buffer, &set, self.session_id, grant)? {
                 ignored.push(grant.shard);
@@ -394,7 +399,7 @@ fn released(
         // If the next owner's instance has changed since the last pass, the next pass decides.
         && presence(buffer, set, &next.member)?.is_some_and(|presence| presence.id.revision.value() == next.revision)
     {
-        row.grant(buffer, set, next.member.instance_id, next_session_id)?;
+        row.grant(buffer, set, &next.member)?;
         request_pass(buffer, &set.name)?;
     } else {
         row.end_grant(buffer, set, End::Closed)?;
@@ -460,7 +465,9 @@ impl Command for PinRequest {
 
 planted_helper! {
     fn grant_to_next(buffer: &mut WriteBuffer<'_>, set: &ShardSet, mut row: ShardRow) -> Result<(), StoreError> {
-        row.grant(buffer, set, row.shard.next.clone(), row.shard.next_session_id)?;
+        let next = MemberRow::load(buffer, &set.name, &row.shard.next)?.unwrap_or_default().member;
+        let session_id = row.shard.next_session_id;
+        row.grant(buffer, set, &quorate_proto::shard::v1::Member { session_id, ..next })?;
         request_pass(buffer, &set.name)
     }
 }

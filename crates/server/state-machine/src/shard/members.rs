@@ -102,7 +102,7 @@ impl MemberRow {
     }
 
     /// What the assigner knows of the member.
-    pub(super) fn candidate(&self, is_in_grace: bool) -> Candidate<'_> {
+    pub(super) fn candidate(&self, is_in_grace: bool, intake: usize) -> Candidate<'_> {
         let role = match self.member.state() {
             State::Active => Role::Active,
             State::Standby => Role::Standby,
@@ -111,7 +111,7 @@ impl MemberRow {
             State::Draining | State::Absent | State::Unspecified => Role::Excluded,
         };
         let Member { weight, zone, .. } = &self.member;
-        Candidate { role, is_in_grace, had_share: self.has_share, weight: *weight, zone }
+        Candidate { role, is_in_grace, had_share: self.has_share, weight: *weight, zone, intake }
     }
 }
 
@@ -137,9 +137,12 @@ pub(super) fn refresh(
         (control.is_failing, control.recovered_ms) = (is_failing, buffer.now.as_millis());
         control.save(buffer, &set.name);
     }
+    let is_reliable =
+        |row: &MemberRow| row.own_state(set) == State::Active && row.member.failure.is_none();
+    let needs_standby = !members.iter().any(is_reliable);
     for (row, stored) in members.iter_mut().zip(stored) {
         let state = match row.own_state(set) {
-            State::Standby if active == 0 => State::Active,
+            State::Standby if needs_standby => State::Active,
             state => state,
         };
         row.enter(buffer, state);

@@ -7,6 +7,7 @@
 
 mod assign;
 mod commands;
+mod loads;
 mod members;
 mod moves;
 mod pass;
@@ -17,7 +18,7 @@ mod settings;
 
 pub(crate) use moves::revoke_all;
 pub(crate) use pass::run_pass;
-pub use read::{ShardCounts, shard_event};
+pub use read::{ShardCounts, ShardTrouble, shard_event};
 pub use rows::shard_rows;
 pub(crate) use rows::{find_set, reserved_bytes};
 pub(crate) use schedule::{follow_instances, grant_ended, on_timer, postpone_pass};

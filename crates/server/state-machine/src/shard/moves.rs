@@ -10,7 +10,7 @@ use crate::{
     lock,
 };
 use quorate_proto::{
-    shard::v1::{ShardSet, shard::State},
+    shard::v1::{Member, ShardSet, shard::{Load, State}},
     shard_lock,
 };
 use quorate_store::StoreError;
@@ -23,15 +23,16 @@ impl ShardRow {
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         set: &ShardSet,
-        id: String,
-        session_id: u64,
+        member: &Member,
     ) -> Result<(), StoreError> {
+        let (id, session_id) = (member.instance_id.clone(), member.session_id);
         let name = shard_lock(&set.name, self.shard.number);
         let session = SessionId::new(session_id);
         let token = lock::grant_to(buffer, &name, session, &id, millis(set.lock_delay))?;
         assert!(token > self.shard.fencing_token, "the token of \"{name}\" must grow");
         (self.shard.owner, self.shard.session_id, self.shard.fencing_token) =
             (id, session_id, token);
+        self.set_load(buffer, if member.reports_loads { Load::Loading } else { Load::Unspecified });
         self.cancel_move(buffer, set)
     }
 

@@ -1,13 +1,14 @@
-//! A pass over one set: it refreshes the members, ends overdue steps of moves, and executes the
-//! assigner's plan.
+//! A pass over one set: it refreshes the members, acts on failed loads, ends overdue steps of moves,
+//! and executes the assigner's plan.
 //!
 //! A pass reads all rows of its set, and changes a bounded number of shards. If more is left, it
 //! requests another pass, which decides again.
 
 use super::{
-    assign::{Placement, Plan, Slot, assign},
+    assign::{Placement, Plan, Role, Slot, assign},
+    loads::{self, Loads},
     members,
-    rows::{self, Control, MemberRow, Part, ShardRow},
+    rows::{self, Control, MemberRow, Part, ShardRow, find},
     schedule::{clear_pass, request_pass, set_deadline},
     settings::millis,
 };
@@ -23,7 +24,7 @@ use quorate_store::StoreError;
 use quorate_types::plant;
 
 /// The maximum number of shards that a pass grants, begins to move or stops waiting with. The steps
-/// of moves that it ends are bounded by `moves_max`.
+/// of moves that it ends are bounded by `moves_max` and the limit of moves after failed loads.
 const CHANGES_PER_PASS: usize = 256;
 
 /// Handles the timer of a pass.
@@ -42,23 +43,33 @@ pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), S
         set,
         members,
     };
-    let broken = pass.end_steps(buffer)?;
-    let plan = pass.plan(buffer)?;
     let mut changes_left = CHANGES_PER_PASS;
-    let moves = pass.execute(buffer, &plan, &mut changes_left)?;
+    // An exclusion can activate the members on standby, which the next pass does first.
+    if pass.loads().judge(buffer, &mut changes_left)? {
+        return request_pass(buffer, name);
+    }
+    let broken = pass.end_steps(buffer)?;
+    let (mut moves, move_at_ms) = pass.loads().move_on(buffer, &mut changes_left)?;
+    let intakes = pass.loads().intakes();
+    let plan = pass.plan(buffer, &intakes)?;
+    moves += pass.execute(buffer, &plan, &mut changes_left)?;
+    let has_ended_trials = pass.loads().end_idle_trials(buffer, &intakes)?;
+    let load_deadline_ms = pass.loads().deadline().min(move_at_ms);
     let removed = pass.remove_members(buffer, &mut changes_left)?;
 
     // A broken lock has requested the next pass since the row was read.
     let mut control = Control::load(buffer, name)?;
     let unowned = pass.shards.iter().filter(|row| row.shard.state() == State::Unowned);
     control.unowned = unowned.count() as u64;
+    control.loads = loads::status(&pass.members, &pass.shards);
     control.moves += moves;
     control.broken += broken;
     control.members = control.members.saturating_sub(removed);
     control.save(buffer, name);
-    set_deadline(buffer, name, pass.deadline())?;
+    set_deadline(buffer, name, pass.deadline(load_deadline_ms))?;
     // A shard that has just returned to its member may be a surplus, which only the next plan moves.
-    if changes_left == 0 || !plan.grants.is_empty() { request_pass(buffer, name) } else { Ok(()) }
+    let continues = changes_left == 0 || !plan.grants.is_empty() || has_ended_trials;
+    if continues { request_pass(buffer, name) } else { Ok(()) }
 }
 
 /// The rows of a set during a pass.
@@ -72,15 +83,22 @@ struct Pass {
     now_ms: u64,
 }
 
-/// The index of a member among those of its set.
-fn find(members: &[MemberRow], id: &str) -> Option<usize> {
-    members.binary_search_by(|row| row.member.instance_id.as_str().cmp(id)).ok()
-}
-
 impl Pass {
+    fn loads(&mut self) -> Loads<'_> {
+        let Self { set, members, shards, now_ms, .. } = self;
+        Loads { set, members, shards, now_ms: *now_ms }
+    }
+
+    /// Whether exclusions are in effect, which needs a member that can take the shards instead.
+    fn can_exclude(&self) -> bool {
+        let is_active = |row: &MemberRow| row.member.state() == member::State::Active;
+        self.members.iter().any(|row| is_active(row) && !row.is_excluded())
+    }
+
     /// Cancels moves that have become unnecessary, and ends steps that are overdue. Returns how
     /// many locks it broke.
     fn end_steps(&mut self, buffer: &mut WriteBuffer<'_>) -> Result<u64, StoreError> {
+        let can_exclude = self.can_exclude();
         let (set, members, mut broken) = (&self.set, &self.members, 0);
         for row in self.shards.iter_mut().filter(|row| row.is_moving()) {
             let is_overdue =
@@ -88,10 +106,11 @@ impl Pass {
             let shard = &mut row.shard;
             if shard.state() == State::Preparing {
                 let member = |id: &str| find(members, id).map(|at| &members[at]);
-                let pin = member(&shard.pin).filter(|pin| pin.accepts(pin.member.session_id));
+                let pin = member(&shard.pin).filter(|pin| pin.is_healthy() && !pin.is_excluded());
                 let is_wanted = member(&shard.next).is_some_and(|next| {
                     let is_active = next.member.state() == member::State::Active;
                     next.accepts(shard.next_session_id)
+                        && !(can_exclude && next.is_excluded())
                         && pin.map_or(is_active, |_| shard.pin == shard.next)
                 });
                 if !is_wanted {
@@ -115,16 +134,27 @@ impl Pass {
         Ok(broken)
     }
 
-    fn plan(&self, buffer: &WriteBuffer<'_>) -> Result<Plan, StoreError> {
-        let members = &self.members;
+    fn plan(&self, buffer: &WriteBuffer<'_>, intakes: &[usize]) -> Result<Plan, StoreError> {
+        let (members, can_exclude) = (&self.members, self.can_exclude());
+        let is_excluded = |row: &MemberRow| can_exclude && row.is_excluded() && row.is_healthy();
         let known = |id: &str| find(members, id).ok_or_else(|| miscounted("members of shard sets"));
         let mut slots = Vec::with_capacity(self.shards.len());
-        for ShardRow { shard, .. } in &self.shards {
+        for ShardRow { shard, failed_sessions, .. } in &self.shards {
+            // After a failed load, a shard without an owner goes to the member that was chosen for it.
+            let pin = if shard.failure.is_some() { &shard.next } else { &shard.pin };
+            let pin = find(members, pin).filter(|pin| !members[*pin].is_excluded());
             let place = match shard.state() {
+                State::Owned | State::Preparing | State::Releasing if shard.failure.is_some() => {
+                    Placement::Fixed
+                }
                 State::Owned => {
                     let owner = known(&shard.owner)?;
                     let is_replaced = members[owner].member.session_id != shard.session_id;
-                    Placement::Owned { owner, is_replaced }
+                    let keeps = is_excluded(&members[owner])
+                        && members[owner].member.state() == member::State::Active
+                        && !is_replaced
+                        && !pin.is_some_and(|pin| members[pin].is_healthy());
+                    if keeps { Placement::Fixed } else { Placement::Owned { owner, is_replaced } }
                 }
                 State::Preparing | State::Releasing => {
                     Placement::Moving { next: known(&shard.next)? }
@@ -134,11 +164,16 @@ impl Pass {
                     is_delayed: lock::is_taken(buffer, &shard_lock(&self.set.name, shard.number))?,
                 },
             };
-            slots.push(Slot { place, pin: find(members, &shard.pin) });
+            slots.push(Slot { place, pin, has_failed: !failed_sessions.is_empty() });
         }
-        let candidates = members.iter().zip(&self.grace_ends);
-        let candidates: Vec<_> =
-            candidates.map(|(row, end)| row.candidate(*end > self.now_ms)).collect();
+        let mut candidates = Vec::with_capacity(members.len());
+        for (at, row) in members.iter().enumerate() {
+            let mut candidate = row.candidate(self.grace_ends[at] > self.now_ms, intakes[at]);
+            if is_excluded(row) {
+                candidate.role = Role::Excluded;
+            }
+            candidates.push(candidate);
+        }
         Ok(assign(&candidates, &slots, self.set.moves_max as usize))
     }
 
@@ -153,13 +188,12 @@ impl Pass {
         for &(shard, member) in plan.grants.iter().chain(&plan.moves).take(*changes_left) {
             *changes_left -= 1;
             let (row, member) = (&mut self.shards[shard], &self.members[member].member);
-            let (id, session_id) = (member.instance_id.clone(), member.session_id);
             if row.shard.state() == State::Owned {
-                (row.shard.next, row.shard.next_session_id) = (id, session_id);
+                (row.shard.next, row.shard.next_session_id) = (member.instance_id.clone(), member.session_id);
                 row.enter(buffer, &self.set.name, State::Preparing)?;
                 moves += 1;
             } else {
-                row.grant(buffer, &self.set, id, session_id)?;
+                row.grant(buffer, &self.set, member)?;
             }
         }
         Ok(moves)
@@ -193,7 +227,8 @@ impl Pass {
         }
         let mut removed = 0;
         for (at, row) in self.members.iter().enumerate() {
-            if is_gone(at) && !is_named[at] {
+            // An exclusion outlasts the process, which may be restarting in a loop.
+            if is_gone(at) && !is_named[at] && !row.is_excluded() {
                 let key = Part::Member.key(&self.set.name, row.member.instance_id.as_bytes());
                 buffer.delete_row(Keyspace::Shards, &key)?;
                 removed += 1;
@@ -202,12 +237,12 @@ impl Pass {
         Ok(removed)
     }
 
-    /// When the next grace or step ends; 0 if none does.
-    fn deadline(&self) -> u64 {
+    /// When the next grace or step ends, or loads need a pass; 0 if never.
+    fn deadline(&self, load_deadline_ms: u64) -> u64 {
         let timeout = millis(self.set.hand_over_timeout);
         let moving = self.shards.iter().filter(|row| row.is_moving());
         let steps = moving.map(|row| row.since_ms.saturating_add(timeout));
-        let ends = steps.chain(self.grace_ends.iter().copied());
+        let ends = steps.chain(self.grace_ends.iter().copied()).chain([load_deadline_ms]);
         ends.filter(|end| *end > self.now_ms && *end < u64::MAX).min().unwrap_or(0)
     }
 }

@@ -14,11 +14,13 @@ use crate::core::{
 use quorate_proto::{
     auth::v1::Kind,
     shard::v1::{
-        DescribeRequest, DescribeResponse, ListRequest, ListResponse, ShardEvent, ShardSet,
+        DescribeRequest, DescribeResponse, ListRequest, ListResponse, LoadFailure, SetStatus, Shard, ShardEvent, ShardSet, member,
+        shard::State,
         shard_event::Change as Changed,
     },
 };
 use quorate_store::StoreError;
+use quorate_types::LogTime;
 
 /// The size after which a description ends, in bytes. The description fits into the 4 MiB that gRPC
 /// clients accept by default.
@@ -35,6 +37,20 @@ pub struct ShardCounts {
     pub moves: u64,
     /// The moves that ended by breaking the owner's lock.
     pub broken: u64,
+}
+
+/// What a set lacks, be it only for the moment of a move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardTrouble {
+    /// The set.
+    pub set: ShardSet,
+    /// Whether some member is neither absent nor draining.
+    pub has_members: bool,
+    /// The shards that no member serves, each with the time of day at which that began. A shard that
+    /// never had an owner has none.
+    pub unserved: Vec<(Shard, Option<LogTime>)>,
+    /// The failures of the members that could not load what others could.
+    pub failures: Vec<LoadFailure>,
 }
 
 impl View {
@@ -85,13 +101,51 @@ impl View {
                 page.next_page_token = last.unwrap_or_default();
                 break;
             }
-            let name = text(Fields::of_key(&row?.0).rest())?;
+            let (key, value) = row?;
+            let name = text(Fields::of_key(&key).rest())?;
+            let Control { members, unowned, loads, .. } = decode(value)?;
+            page.statuses.push(SetStatus {
+                member_count: members,
+                unowned_count: unowned as u32,
+                ..loads.unwrap_or_default()
+            });
             page.sets.push(
                 rows::find_set(self.reader().as_ref(), &name)?
                     .ok_or_else(|| miscounted("shard sets"))?,
             );
         }
         Ok(page)
+    }
+
+    /// The first set from the name `from` on that is not at rest. It reads one row of each set
+    /// before that, and all rows of that set.
+    pub fn shard_trouble(&self, from: &str) -> Result<Option<ShardTrouble>, StoreError> {
+        let (reader, mut range) = (self.reader().as_ref(), Control::key("").prefix());
+        range.start = Control::key(from).prefix().start;
+        for row in self.scan_visible(Kind::Shards, Control::key(""), range) {
+            let (key, value) = row?;
+            let Control { unowned, deadline_ms, loads, .. } = decode(value)?;
+            if (unowned, deadline_ms, loads) == (0, 0, None) {
+                continue;
+            }
+            let name = text(Fields::of_key(&key).rest())?;
+            let set = rows::find_set(reader, &name)?.ok_or_else(|| miscounted("shard sets"))?;
+            let (members, mut shards) = (rows::members(reader, &name)?, rows::shards(reader, &set)?);
+            shards.retain(|row| !row.is_loaded() || row.shard.state() == State::Releasing);
+            let unserved = shards.into_iter().map(|row| {
+                let since = row.loading_since.or(row.shard.state_time);
+                (row.shard, since.map(LogTime::from_timestamp))
+            });
+            let stays =
+                |row: &MemberRow| row.is_healthy() || row.member.state() == member::State::Critical;
+            return Ok(Some(ShardTrouble {
+                set,
+                has_members: members.iter().any(stays),
+                unserved: unserved.collect(),
+                failures: members.iter().filter_map(MemberRow::open_failure).cloned().collect(),
+            }));
+        }
+        Ok(None)
     }
 
     /// The counts of the shard sets that the viewer may read.

@@ -15,10 +15,10 @@ use quorate_proto::{
     command::v1::Reason,
     discovery::v1::Health,
     refusal,
-    shard::v1::{Member, Shard, ShardSet, member, shard::State},
+    shard::v1::{LoadFailure, Member, SetStatus, Shard, ShardSet, member, shard::State},
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{KeyRange, SessionId};
+use quorate_types::{KeyRange, SessionId, plant};
 
 /// The reserve for a shard without the name of its set, in bytes.
 const SHARD_RESERVE_BYTES: u64 = 192;
@@ -115,6 +115,21 @@ pub(super) struct MemberRow {
     /// Whether the member was draining before its state. Then no shard waits for it to return.
     #[prost(bool, tag = "6")]
     pub(super) was_draining: bool,
+    /// The member's last failed load, which is shown once another member has loaded such a shard.
+    #[prost(message, optional, tag = "7")]
+    pub(super) last_failure: Option<LoadFailure>,
+    /// The member's recent exclusions, and how many of its sessions they have concerned.
+    #[prost(uint32, tag = "8")]
+    pub(super) exclusions: u32,
+    #[prost(uint32, tag = "9")]
+    pub(super) excluded_sessions: u32,
+    /// The session of the last exclusion, and its start and end in milliseconds of log time.
+    #[prost(uint64, tag = "10")]
+    pub(super) excluded_session_id: u64,
+    #[prost(uint64, tag = "11")]
+    pub(super) excluded_ms: u64,
+    #[prost(uint64, tag = "12")]
+    pub(super) excluded_until_ms: u64,
 }
 
 impl MemberRow {
@@ -132,9 +147,29 @@ impl MemberRow {
 
     /// Whether a move to this session may be completed.
     pub(super) fn accepts(&self, session_id: u64) -> bool {
-        self.member.session_id == session_id
-            && matches!(self.member.state(), member::State::Active | member::State::Standby)
+        self.member.session_id == session_id && self.is_healthy()
     }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        matches!(self.member.state(), member::State::Active | member::State::Standby)
+    }
+
+    /// Whether it gets no shards because of its loads.
+    pub(super) fn is_excluded(&self) -> bool {
+        plant!(ShardExclusionIgnored => return false);
+        self.member.excluded_until.is_some()
+    }
+
+    /// Its failure, unless it is leaving anyway.
+    pub(super) fn open_failure(&self) -> Option<&LoadFailure> {
+        let stays = !matches!(self.member.state(), member::State::Absent | member::State::Draining);
+        self.member.failure.as_ref().filter(|_| stays)
+    }
+}
+
+/// The index of a member among those of its set.
+pub(super) fn find(members: &[MemberRow], id: &str) -> Option<usize> {
+    members.binary_search_by(|row| row.member.instance_id.as_str().cmp(id)).ok()
 }
 
 /// The members of a set, ordered by id.
@@ -149,12 +184,23 @@ pub(super) struct ShardRow {
     pub(super) shard: Shard,
     #[prost(uint64, tag = "2")]
     pub(super) since_ms: u64,
+    /// When its `load` has last changed, and when its `failure` began, in milliseconds of log time.
+    #[prost(uint64, tag = "3")]
+    pub(super) load_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub(super) failed_ms: u64,
+    /// The last sessions that could not load it, the newest last. They outlast its `failure`.
+    #[prost(uint64, repeated, tag = "5")]
+    pub(super) failed_sessions: Vec<u64>,
+    /// When the first of the loads began that have not succeeded since.
+    #[prost(message, optional, tag = "6")]
+    pub(super) loading_since: Option<prost_types::Timestamp>,
 }
 
 impl ShardRow {
     fn untouched(number: u32) -> Self {
         let shard = Shard { number, state: State::Unowned.into(), ..Shard::default() };
-        Self { shard, since_ms: 0 }
+        Self { shard, ..Self::default() }
     }
 
     pub(super) fn load(reader: &dyn Reader, set: &str, number: u32) -> Result<Self, StoreError> {
@@ -195,7 +241,7 @@ pub(super) fn shards(reader: &dyn Reader, set: &ShardSet) -> Result<Vec<ShardRow
 }
 
 /// The timers and counters of a set. Times are milliseconds of log time.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+#[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Control {
     #[prost(uint32, tag = "1")]
     pub(super) shards: u32,
@@ -222,6 +268,9 @@ pub(super) struct Control {
     /// The moves that ended by breaking a lock.
     #[prost(uint64, tag = "9")]
     pub(super) broken: u64,
+    /// What the last pass has found of loads; `None` if all have succeeded.
+    #[prost(message, optional, tag = "10")]
+    pub(super) loads: Option<SetStatus>,
 }
 
 impl Control {
@@ -234,8 +283,8 @@ impl Control {
         write_buffer::load(reader, &Self::key(set))?.ok_or_else(|| miscounted("shard sets"))
     }
 
-    pub(super) fn save(self, buffer: &mut WriteBuffer<'_>, set: &str) {
-        buffer.save(Self::key(set), &self);
+    pub(super) fn save(&self, buffer: &mut WriteBuffer<'_>, set: &str) {
+        buffer.save(Self::key(set), self);
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::rows::{Control, MemberRow, ServiceSets, ShardRow};
 use crate::core::{Fields, Key, Keyspace, Table, TimerKind, WriteBuffer};
-use quorate_proto::{SHARD_PREFIX, shard::v1::shard::State};
+use quorate_proto::{SHARD_PREFIX, shard::v1::shard::{Load, State}};
 use quorate_store::StoreError;
 use quorate_types::LogTime;
 
@@ -27,7 +27,7 @@ pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<()
     }
     control.pass_ms =
         next_slot_start(buffer)?.max(buffer.now.as_millis().saturating_add(PASS_DELAY_MS));
-    set_next_slot_start(buffer, control.pass_ms.saturating_add(slot_length(control)));
+    set_next_slot_start(buffer, control.pass_ms.saturating_add(slot_length(&control)));
     buffer.set_timer(LogTime::from_millis(control.pass_ms), TimerKind::ShardPass, set.as_bytes());
     control.save(buffer, set);
     Ok(())
@@ -43,7 +43,7 @@ fn set_next_slot_start(buffer: &mut WriteBuffer<'_>, start_ms: u64) {
 }
 
 /// The length of a set's time slot, in milliseconds.
-fn slot_length(control: Control) -> u64 {
+fn slot_length(control: &Control) -> u64 {
     u64::from(control.shards + control.members).div_ceil(ROWS_PER_MS)
 }
 
@@ -52,7 +52,7 @@ fn slot_length(control: Control) -> u64 {
 pub(super) fn cancel_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<(), StoreError> {
     let control = Control::load(buffer, set)?;
     if control.pass_ms != 0 {
-        let start_ms = next_slot_start(buffer)?.saturating_sub(slot_length(control));
+        let start_ms = next_slot_start(buffer)?.saturating_sub(slot_length(&control));
         set_next_slot_start(buffer, start_ms);
     }
     clear_pass(buffer, set)
@@ -139,6 +139,7 @@ pub(crate) fn grant_ended(buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<()
             shard.next = owner;
         }
         (shard.session_id, shard.next_session_id) = (0, 0);
+        shard.set_load(Load::Unspecified);
         row.enter(buffer, set, State::Unowned)?;
     }
     request_pass(buffer, set)

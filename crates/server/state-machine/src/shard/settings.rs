@@ -19,6 +19,8 @@ const HAND_OVER_TIMEOUT: (u64, u64, u64) = (1, 30, 3_600);
 const RESTART_GRACE: (u64, u64, u64) = (0, 10, 3_600);
 const CRITICAL_GRACE: (u64, u64, u64) = (0, 30, 3_600);
 const LOCK_DELAY: (u64, u64, u64) = (0, 0, 60);
+const LOAD_TIMEOUT: (u64, u64, u64) = (1, 60, 86_400);
+const LOAD_BACKOFF: (u64, u64, u64) = (1, 30, 3_600);
 
 /// Checks the name of a set.
 pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
@@ -42,6 +44,9 @@ pub(super) fn complete(set: Option<&ShardSet>) -> Result<ShardSet, Refusal> {
         return Err(too_many("`zones`", set.zones.len(), ZONES_MAX));
     }
     set.zones.iter().try_for_each(|zone| check_text("zones", zone, 0, NAME_BYTES_MAX))?;
+    // These two stay unset, because level 1 does not have them.
+    bounded("load_timeout", set.load_timeout, LOAD_TIMEOUT)?;
+    bounded("load_backoff", set.load_backoff, LOAD_BACKOFF)?;
     Ok(ShardSet {
         moves_max,
         hand_over_timeout: bounded("hand_over_timeout", set.hand_over_timeout, HAND_OVER_TIMEOUT)?,
@@ -68,4 +73,14 @@ fn bounded(
 /// A duration of a stored set, in milliseconds.
 pub(super) fn millis(stored: Option<prost_types::Duration>) -> u64 {
     stored.and_then(|span| Duration::try_from(span).ok()).map_or(0, duration::millis)
+}
+
+/// The `load_timeout` of a stored set, in milliseconds.
+pub(super) fn load_timeout(set: &ShardSet) -> u64 {
+    set.load_timeout.map_or(LOAD_TIMEOUT.1 * 1_000, |span| millis(Some(span)))
+}
+
+/// The `load_backoff` of a stored set, in milliseconds.
+pub(super) fn load_backoff(set: &ShardSet) -> u64 {
+    set.load_backoff.map_or(LOAD_BACKOFF.1 * 1_000, |span| millis(Some(span)))
 }

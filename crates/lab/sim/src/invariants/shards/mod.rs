@@ -1,6 +1,7 @@
 //! Checks shards (rules S1 to S8) at every change of a row, with a model that shares no code with the
 //! assigner. It never predicts a decision: it checks that each one is allowed, and needed.
 
+mod loads;
 mod rules;
 mod shadow;
 mod table;

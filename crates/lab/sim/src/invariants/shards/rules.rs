@@ -14,7 +14,7 @@ use quorate_proto::{
     shard::v1::{
         Grant, Member, Shard, ShardSet,
         member::State::{self, Absent, Active, Critical, Draining, Standby},
-        shard::State as Step,
+        shard::{Load, State as Step},
         shard_event::Change,
     },
 };
@@ -41,6 +41,8 @@ pub(crate) struct Model {
     pub(super) changed: LogTime,
     /// The grants that were broken, by shard and token. Their owners need not know that.
     broken: BTreeSet<(u32, u64)>,
+    /// When the load of each session and shard has last failed.
+    pub(super) failed: BTreeMap<(u64, u32), LogTime>,
     pub(crate) counts: Counts,
 }
 
@@ -66,10 +68,14 @@ impl Model {
         self.table.set.shard_count > 0
     }
 
-    /// The token of each shard, if all are where they belong and nothing moves.
-    pub(crate) fn settled_tokens(&self) -> Option<Vec<u64>> {
-        let tokens = self.table.shards.iter().map(|slot| slot.row.fencing_token);
-        (self.table.is_steady() && self.table.is_balanced()).then(|| tokens.collect())
+    /// Whether all shards are where they belong, and nothing moves.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.table.is_steady() && self.table.is_balanced()
+    }
+
+    /// Each shard with its last token.
+    pub(crate) fn grants(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.table.shards.iter().map(|slot| (slot.row.number, slot.row.fencing_token))
     }
 
     fn is_in_force(&self, shard: &Shard, token: u64) -> bool {
@@ -160,7 +166,8 @@ impl Model {
         self.check_step(&old, &new, op, &what)?;
         let is_reassigned = !is_moving(old.row.state())
             && holder(&old.row) != holder(&new)
-            && !self.table.is_pinned(&new);
+            && !self.table.is_pinned(&new)
+            && old.row.failure.is_none();
         let mut needed = None;
         if is_reassigned {
             self.check_giver(&old.row, &new, &what)?;
@@ -230,8 +237,8 @@ impl Model {
     ) -> Result<(), Broken> {
         match (old.row.state(), new.state()) {
             (Step::Owned, Step::Preparing) => {
-                let moving =
-                    self.table.shards.iter().filter(|slot| is_moving(slot.row.state())).count();
+                let counts = |slot: &&Slot| is_moving(slot.row.state()) && slot.row.failure.is_none();
+                let moving = self.table.shards.iter().filter(counts).count();
                 let limit = self.table.set.moves_max as usize;
                 self.counts.add_events("shard moves at the limit", u64::from(moving + 1 == limit));
                 self.counts.add_events("shard moves to a pin", u64::from(new.pin == new.next));
@@ -251,6 +258,7 @@ impl Model {
                     format!("{what} before the next owner is ready")
                 })
             }
+            (Step::Owned, Step::Releasing) if old.row.load() == Load::Failed => Ok(()),
             (Step::Owned | Step::Unowned, Step::Releasing)
             | (Step::Releasing | Step::Unowned, Step::Preparing) => {
                 self.require(false, "shard-hand-over", || format!("{what}, which is no step"))
@@ -283,6 +291,7 @@ impl Model {
                     format!("{what} within the grace of {giver}")
                 })
             }
+            Active if self.table.is_excluded(giver) => Ok(()),
             Active => self.require(new.state() == Step::Preparing, "shard-grace", || {
                 format!("{what}, although {giver} is back")
             }),
@@ -357,8 +366,8 @@ impl Model {
                 },
             }
         };
-        let has_active =
-            self.table.members.values().any(|member| own_state(&member.row).0 == Active);
+        let is_reliable = |seat: &Seat| own_state(&seat.row).0 == Active && seat.row.failure.is_none();
+        let has_active = self.table.members.values().any(is_reliable);
         for Seat { row, .. } in self.table.members.values() {
             let expected = match own_state(row) {
                 (Standby, weight) if !has_active => (Active, weight),

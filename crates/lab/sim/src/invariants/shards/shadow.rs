@@ -93,6 +93,7 @@ impl Shards {
                     Changed::Shard(shard) => format!("shard {}", describe_shard(shard)),
                     other => format!("shards: {other:?}"),
                 });
+                model.check_loads(&changed)?;
                 model.apply(changed, op)?;
             }
             Keyspace::Locks if Self::covers(change) => {

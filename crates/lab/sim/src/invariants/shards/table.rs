@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use quorate_proto::shard::v1::{
     Member, Shard, ShardSet,
     member::State::{self, Absent, Active, Critical, Standby},
-    shard::State as Step,
+    shard::{Load, State as Step},
 };
 use quorate_types::{Duration, LogTime};
 
@@ -52,13 +52,24 @@ pub(super) fn holder(shard: &Shard) -> &str {
 
 pub(super) fn describe_member(row: &Member) -> String {
     let Member { instance_id, session_id, weight, zone, .. } = row;
-    format!("{instance_id} {:?} (session {session_id}, weight {weight}, zone {zone})", row.state())
+    let trouble = match (&row.failure, row.excluded_until) {
+        (None, _) => "",
+        (Some(_), None) => ", on trial",
+        (Some(_), Some(_)) => ", excluded",
+    };
+    let state = row.state();
+    format!("{instance_id} {state:?} (session {session_id}, weight {weight}, zone {zone}{trouble})")
 }
 
 pub(super) fn describe_shard(shard: &Shard) -> String {
     let Shard { number, owner, session_id, fencing_token, next, pin, .. } = shard;
     let pin = if pin.is_empty() { String::new() } else { format!(", pin {pin}") };
-    let grant = format!("session {session_id}, token {fencing_token}{pin}");
+    let load = match (shard.load(), &shard.failure) {
+        (Load::Unspecified, None) => String::new(),
+        (load, None) => format!(", {load:?}"),
+        (load, Some(failure)) => format!(", {load:?} after {} failures", failure.count),
+    };
+    let grant = format!("session {session_id}, token {fencing_token}{pin}{load}");
     format!("{number} {:?} {owner}>{next} ({grant})", shard.state())
 }
 
@@ -81,6 +92,16 @@ impl Table {
             _ => return false,
         };
         self.now < self.members[id].since.after(span(grace))
+    }
+
+    pub(super) fn is_excluded(&self, id: &str) -> bool {
+        self.members.get(id).is_some_and(|member| member.row.excluded_until.is_some())
+    }
+
+    /// Whether failed loads keep shards or members out of the balance.
+    fn has_failures(&self) -> bool {
+        self.shards.iter().any(|slot| slot.row.failure.is_some())
+            || self.members.values().any(|member| member.row.failure.is_some())
     }
 
     pub(super) fn is_failing(&self) -> bool {
@@ -108,7 +129,7 @@ impl Table {
     /// fill all members up to their floors, and to bring all down to their ceilings. `None` if the
     /// rows do not determine the shares.
     pub(super) fn moves_needed(&self) -> Option<u64> {
-        if self.count(Active) == 0 || self.count(Critical) > 0 {
+        if self.count(Active) == 0 || self.count(Critical) > 0 || self.has_failures() {
             return None;
         }
         let mut weights = Vec::new();
@@ -135,11 +156,13 @@ impl Table {
         Some(lacking.max(surplus))
     }
 
-    /// Whether no shard moves or waits, a member is active, and none is absent or critical.
+    /// Whether no shard moves, waits or loads, a member is active, and none is absent or critical.
     pub(super) fn is_steady(&self) -> bool {
         self.count(Active) > 0
             && self.count(Absent) + self.count(Critical) == 0
             && self.shards.iter().all(|slot| slot.row.state() == Step::Owned)
+            && self.shards.iter().all(|slot| slot.row.load() != Load::Loading)
+            && !self.has_failures()
     }
 
     /// Whether each shard of a steady set is where it belongs.

@@ -1,5 +1,5 @@
 //! Connects the members to the nodes, and checks after the faults that all shards settle and are
-//! served (rule S5).
+//! served (rules S5 and S9).
 
 use core::mem;
 
@@ -7,7 +7,7 @@ use crate::world::{World, WorldEvent, state::Phase};
 use crate::{
     invariants::{Broken, SHARD_SET, ShardModel, Shards},
     world::actors::shards::{
-        environment::{Answer, Call, Environment, LATE_MS_MAX, Request},
+        environment::{Answer, Call, Defects, Environment, LATE_MS_MAX, Request},
         fleet::Fleet,
         member::{Member, Order},
     },
@@ -33,7 +33,8 @@ impl World {
     pub(in crate::world) fn begin_shards(&mut self, rng: Rng) {
         let fastest = self.plan.settings.drift_ppm.iter().copied().max().unwrap_or(0);
         self.checks.shards = Some(Box::new(Shards::new(self.plan.settings.machine())));
-        self.fleet = Some(Box::new(Fleet::new(rng, u64::try_from(fastest).unwrap_or(0))));
+        let fastest = u64::try_from(fastest).unwrap_or(0);
+        self.fleet = Some(Box::new(Fleet::new(rng, fastest, self.plan.settings.failing_loads)));
         self.after(Duration::from_secs(1), WorldEvent::FleetDue);
     }
 
@@ -80,11 +81,17 @@ impl World {
         let is_loaded = |(shard, token): (u32, u64)| {
             fleet.members.iter().any(|member| member.loaded.get(&shard) == Some(&token))
         };
-        let is_settled =
-            model.settled_tokens().is_some_and(|tokens| (0..).zip(tokens).all(is_loaded));
+        // While some loads keep failing, there is no balance, but each other shard is served.
+        let defects = fleet.environment.defects;
+        let (rule, is_at_rest) = match defects {
+            Defects::Unreported | Defects::Mended => ("shard-balance", model.is_settled()),
+            Defects::Lasting | Defects::Poisoned(_) => ("shard-loads-served", model.exists()),
+        };
+        let mut grants = model.grants().filter(|(shard, _)| defects != Defects::Poisoned(*shard));
+        let is_settled = is_at_rest && grants.all(is_loaded);
         fleet.healed_for += TICK;
         fleet.settled_for = if is_settled { fleet.settled_for + TICK } else { Duration::ZERO };
-        model.require(fleet.healed_for <= SETTLES, "shard-balance", || {
+        model.require(fleet.healed_for <= SETTLES, rule, || {
             let loaded: Vec<_> = fleet
                 .members
                 .iter()

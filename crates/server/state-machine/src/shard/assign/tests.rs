@@ -5,15 +5,15 @@ use proptest::prelude::*;
 use super::{Candidate, Placement, Plan, Role, Slot, assign};
 
 fn active(weight: u32) -> Candidate<'static> {
-    Candidate { role: Role::Active, is_in_grace: false, had_share: true, weight, zone: "" }
+    Candidate { role: Role::Active, is_in_grace: false, had_share: true, weight, zone: "", intake: usize::MAX }
 }
 
 fn owned(owner: usize) -> Slot {
-    Slot { place: Placement::Owned { owner, is_replaced: false }, pin: None }
+    Slot { place: Placement::Owned { owner, is_replaced: false }, pin: None, has_failed: false }
 }
 
 fn unowned(next: Option<usize>) -> Slot {
-    Slot { place: Placement::Unowned { next, is_delayed: false }, pin: None }
+    Slot { place: Placement::Unowned { next, is_delayed: false }, pin: None, has_failed: false }
 }
 
 /// Executes plans until one is empty, and completes one move in each round. Returns the moves.

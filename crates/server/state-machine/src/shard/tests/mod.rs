@@ -3,6 +3,7 @@
 mod commands;
 mod handover;
 mod limits;
+mod loads;
 
 use std::collections::BTreeMap;
 

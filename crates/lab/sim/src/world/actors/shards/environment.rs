@@ -46,8 +46,22 @@ pub(in crate::world) enum Answer {
     Refused(Reason),
 }
 
+/// Which loads always fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::world) enum Defects {
+    /// None, and the members report nothing, as in release 0.1.
+    Unreported,
+    /// Those of some processes, until the faults stop.
+    Mended,
+    /// Those of some processes.
+    Lasting,
+    /// Also those of this shard, in each process.
+    Poisoned(u32),
+}
+
 #[derive(Debug)]
 pub(in crate::world) struct Environment {
+    pub(in crate::world) defects: Defects,
     pub(in crate::world) now: Instant,
     pub(in crate::world) has_faults: bool,
     pub(in crate::world) rng: Rng,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    environment::{Environment, LATE_MS_MAX, Purpose},
+    environment::{Defects, Environment, LATE_MS_MAX, Purpose},
     member::{Member, Order},
 };
 use crate::invariants::{SHARD_SERVICE, SHARD_SET};
@@ -43,10 +43,16 @@ pub(in crate::world) struct Fleet {
 }
 
 impl Fleet {
-    pub(in crate::world) fn new(mut rng: Rng, fastest_ppm: u64) -> Self {
+    pub(in crate::world) fn new(mut rng: Rng, fastest_ppm: u64, has_failing_loads: bool) -> Self {
         let (now, shard_count) = (Instant::ZERO, 7 + rng.below(11) as u32);
+        let defects = match has_failing_loads.then(|| rng.below(3)) {
+            None => Defects::Unreported,
+            Some(0) => Defects::Mended,
+            Some(1) => Defects::Lasting,
+            Some(_) => Defects::Poisoned(rng.below(shard_count.into()) as u32),
+        };
         Self {
-            environment: Environment { now, has_faults: true, rng, fastest_ppm, sent: Vec::new() },
+            environment: Environment { defects, now, has_faults: true, rng, fastest_ppm, sent: Vec::new() },
             members: Vec::new(),
             pending: BTreeMap::new(),
             healed_for: Duration::ZERO,
@@ -101,13 +107,25 @@ impl Fleet {
                 self.starts.remove(id);
                 self.processes += 1;
                 let weight = environment.one_of(&[1, 1, 2, 3]);
-                self.members.push(Member::new(self.processes, id, weight, zone));
+                let mut member = Member::new(self.processes, id, weight, zone);
+                member.reports_loads = match environment.defects {
+                    Defects::Unreported => false,
+                    Defects::Mended | Defects::Lasting => !environment.one_in(4),
+                    Defects::Poisoned(_) => true,
+                };
+                // The first id can load each shard that any can.
+                if member.reports_loads && id != INSTANCES[0].0 {
+                    member.unloadable = environment.one_of(&[0, 0, 0x1_0421, u32::MAX]);
+                }
+                self.members.push(member);
             }
         }
     }
 
     fn define(&mut self, if_not_exists: bool) -> Op {
         let environment = &mut self.environment;
+        let second = Duration::from_secs(1).try_into().ok();
+        let of_loads = second.filter(|_| environment.defects != Defects::Unreported);
         let mut span = |millis: &[u64]| Duration::from_millis(environment.one_of(millis));
         let set = ShardSet {
             name: SHARD_SET.to_owned(),
@@ -119,6 +137,8 @@ impl Fleet {
             lock_delay: span(&[0, 0, 300]).try_into().ok(),
             moves_max: environment.one_of(&[1, 2, 3]),
             zones: Vec::from_iter(environment.one_in(5).then(|| "a".to_owned())),
+            load_timeout: of_loads,
+            load_backoff: of_loads,
         };
         Op::DefineShards(DefineRequest { set: Some(set), if_not_exists, request_id: String::new() })
     }

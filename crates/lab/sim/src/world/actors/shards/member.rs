@@ -6,7 +6,7 @@
 use core::{mem, ops::Range};
 use std::collections::BTreeMap;
 
-use super::environment::{Answer, Environment, Purpose, Request};
+use super::environment::{Answer, Defects, Environment, Purpose, Request};
 use crate::invariants::{Broken, SHARD_SERVICE, SHARD_SET, ShardModel};
 use quorate_proto::{
     command::v1::{Reason, command::Op},
@@ -15,7 +15,7 @@ use quorate_proto::{
     },
     kv::v1::{HeldLock, PutRequest},
     session::v1::{CloseSessionRequest, OpenSessionRequest},
-    shard::v1::{JoinRequest, ReportRequest, member::State},
+    shard::v1::{FailedLoad, JoinRequest, ReportRequest, member::State},
 };
 use quorate_shard::{Admission, Assignment, Callback, Machine, lock_name};
 use quorate_types::{Duration, Instant, Revision, SessionId};
@@ -48,6 +48,9 @@ pub(in crate::world) struct Member {
     pub(super) weight: u32,
     pub(super) zone: &'static str,
     pub(in crate::world) order: Order,
+    pub(super) reports_loads: bool,
+    /// A bit for each shard that it cannot load.
+    pub(super) unloadable: u32,
     /// A later process has its id.
     pub(super) is_replaced: bool,
     pub(in crate::world) frozen_until: Instant,
@@ -263,6 +266,7 @@ impl Member {
             instance_id: self.id.clone(),
             session_id: session.value(),
             request_id: String::new(),
+            reports_loads: self.reports_loads,
         })
     }
 
@@ -274,7 +278,16 @@ impl Member {
     ) -> Result<(), Broken> {
         let now = environment.now;
         for (shard, (callback, _)) in self.callbacks.extract_if(.., |_, (_, end)| *end <= now) {
-            let succeeded = callback == Callback::Discard || !environment.fails(12);
+            let is_defective = match environment.defects {
+                Defects::Poisoned(poisoned) if poisoned == shard => true,
+                Defects::Mended if !environment.has_faults => false,
+                _ => (self.unloadable >> shard) & 1 == 1,
+            };
+            let succeeded = match callback {
+                Callback::Discard => true,
+                Callback::Acquire(_) if is_defective => false,
+                _ => !environment.fails(12),
+            };
             match callback {
                 Callback::Acquire(token) if succeeded => {
                     self.loaded.insert(shard, token.value());
@@ -315,17 +328,29 @@ impl Member {
 
     /// Sends the steps that are due, and checks that what they release is flushed (rule S3).
     fn report(&mut self, environment: &mut Environment, model: &ShardModel) -> Result<(), Broken> {
-        let Some(report) = self.machine.report().filter(|_| self.report_at <= environment.now)
-        else {
-            return Ok(());
-        };
+        let loads = || self.reports_loads.then(|| self.machine.report_loads())?;
+        let due = self.machine.report().or_else(loads);
+        let Some(report) = due.filter(|_| self.report_at <= environment.now) else { return Ok(()) };
+        let failed = report.failed.iter().map(|grant| FailedLoad {
+            shard: grant.shard,
+            fencing_token: grant.fencing_token,
+            error: "simulated".to_owned(),
+        });
         let request = ReportRequest {
             name: SHARD_SET.to_owned(),
             session_id: report.session.value(),
             ready: report.ready.clone(),
             released: report.released.clone(),
             request_id: String::new(),
+            loaded: report.loaded.clone(),
+            failed: failed.collect(),
         };
+        for grant in &report.loaded {
+            let is_loaded = self.loaded.get(&grant.shard) == Some(&grant.fencing_token);
+            model.require(is_loaded, "shard-callbacks", || {
+                format!("{} reports {grant:?} as loaded before it is", self.id)
+            })?;
+        }
         for shard in report.released.iter().map(|grant| grant.shard) {
             model.require(!self.loaded.contains_key(&shard), "shard-callbacks", || {
                 format!("{} reports shard {shard} as released before it is flushed", self.id)
