@@ -14,6 +14,8 @@ fn exported() -> BTreeSet<(String, String)> {
     named.add_group("a group", Default::default());
     named.add_kafka_group("a group", 0, 0);
     named.add_kafka_truncation(false);
+    named.add_problems(["node_down", "warning", "cluster"], 0);
+    named.add_unchecked("cluster", false);
     named.add_shard_set("a set", 0, 0, 0);
     named.add_apply_failure(0, "");
     named.add_rejects_events("shop", false);

@@ -2,6 +2,7 @@
 
 mod command;
 pub(crate) mod members;
+mod problems;
 pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod start_command;

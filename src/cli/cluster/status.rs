@@ -1,36 +1,30 @@
-//! `quorate status`: the state of all nodes, in one response for the whole cluster.
+//! `quorate status`: the state of all nodes and the problems, in one response for the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use tokio::time::{Instant, interval_at};
 
+use super::problems;
 use crate::cli::{
     Error, OutputFormat,
     cluster::members::state_name,
-    common::DATA_LOST_HINT,
     context::Context,
-    output::{Cell, Paint, Table, fields, id, optional, say, span_text},
+    output::{Cell, Paint, Table, fields, id, optional, say},
 };
 use quorate_proto::{
     NODE_SERVICE,
     cluster::v1::{
-        Alarm, FailingLink, ListMembersRequest, Member, MemberState, NodeStatus, Role,
-        StatusRequest, StatusResponse,
+        Alarm, ListMembersRequest, ListProblemsResponse, Member, MemberState, NodeStatus, Role,
+        StatusResponse,
     },
     discovery::v1::{Instance, ResolveRequest},
 };
 use quorate_state_machine::ApplyFailure;
-use quorate_types::{Duration, LogTime};
+use quorate_types::Duration;
 
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The share of the largest replaceable state from which on there is a warning, in percent.
-const STATE_WARNING_PERCENT: u64 = 80;
-
-/// A larger difference between two clocks causes a warning, as it does in the leader's log.
-const CLOCK_DEVIATION_MAX: Duration = Duration::from_secs(5);
 
 /// Clears a terminal and moves the cursor to the top.
 const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
@@ -38,52 +32,54 @@ const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 /// Flags of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nBEHIND is the number of committed entries that a node has not applied. `quorate cluster describe ID`\nshows more of one node.\n\nExit code: 0 if there is a leader and all nodes answer, reach each other, can vote, keep up and have no urgent alarm, such as lost data or invalid settings; 1 if not; 78 if no node can be reached."
+    after_help = "Examples:\n  quorate status\n  quorate status --strict\n  quorate status --watch\n\nShows the nodes, and the problems of the cluster and of its applications, each with its entry in the\nrunbook. BEHIND is the number of committed entries that a node has not applied.\n`quorate cluster describe ID` shows more of one node.\n\nExit code: 1 if the cluster has a problem, such as no leader, a node that is down, behind or damaged, a\nfull disk, a wrong clock or an expiring certificate; otherwise 0, also with notices; 78 if no node can\nbe reached."
 )]
 pub struct StatusArgs {
     /// Refresh every second
     #[arg(long)]
     watch: bool,
+    /// Also exit with 1 if an application has a problem, or if applications could not be checked
+    #[arg(long)]
+    strict: bool,
 }
 
 impl StatusArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         if !self.watch {
-            let answer = context.client.cluster().status(StatusRequest::default()).await?;
+            let (answer, list) = problems::read(context).await?;
             let roster = Roster::read(context).await;
-            let shown = context.show.answer(&answer, |answer| table(answer, &roster).into());
-            shown.and_then(|()| show_listeners(context, &answer)).or_else(Error::unless_closed)?;
-            warn(&answer);
-            return match trouble(&answer) {
-                None => Ok(()),
-                Some(what) if answer.nodes.iter().any(cannot_apply) => Err(Error::with_hint(
-                    what,
-                    "keep the data directories, and follow QuorateApplyFailed in docs/operations/runbook.md",
-                )),
-                Some(what) if answer.nodes.iter().any(has_lost_data) => {
-                    Err(Error::with_hint(what, DATA_LOST_HINT))
-                }
-                Some(what) => Err(Error::failed(what)),
-            };
+            self.show(context, (&answer, &list), &roster).or_else(Error::unless_closed)?;
+            return problems::verdict(&list, self.strict);
         }
         let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);
         loop {
             turns.tick().await;
-            let answer = context.client.cluster().status(StatusRequest::default()).await;
+            let answer = problems::read(context).await;
             let roster =
                 if answer.is_ok() { Roster::read(context).await } else { Roster::default() };
             if context.show.terminal && context.show.format == OutputFormat::Table {
                 context.show.bytes(CLEAR)?;
             }
             match answer {
-                Ok(answer) => {
-                    context.show.message(&answer, |answer| table(answer, &roster).into())?;
-                    show_listeners(context, &answer)?;
-                    warn(&answer);
-                }
+                Ok((answer, list)) => self.show(context, (&answer, &list), &roster)?,
                 Err(error) => say(&format!("error: {error}")),
             }
         }
+    }
+
+    fn show(
+        &self,
+        context: &Context,
+        (answer, list): (&StatusResponse, &ListProblemsResponse),
+        roster: &Roster,
+    ) -> Result<(), Error> {
+        if context.show.is_json() {
+            context.show.joined((answer, list), self.watch)?;
+        } else {
+            context.show.built(|| table(answer, roster).into())?;
+        }
+        show_listeners(context, answer)?;
+        problems::show(context, list)
     }
 }
 
@@ -135,7 +131,7 @@ impl Roster {
 
 /// `quorate cluster describe`.
 pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Error> {
-    let answer = context.client.cluster().status(StatusRequest::default()).await?;
+    let (answer, list) = problems::read(context).await?;
     let roster = Roster::read(context).await;
     let member = roster.members.iter().find(|member| member.node_id == node_id);
     let Some(node) = answer.nodes.iter().find(|node| node.node_id == node_id) else {
@@ -160,11 +156,17 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
         node.listeners.iter().map(|own| ("listener", format!("{} {}", own.name, own.address))),
     );
     if node.reachable {
-        let own = Some(node.problem.clone()).filter(|problem| !problem.is_empty());
-        let alarms = node.alarms().filter_map(|alarm| urgent(node, alarm));
+        let object = node_id.to_string();
+        let own = list.problems.iter();
+        let own = own.filter(|problem| problem.object_kind == "node" && problem.object == object);
+        let mut own = Vec::from_iter(own.map(|problem| problem.summary.as_str()));
+        // The list has the lack of a leader or of commits only once, for the cluster.
+        if !node.problem.is_empty() && !own.iter().any(|text| text.contains(&node.problem)) {
+            own.push(&node.problem);
+        }
         facts.extend([
             ("role", role(node, &roster.members).0),
-            ("problem", Vec::from_iter(own.into_iter().chain(alarms)).join(", ")),
+            ("problem", own.join(", ")),
             ("repair", node.repair.clone()),
             ("version", node.version.clone()),
             ("feature level", level(node)),
@@ -184,58 +186,6 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
     context.show.answer(node, |_| fields(facts))
 }
 
-/// Describes an alarm that makes the exit code 1, unless [`trouble`] has another source for it.
-fn urgent(node: &NodeStatus, alarm: Alarm) -> Option<String> {
-    let id = node.node_id;
-    Some(match alarm {
-        Alarm::SettingsInvalid => {
-            format!("node {id} would not start again: see `quorate node --check` there")
-        }
-        Alarm::RowsSaved => format!(
-            "node {id} was outvoted, and has saved the rows that differed: examine and remove the files in saved-rows/ of its data directory"
-        ),
-        Alarm::NoSpace => format!("node {id} has too little disk space"),
-        Alarm::NoSpaceForEvents => format!(
-            "appends are rejected because the disk of node {id} is nearly full: trim or delete streams, or free space there"
-        ),
-        Alarm::CannotStore => format!("node {id} cannot store: {}", node.storage_problem),
-        Alarm::ClockJump => format!(
-            "the clocks have jumped ahead by {}: correct them, or run `quorate cluster repair-time --accept-jump`",
-            crate::cli::output::duration(node.clock_jump.as_ref())
-        ),
-        _ => return None,
-    })
-}
-
-/// The problems that make the exit code 1: no leader, or nodes that do not answer, cannot serve
-/// or are damaged.
-fn trouble(answer: &StatusResponse) -> Option<String> {
-    let answering = || answer.nodes.iter().filter(|node| node.reachable);
-    let term = answering().map(|node| node.term).max();
-    let is_led = answering().any(|node| node.role() == Role::Leader && Some(node.term) == term);
-    let silent = answer.nodes.iter().filter(|node| !node.reachable);
-    let silent = silent.map(|node| format!("node {} does not answer", node.node_id));
-    let leaderless = (!is_led).then(|| "the cluster has no leader".to_owned());
-    let damaged =
-        answering().map(|node| node.state_difference.clone()).filter(|text| !text.is_empty());
-    // Without a leader no node can serve, and that is reported once.
-    let unfit =
-        answering().filter(|node| (is_led && !node.problem.is_empty()) || cannot_apply(node));
-    let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
-    let alarms = answering().flat_map(|node| node.alarms().filter_map(|alarm| urgent(node, alarm)));
-    let lost = answering().filter(|node| has_lost_data(node));
-    let all = leaderless
-        .into_iter()
-        .chain(silent)
-        .chain(separated(answer))
-        .chain(unfit)
-        .chain(damaged)
-        .chain(alarms)
-        .chain(grouped(lost.map(|node| (node.node_id, node.repair.clone()))));
-    let all = Vec::from_iter(all);
-    (!all.is_empty()).then(|| all.join(", "))
-}
-
 /// Puts the nodes' names before texts. A text that several nodes have appears once.
 pub(super) fn grouped(texts: impl Iterator<Item = (u64, String)>) -> impl Iterator<Item = String> {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
@@ -248,90 +198,9 @@ pub(super) fn grouped(texts: impl Iterator<Item = (u64, String)>) -> impl Iterat
     })
 }
 
-/// The pairs of answering nodes that have no connection in either direction.
-fn separated(answer: &StatusResponse) -> impl Iterator<Item = String> {
-    let missing = || failing_links(answer).filter(|(_, link)| !link.connected);
-    let mutual = missing().filter(move |(from, link)| {
-        *from < link.node_id
-            && missing().any(|(other, back)| (other, back.node_id) == (link.node_id, *from))
-    });
-    mutual.map(|(from, link)| format!("nodes {from} and {} cannot reach each other", link.node_id))
-}
-
-/// Each node's failures to resolve or dial a peer that runs. Other peers are listed as unreachable.
-fn failing_links(answer: &StatusResponse) -> impl Iterator<Item = (u64, &FailingLink)> {
-    let links = answer
-        .nodes
-        .iter()
-        .flat_map(|node| node.failing_links.iter().map(|link| (node.node_id, link)));
-    let runs = |id| answer.nodes.iter().any(|node| node.node_id == id && node.reachable);
-    links.filter(move |(_, link)| link.connected || runs(link.node_id))
-}
-
-/// Prints what needs attention, and does not fit into the table.
-fn warn(answer: &StatusResponse) {
-    let links = failing_links(answer).map(|(from, FailingLink { node_id, connected, reason })| {
-        let what = if *connected { "is connected to" } else { "has no connection to" };
-        let but = if *connected { ", but cannot dial its address" } else { "" };
-        format!("warning: node {from} {what} node {node_id}{but}: {reason}")
-    });
-    let sizes = answer.nodes.iter().filter_map(size_warning);
-    sizes.chain(links).chain(clock_warnings(&answer.nodes)).for_each(|warning| say(&warning));
-    if let count @ 1.. = answer.namespaces_rejecting_events {
-        say(&format!(
-            "warning: appends are rejected in {count} full namespace(s): see `quorate namespace list`"
-        ));
-    }
-    answer.nodes.iter().filter_map(repair_note).for_each(|note| say(&note));
-}
-
-/// Names the clocks that are far from the middle one, and log time if it is ahead.
-fn clock_warnings(nodes: &[NodeStatus]) -> Vec<String> {
-    let clock = |node: &NodeStatus| Some((LogTime::from_timestamp(node.clock?), node.node_id));
-    let clocks = BTreeSet::from_iter(nodes.iter().filter_map(clock));
-    let Some(&(middle, other)) = clocks.iter().nth(clocks.len() / 2) else { return Vec::new() };
-    let wrong = clocks.iter().filter_map(|&(clock, id)| {
-        let deviation = clock.since(middle).max(middle.since(clock));
-        let (span, side) =
-            (span_text(deviation), if clock > middle { "ahead of" } else { "behind" });
-        (deviation > CLOCK_DEVIATION_MAX).then(|| {
-            format!("warning: the clock of node {id} is {span} {side} that of node {other}")
-        })
-    });
-    let is_ahead =
-        nodes.iter().flat_map(NodeStatus::alarms).any(|alarm| alarm == Alarm::LogTimeAhead);
-    let ahead =
-        "warning: log time is ahead: correct the clocks, then run `quorate cluster repair-time`";
-    wrong.chain(is_ahead.then(|| ahead.to_owned())).collect()
-}
-
-/// Describes a repair that needs no operator.
-fn repair_note(node: &NodeStatus) -> Option<String> {
-    (!node.repair.is_empty() && !has_lost_data(node))
-        .then(|| format!("note: node {} {}", node.node_id, node.repair))
-}
-
-fn has_lost_data(node: &NodeStatus) -> bool {
-    node.alarms().any(|alarm| alarm == Alarm::DataLost)
-}
-
 /// Whether a node has stopped at an entry.
 pub(super) fn cannot_apply(node: &NodeStatus) -> bool {
     node.problem.starts_with(ApplyFailure::PREFIX)
-}
-
-/// The warning for a node whose state is nearly too large for a successor with the same disk.
-fn size_warning(node: &NodeStatus) -> Option<String> {
-    let (state, largest) = (node.state_bytes, node.replaceable_state_bytes);
-    (largest > 0 && state >= largest / 100 * STATE_WARNING_PERCENT).then(|| {
-        format!(
-            "warning: node {} has {} MiB of state, and a replacement with a disk of its size can \
-             receive {} MiB at most: enlarge the disks, or delete data",
-            node.node_id,
-            state >> 20,
-            largest >> 20
-        )
-    })
 }
 
 fn table(answer: &StatusResponse, roster: &Roster) -> Table {
@@ -420,7 +289,8 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
         Alarm::DataLost => Some("data lost"),
         Alarm::Unspecified => None,
     });
-    let alarms = alarms.chain(repair_note(node).map(|_| "repairing"));
+    let repairs = !node.repair.is_empty() && node.alarms().all(|alarm| alarm != Alarm::DataLost);
+    let alarms = alarms.chain(repairs.then_some("repairing"));
     let problems = Vec::from_iter(short.as_deref().into_iter().chain(alarms));
     let paint = if problems.is_empty() { paint } else { Paint::Bad };
     let parts = [&*text].into_iter().chain(node.draining.then_some("draining")).chain(problems);
@@ -464,11 +334,10 @@ mod tests {
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[1].starts_with("1   leader       3     127.0.0.1:7401"), "{text}");
         assert!(lines[2].contains("unreachable") && lines[2].ends_with("connection refused"));
-        assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not answer"));
     }
 
     #[test]
-    fn a_member_that_cannot_serve_is_marked_and_named() {
+    fn a_member_that_cannot_serve_is_marked() {
         let up = NodeStatus { reachable: true, ..Default::default() };
         let leader = NodeStatus { node_id: 1, role: Role::Leader.into(), ..up.clone() };
         let problem = "does not catch up".to_owned();
@@ -477,7 +346,6 @@ mod tests {
         assert!(
             table(&answer, &Roster::default()).render(false).contains("2   follower, not ready")
         );
-        assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not catch up"));
     }
 
     #[test]
@@ -495,63 +363,5 @@ mod tests {
         let answer = StatusResponse { nodes: vec![node], ..Default::default() };
         let text = table(&answer, &Roster::default()).render(false);
         assert!(text.contains("follower, cannot apply entry 8"), "{text}");
-        let expected =
-            "the cluster has no leader, node 1 cannot apply entry 8: the timer erasure panicked";
-        assert_eq!(trouble(&answer).as_deref(), Some(expected));
-    }
-
-    #[test]
-    fn followers_without_any_connection_between_them_are_trouble() {
-        let of = |links: [&[(u64, bool)]; 3]| {
-            let nodes = (1..).zip(links).map(|(node_id, links)| {
-                let link = |&(node_id, connected)| FailingLink {
-                    node_id,
-                    connected,
-                    ..Default::default()
-                };
-                let role = if node_id == 1 { Role::Leader } else { Role::Follower }.into();
-                let failing_links = links.iter().map(link).collect();
-                NodeStatus { node_id, role, reachable: true, failing_links, ..Default::default() }
-            });
-            trouble(&StatusResponse { nodes: nodes.collect(), ..Default::default() })
-        };
-        assert_eq!(of([&[], &[(3, true)], &[(2, true)]]), None);
-        let separated = of([&[], &[(3, false)], &[(2, false)]]);
-        assert_eq!(separated.as_deref(), Some("nodes 2 and 3 cannot reach each other"));
-    }
-
-    #[test]
-    fn a_wrong_clock_is_named_and_lost_rows_are_named_once() {
-        let node = |(node_id, seconds)| NodeStatus {
-            node_id,
-            reachable: true,
-            role: Role::Leader.into(),
-            clock: Some(prost_types::Timestamp { seconds, nanos: 0 }),
-            alarms: vec![Alarm::DataLost.into()],
-            repair: "has lost rows".to_owned(),
-            ..Default::default()
-        };
-        let nodes = Vec::from([(1, 3_700), (2, 100), (3, 99)].map(node));
-        let expected = "warning: the clock of node 1 is 1h ahead of that of node 2";
-        assert_eq!(clock_warnings(&nodes), [expected]);
-        let lost = trouble(&StatusResponse { nodes, ..Default::default() });
-        assert_eq!(lost.as_deref(), Some("each of the nodes 1, 2, 3 has lost rows"));
-    }
-
-    #[test]
-    fn a_cluster_without_a_leader_is_in_trouble() {
-        let node = |node_id, role: Role, term| NodeStatus {
-            node_id,
-            reachable: true,
-            role: role.into(),
-            term,
-            ..Default::default()
-        };
-        let of = |nodes| trouble(&StatusResponse { nodes, ..Default::default() });
-        let (leader, follower) = (node(1, Role::Leader, 3), node(2, Role::Follower, 3));
-        assert_eq!(of(vec![leader.clone(), follower.clone()]), None);
-        assert_eq!(of(vec![follower]).as_deref(), Some("the cluster has no leader"));
-        let deposed = of(vec![leader, node(2, Role::Candidate, 4)]);
-        assert_eq!(deposed.as_deref(), Some("the cluster has no leader"));
     }
 }

@@ -72,7 +72,8 @@ pub(super) fn cast<T: Name + Default>(message: &impl Name) -> Option<T> {
     (name_of(message) == (T::PACKAGE, T::NAME)).then(copy)
 }
 
-struct Message<'a>(&'a DynamicMessage);
+/// A message that is serialized in the plain form.
+pub(super) struct Message<'a>(pub(super) &'a DynamicMessage);
 
 impl Serialize for Message<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {

@@ -82,6 +82,29 @@ impl Show {
         }
     }
 
+    /// Prints the fields of two messages as one object of JSON; in a stream, on one line.
+    pub(crate) fn joined<A: Name + Default, B: Name + Default>(
+        &self,
+        (first, second): (&A, &B),
+        is_stream: bool,
+    ) -> Result<(), Error> {
+        #[derive(Serialize)]
+        struct Joined<T> {
+            #[serde(flatten)]
+            first: T,
+            #[serde(flatten)]
+            second: T,
+        }
+        let (first, second) = (&json::dynamic(first), &json::dynamic(second));
+        let plain = Joined { first: plain::Message(first), second: plain::Message(second) };
+        let text = match self.format {
+            OutputFormat::ProtoJson => serde_json::to_string(&Joined { first, second }),
+            OutputFormat::Json if !is_stream => serde_json::to_string_pretty(&plain),
+            _ => serde_json::to_string(&plain),
+        };
+        self.line(&text.map_err(json::no_form::<A>)?)
+    }
+
     /// Whether the format is a form of JSON.
     pub(crate) const fn is_json(&self) -> bool {
         !matches!(self.format, OutputFormat::Table | OutputFormat::Csv)

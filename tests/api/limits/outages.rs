@@ -91,3 +91,36 @@ async fn a_leader_whose_entries_are_lost_steps_down_although_its_heartbeats_arri
     }
     cluster.client().with_timeout(2 * LIMIT).kv().set("k", "v").await.expect("another node leads");
 }
+
+#[tokio::test]
+async fn each_node_lists_the_same_problems_also_without_a_quorum() {
+    let mut cluster = settled().await;
+    let list = async |endpoint: String| {
+        let status = Cli::at(endpoint).run(&["status", "-o", "json"]).await;
+        serde_json::from_str::<serde_json::Value>(&status.stdout).unwrap_or_default()
+    };
+    let codes = |list: &serde_json::Value| {
+        let problems = list["problems"].as_array().into_iter().flatten();
+        let codes =
+            problems.filter_map(|found| found["code"].as_str()?.strip_prefix("PROBLEM_CODE_"));
+        Vec::from_iter(codes).join(" ")
+    };
+    cluster.kill(3).await;
+    for id in [1, 2] {
+        eventually("the forecast", async || {
+            (codes(&list(cluster.endpoint(id)).await) == "NODE_DOWN QUORUM_AT_RISK").then_some(())
+        })
+        .await;
+    }
+    let before = list(cluster.endpoint(1)).await;
+    let mut before = before["problems"].as_array().into_iter().flatten();
+    let down = before.find(|found| found["object"] == "3").expect("it is listed");
+    cluster.kill(2).await;
+    let after = eventually("the outage", async || {
+        let list = list(cluster.endpoint(1)).await;
+        (codes(&list) == "NO_LEADER NODE_DOWN NODE_DOWN" && list["leaderId"] == 0).then_some(list)
+    })
+    .await;
+    assert!(down["since"].is_string() && after["problems"][2]["since"] == down["since"], "{after}");
+    assert_eq!(after["unchecked"][0]["scope"], "PROBLEM_SCOPE_APPLICATION", "{after}");
+}

@@ -30,6 +30,7 @@ from .errors import (
     ResourceInUse,
     ResourceNotFound,
     ResultNotKept,
+    SagaEnded,
     SagaNotFound,
     ShardSetExists,
     ShardSetInUse,
@@ -37,6 +38,7 @@ from .errors import (
     StepRefused,
     StreamNotFound,
     TooLarge,
+    TooLateToCancel,
     TransactionAborted,
     TransactionNotFound,
     TransactionUnknown,
@@ -53,9 +55,11 @@ from .event import Deletion, Event, Filter, RecordedEvent
 from .group import Consumer, Delivery, Park, Retry, Skip
 from .kv import Change, Entry, If, Op, TxnResult
 from .lock import Fence, Fenced, Leader, Leadership, Lock, Session
-from .saga import Saga, SagaEntry, SagaStep
+from .problem import Problem, ProblemList
+from .saga import ListedSaga, Saga, SagaEntry, SagaRunner, SagaStep, SagaTarget
 from .shard import (
     Assignment,
+    LoadFailure,
     Member,
     MemberStatus,
     Router,
@@ -101,6 +105,8 @@ __all__ = [
     "InvalidSql",
     "Leader",
     "Leadership",
+    "ListedSaga",
+    "LoadFailure",
     "Lock",
     "LockHeld",
     "LockLost",
@@ -114,6 +120,8 @@ __all__ = [
     "Park",
     "PermissionDenied",
     "Probe",
+    "Problem",
+    "ProblemList",
     "QueryFailed",
     "QuorateError",
     "RecordedEvent",
@@ -129,9 +137,12 @@ __all__ = [
     "Router",
     "Row",
     "Saga",
+    "SagaEnded",
     "SagaEntry",
     "SagaNotFound",
+    "SagaRunner",
     "SagaStep",
+    "SagaTarget",
     "Script",
     "Session",
     "Shard",
@@ -148,6 +159,7 @@ __all__ = [
     "Stream",
     "StreamNotFound",
     "TooLarge",
+    "TooLateToCancel",
     "Transaction",
     "TransactionAborted",
     "TransactionNotFound",

@@ -24,6 +24,7 @@ from .event import Events
 from .group import Groups
 from .kv import Kv
 from .lock import Elections, Leadership, Lock, Session
+from .problem import ProblemList
 from .saga import Sagas
 from .shard import Shards
 from .sql import Result, Script
@@ -120,7 +121,7 @@ class BaseClient(Handle[F]):
         return Transactions(self)
 
     def sagas(self, queue: str = "sagas") -> Sagas[F]:
-        """The sagas of a queue, which `quorate saga run` carries out."""
+        """The sagas of a queue, which `quorate saga run` or their `runner` carries out."""
         return Sagas(self, queue)
 
     def transaction(self, *, ttl: Seconds = 10, observer: Observer | None = None) -> Transaction[F]:
@@ -276,6 +277,12 @@ class BaseClient(Handle[F]):
     def sql_script(self) -> Script[F]:
         """Begins a sequence of statements that share temporary sources and views."""
         return Script(self)
+
+    @operation
+    async def problems(self) -> ProblemList:
+        """What needs attention, in the cluster and in the applications that the user may read. Needs no quorum."""
+        request = pb.cluster.ListProblemsRequest()
+        return ProblemList._of(await self._core.call(request, pb.cluster.ListProblemsResponse))
 
     @operation
     async def call(self, request: Message) -> Any:

@@ -205,6 +205,16 @@ impl Tls {
         now() > self.current.load().own.expiry()
     }
 
+    /// When the first of the certificate and the CAs in use expires, in seconds since 1970, and its file.
+    #[must_use]
+    pub fn first_expiry(&self) -> (i64, &std::path::Path) {
+        let (current, files) = (self.current.load(), self.files());
+        let own = (current.own.expiry(), files.cert.as_path());
+        let cas = files.ca.as_deref().zip(current.trusted.as_ref());
+        let (at, file) = cas.map_or(own, |(file, trusted)| own.min((trusted.expiry(now()), file)));
+        (at.unix_timestamp(), file)
+    }
+
     /// The name that every peer's certificate must be valid for, if set.
     pub(crate) const fn name(&self) -> Option<&ServerName<'static>> {
         self.purpose.name.as_ref()

@@ -12,6 +12,8 @@ mod levels_tests;
 mod outcome;
 mod partition;
 mod probe;
+mod problem;
+mod resolver;
 pub mod status;
 mod trace_parent;
 mod txn;

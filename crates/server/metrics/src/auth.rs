@@ -94,6 +94,8 @@ pub struct Named {
     quota: Family<Labels, Gauge>,
     rejects_events: Family<Labels, Gauge>,
     failed_index: Family<Labels, Gauge>,
+    problems: Family<Labels, Gauge>,
+    unchecked: Family<Labels, Gauge>,
 }
 
 impl Named {
@@ -147,11 +149,25 @@ impl Named {
         set(&self.failed_index, &vec![("work", work.replace(['"', '\\'], ""))], index);
     }
 
+    /// Adds to the number of problems with a code, a severity and a scope.
+    pub fn add_problems(&self, [code, severity, scope]: [&str; 3], count: u64) {
+        let labels = [("code", code), ("severity", severity), ("scope", scope)];
+        let labels = labels.map(|(label, value)| (label, value.to_owned())).to_vec();
+        self.problems.get_or_create(&labels).inc_by(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    /// Adds whether a scope may have problems that nobody has looked for.
+    pub fn add_unchecked(&self, scope: &str, is_unchecked: bool) {
+        set(&self.unchecked, &vec![("scope", scope.to_owned())], is_unchecked.into());
+    }
+
     /// The series as OpenMetrics text without its end, to precede [`Metrics::encode`](crate::Metrics::encode).
     #[must_use]
     pub fn encode(self) -> String {
         let mut registry = Registry::with_prefix("quorate");
         for (name, help, gauges) in [
+            ("problems", "Entries of the list of problems", self.problems),
+            ("problems_unchecked", "1 if the list of problems may be incomplete", self.unchecked),
             ("group_lag", "Events that a consumer group has not settled", self.lag),
             ("group_parked", "Parked events of a consumer group", self.parked),
             ("kafka_group_lag", "Records after a Kafka group's committed offsets", self.kafka_lag),

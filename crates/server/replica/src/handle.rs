@@ -423,9 +423,9 @@ impl Handle {
         self.shared.index.max.store(bytes, Ordering::Relaxed);
     }
 
-    /// Raises or clears the alarm for an invalid settings file.
-    pub fn set_settings_invalid(&self, invalid: bool) {
-        self.shared.settings_invalid.store(invalid, Ordering::Relaxed);
+    /// Raises the alarm for an invalid settings file; an empty text clears it.
+    pub fn set_settings_problem(&self, text: &str) {
+        self.shared.settings_problem.store((!text.is_empty()).then(|| Arc::new(text.to_owned())));
     }
 
     /// Sets the required free disk space in bytes, from the next check on; 0 disables the check.

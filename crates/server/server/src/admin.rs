@@ -36,7 +36,7 @@ use quorate_metrics::{CONTENT_TYPE, GroupCounts, Metrics, Named};
 use quorate_net::{Caller, ListenOptions};
 use quorate_proto::{
     auth::v1::ListNamespacesRequest,
-    cluster::v1::{NodeStatus, Role},
+    cluster::v1::{ListProblemsResponse, NodeStatus, ProblemCode, ProblemScope, Role},
     command::v1::{Actor, Reason, Refusal},
     group::v1::{ListKafkaRequest, ListRequest},
 };
@@ -228,11 +228,16 @@ async fn metrics(
         let what = ("metrics", caller.address());
         let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), what);
         let rights = principal.map(check).transpose()?;
-        Ok::<_, Refusal>(named((&node, &view), rights, failure.as_deref()))
+        let problems = problem_series(&api.last_problems(rights.as_ref()));
+        Ok::<_, Refusal>((problems, named((&node, &view), rights, failure.as_deref())))
     };
     // Measuring counts the newest events, which takes too long for the thread of the connections.
+    let mut problems = String::new();
     let named = match quorate_runtime::blocking(measure).await {
-        Ok(Ok(named)) => named.map_err(|error| error.to_string()),
+        Ok(Ok((series, named))) => {
+            problems = series;
+            named.map_err(|error| error.to_string())
+        }
         Ok(Err(refusal)) if refusal.reason() == Reason::Unauthenticated => {
             let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
             return (StatusCode::UNAUTHORIZED, challenge, refusal.message + "\n").into_response();
@@ -247,8 +252,24 @@ async fn metrics(
         tracing::warn!(%error, "consumer groups and namespaces are not measured");
         public.encode()
     });
-    let text = health.registry.metrics() + &named + &health.handle.metrics().encode();
+    let text = health.registry.metrics() + &problems + &named + &health.handle.metrics().encode();
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
+}
+
+/// The counts of the list of problems. Each code has a series, so that an alert sees its end.
+fn problem_series(list: &ListProblemsResponse) -> String {
+    let series = Named::default();
+    let usual = |code: ProblemCode| [code.name(), code.severity().name(), code.scope().name()];
+    ProblemCode::all().for_each(|code| series.add_problems(usual(code), 0));
+    list.omitted.iter().for_each(|cut| series.add_problems(usual(cut.code()), cut.count));
+    for found in &list.problems {
+        series
+            .add_problems([found.code().name(), found.severity().name(), found.scope().name()], 1);
+    }
+    for scope in [ProblemScope::Cluster, ProblemScope::Application] {
+        series.add_unchecked(scope.name(), list.unchecked.iter().any(|part| part.scope() == scope));
+    }
+    series.encode()
 }
 
 /// The series with names that a caller may read; `None` is a caller without a credential.

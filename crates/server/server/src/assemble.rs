@@ -157,6 +157,7 @@ impl Server {
         let (running, transport) =
             opened.await.map_err(|error| Error::Start(error.to_string()))??;
         let handle = running.handle().clone();
+        handle.directory().certificates.get_or_init(|| certificates.all().collect());
         consensus.within(|| transport.start(&handle));
         // The node does not need the file, and must start on a full disk.
         if let Err(error) = addresses.write(&config.given.data_dir) {
@@ -208,6 +209,7 @@ impl Server {
         );
         let keys = Arc::clone(&server.api).refresh_keys(Arc::new(config.key_fetcher));
         server.leaving.spawn("keys of issuers", keys);
+        server.tasks.spawn("survey", Arc::clone(&server.api).survey_members());
         server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }
@@ -312,6 +314,7 @@ impl Server {
         leaving.spawn("probes", share);
         let queries = PersistentQueries::new(handle.clone(), limits.pool, Arc::clone(&api));
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
+        leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
         let guard = auth::secure(
             health.clone(),
             first_secret,

@@ -114,7 +114,7 @@ impl Reloader {
         let error = self.config.error().map(|error| error.to_string()).unwrap_or_default();
         let pending = self.in_use.iter().filter(|used| used.pending_value.is_some()).count();
         server.handle().metrics().set_settings(!error.is_empty(), pending);
-        server.handle().set_settings_invalid(!error.is_empty());
+        server.handle().set_settings_problem(&error);
         let settings = self.in_use.clone();
         server.api.report_settings(EffectiveResponse { node_id: 0, settings, error });
     }

@@ -2,12 +2,13 @@
 
 use crate::{Client, Error, SnapshotParts, call::Limit};
 use quorate_proto::cluster::v1::{
-    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, ObserveRequest,
-    ObserveResponse, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
-    RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest,
-    ReplaceMemberResponse, SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest,
-    SetPriorityResponse, StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
-    TransferLeadershipRequest, TransferLeadershipResponse,
+    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse,
+    ListProblemsRequest, ListProblemsResponse, ObserveRequest, ObserveResponse,
+    PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse,
+    RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest, ReplaceMemberResponse,
+    SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest, SetPriorityResponse,
+    StateHashRequest, StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
+    TransferLeadershipResponse,
 };
 
 /// The cluster and its nodes.
@@ -32,6 +33,20 @@ impl ClusterAdmin {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn status(&self, request: StatusRequest) -> Result<StatusResponse, Error> {
+        self.client.call(request).await
+    }
+
+    /// Lists what needs attention, in the cluster and in the applications that the caller may read.
+    /// All is well only if `problems` and `unchecked` are empty. Works without a quorum.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNIMPLEMENTED from release 0.1; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn problems(
+        &self,
+        request: ListProblemsRequest,
+    ) -> Result<ListProblemsResponse, Error> {
         self.client.call(request).await
     }
 

@@ -16,7 +16,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Needs, Peer, to_refusal};
-use quorate_state_machine::{self as machine, ApplyFailure, View};
+use quorate_state_machine::{self as machine, ApplyFailure, Rights, View};
 use quorate_types::{Duration, LogTime, NodeId, Revision};
 
 /// The time limit for a node's status.
@@ -94,12 +94,22 @@ impl Api {
         request: StatusRequest,
         call: Call,
     ) -> Result<StatusResponse, Refusal> {
-        let local = self.node.status();
-        let (node_id, leader_id, term) = (local.node_id, local.leader_id, local.term);
-        let mut nodes = if request.local { vec![local] } else { self.nodes(call.deadline).await };
-        let (rights, mut view) = (self.rights(&call)?, self.node.view());
+        let mut nodes =
+            if request.local { vec![self.node.status()] } else { self.nodes(call.deadline).await };
+        let rights = self.rights(&call)?;
         if rights.is_restricted() {
             nodes.iter_mut().for_each(hide_names);
+        }
+        Ok(self.status_of(nodes, rights))
+    }
+
+    /// The status of the cluster with these nodes, which must be fit for the caller to see.
+    pub(crate) fn status_of(&self, nodes: Vec<NodeStatus>, rights: Arc<Rights>) -> StatusResponse {
+        let node_id = self.node.directory().node_id.value();
+        let local = nodes.iter().find(|node| node.node_id == node_id);
+        let (leader_id, term) = local.map_or((0, 0), |local| (local.leader_id, local.term));
+        let mut view = self.node.view();
+        if rights.is_restricted() {
             view = view.for_viewer(rights);
         }
         // A node with damaged rows must still report its status.
@@ -109,14 +119,7 @@ impl Api {
             namespaces.iter().filter(|namespace| namespace.rejects_events).count() as u32;
         let cluster_id = self.node.directory().cluster_id();
         let cluster_id = cluster_id.map(|id| id.to_string()).unwrap_or_default();
-        Ok(StatusResponse {
-            cluster_id,
-            node_id,
-            leader_id,
-            term,
-            nodes,
-            namespaces_rejecting_events,
-        })
+        StatusResponse { cluster_id, node_id, leader_id, term, nodes, namespaces_rejecting_events }
     }
 
     /// Reports what the web page shows of this node, and starts the sampling of requests and
@@ -275,7 +278,7 @@ impl Api {
     }
 
     /// The status of every node, ordered by id.
-    async fn nodes(&self, deadline: Option<Instant>) -> Vec<NodeStatus> {
+    pub(crate) async fn nodes(&self, deadline: Option<Instant>) -> Vec<NodeStatus> {
         let local = self.node.status();
         let directory = self.node.directory();
         let known = directory.peers();
@@ -371,8 +374,9 @@ impl Read for ListMembersRequest {
     }
 }
 
-/// Removes what may quote a key or name a user from the status of a node.
-fn hide_names(status: &mut NodeStatus) {
+/// Removes what may quote a key or a setting, or name a user, from the status of a node.
+pub(crate) fn hide_names(status: &mut NodeStatus) {
+    status.settings_problem.clear();
     status.problem = ApplyFailure::without_user(&status.problem);
     status.repair.truncate(status.repair.find(": ").unwrap_or(usize::MAX));
     if !status.state_difference.is_empty() {

@@ -14,6 +14,7 @@ pub(crate) mod key_watches;
 mod kv;
 pub(crate) mod lease;
 mod lock;
+mod problems;
 mod put_stream;
 pub(crate) mod range_stream;
 mod session;

@@ -7,6 +7,7 @@ service! {
     ClusterService
     unary {
         status(pb::StatusRequest) => status,
+        list_problems(pb::ListProblemsRequest) => list_problems,
         observe(pb::ObserveRequest) => observe,
         state_hash(pb::StateHashRequest) => state_hash,
         scrub(pb::ScrubRequest) => scrub,

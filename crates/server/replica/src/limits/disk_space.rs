@@ -159,6 +159,8 @@ pub(crate) struct SpaceStatus {
     shortage: ArcSwapOption<Shortage>,
     /// Whether this node votes, and its disk is too full for events.
     pub(crate) rejects_events: AtomicBool,
+    /// The free space that events must leave, in bytes.
+    pub(crate) events_need: AtomicU64,
     /// Whether the node is catching up or has no vote.
     catching_up: AtomicBool,
     /// The free space that a refused snapshot needs, in bytes; 0 if there is none.

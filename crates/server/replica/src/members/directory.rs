@@ -58,6 +58,8 @@ pub struct Directory {
     pub peer_address: String,
     /// This node's other listeners, for its status.
     pub listeners: OnceLock<Vec<Listener>>,
+    /// The certificates of this node's listeners, for its status.
+    pub certificates: OnceLock<Vec<Arc<quorate_net::Tls>>>,
     cluster_id: ArcSwap<Option<ClusterId>>,
     restored_from: OnceLock<String>,
     /// The founding members.
@@ -95,6 +97,7 @@ impl Directory {
             peer_address,
             cluster_id: ArcSwap::from_pointee(cluster_id),
             listeners: OnceLock::new(),
+            certificates: OnceLock::new(),
             restored_from: OnceLock::new(),
             voters: OnceLock::new(),
             peers: ArcSwap::from_pointee(peers),

@@ -210,7 +210,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         time_at_start_ms: AtomicU64::new(0),
         clock_jump_ms: AtomicU64::new(0),
         storage_problem: Default::default(),
-        settings_invalid: AtomicBool::new(false),
+        settings_problem: Default::default(),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),
         status: Mutex::default(),

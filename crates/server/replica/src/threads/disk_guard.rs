@@ -74,6 +74,7 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
                     shared.send(Event::DeletionLimit(guard.deletion_limit(free)));
                     shared.send(Event::EventLimit(events));
                 }
+                shared.space.events_need.store(guard.events_need(), Relaxed);
                 publish_events(shared, (free, guard.events_need()), events);
                 // The end of a shortage is reported only once, so the event must not be lost.
                 if publish(shared, free, shortage) || reports_limit {

@@ -21,7 +21,7 @@ use crate::{
     },
     outages::OutageNotice,
     repair::{HoldJob, RepairStatus},
-    replica::Event,
+    replica::{Event, Outage},
     threads::{inputs::Inputs, scrub_state::ScrubState},
 };
 use quorate_metrics::Metrics;
@@ -31,7 +31,7 @@ use quorate_runtime::Clock;
 use quorate_state_machine::{ApplyFailure, Delta, Head, View};
 use quorate_storage::{DataDir, LogReader, PendingState};
 use quorate_store::Store;
-use quorate_types::{Instant, NodeId, Term, lock};
+use quorate_types::{Instant, LogTime, NodeId, Term, lock};
 
 /// The length of the driver's queue from which calls are refused.
 pub(crate) const DRIVER_QUEUE_MAX: usize = 4_096;
@@ -162,7 +162,7 @@ pub(crate) struct NodeShared {
     pub(crate) clock_jump_ms: AtomicU64,
     /// Why this node's next write or start would fail.
     pub(crate) storage_problem: ArcSwapOption<String>,
-    pub(crate) settings_invalid: AtomicBool,
+    pub(crate) settings_problem: ArcSwapOption<String>,
     pub(crate) confirmations: Confirmations,
     /// Held while a received snapshot becomes the state.
     pub(crate) installing: tokio::sync::Mutex<()>,
@@ -270,8 +270,7 @@ impl NodeShared {
         let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
         let saved = self.scrub.has_saved_rows.load(Ordering::Relaxed).then_some(Alarm::RowsSaved);
         let full = self.index.is_reached().then_some(Alarm::IndexFull);
-        let invalid = self.settings_invalid.load(Ordering::Relaxed);
-        let invalid = invalid.then_some(Alarm::SettingsInvalid);
+        let invalid = self.settings_problem.load().is_some().then_some(Alarm::SettingsInvalid);
         let jump = self.own_clock_jump().map(|_| Alarm::ClockJump);
         let broken = self.storage_problem.load().is_some().then_some(Alarm::CannotStore);
         let lost = (!self.repair.borrow().lost.is_empty()).then_some(Alarm::DataLost);
@@ -304,7 +303,20 @@ impl NodeShared {
             RoleKind::Candidate => Role::Candidate,
             RoleKind::Leader => Role::Leader,
         };
+        let certificates = self.directory.certificates.get().into_iter().flatten();
+        let expiry = certificates.map(|tls| tls.first_expiry()).min();
+        let cannot_commit = matches!(*self.outage.borrow(), Some((Outage::CannotCommit, _)));
         NodeStatus {
+            cannot_commit,
+            certificate_expiry: expiry.map(|(seconds, _)| {
+                let seconds = u64::try_from(seconds).unwrap_or(0);
+                LogTime::from_millis(seconds.saturating_mul(1_000)).to_timestamp()
+            }),
+            certificate_file: expiry
+                .map(|(_, file)| file.display().to_string())
+                .unwrap_or_default(),
+            settings_problem: self.settings_problem.load().as_deref().cloned().unwrap_or_default(),
+            disk_events_min_free_bytes: self.space.events_need.load(Ordering::Relaxed),
             node_id: self.directory.node_id.value(),
             client_address: self.directory.client_address.clone(),
             peer_address: self.directory.peer_address.clone(),

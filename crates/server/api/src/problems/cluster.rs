@@ -1,0 +1,389 @@
+//! The problems of the cluster, as a pure function of the statuses of its members.
+//!
+//! It needs no quorum and no state, so every node computes the same list from the same statuses. The
+//! command line calls it for nodes of release 0.1, which list no problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_proto::cluster::v1::{
+    Alarm, FailingLink, ListProblemsResponse, NodeStatus, Problem, ProblemCode as Code,
+    ProblemScope, Role, Severity, Unchecked,
+};
+use quorate_state_machine::ApplyFailure;
+use quorate_types::{Duration, LogTime};
+
+/// The share of the largest replaceable state from which on a disk counts as filling up, in percent.
+const STATE_WARNING_PERCENT: u64 = 80;
+
+/// A larger difference between two clocks is a problem, as it is in the leader's log.
+const CLOCK_DEVIATION_MAX: Duration = Duration::from_secs(5);
+
+/// How long before its expiry a certificate is a problem, as in the alerts.
+const CERTIFICATE_WARNING: Duration = Duration::from_secs(14 * 86_400);
+
+/// How long before its expiry that problem is critical.
+const CERTIFICATE_CRITICAL: Duration = Duration::from_secs(2 * 86_400);
+
+/// The feature level whose programs first report their clocks, certificates, links and commits.
+const REPORTING_LEVEL: u32 = 2;
+
+/// The problems that these statuses show, in the order of the list and without their times.
+#[must_use]
+pub fn cluster_problems(
+    nodes: &[NodeStatus],
+    voters: &[u64],
+    now: LogTime,
+) -> ListProblemsResponse {
+    let (up, down): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.reachable);
+    let term = up.iter().map(|node| node.term).max();
+    let leader = up.iter().find(|node| node.role() == Role::Leader && Some(node.term) == term);
+    let mut found = Vec::from_iter(match leader {
+        None => Some(Problem::new(Code::NoLeader, "", "the cluster has no leader")),
+        Some(leader) if leader.cannot_commit => {
+            let summary = format!("node {} {}", leader.node_id, leader.problem);
+            Some(Problem::new(Code::NoCommits, "", summary))
+        }
+        Some(_) => quorum_at_risk(&up, voters),
+    });
+    for node in down {
+        found.push(of(node, Code::NodeDown, "does not answer").with("error", &node.error));
+    }
+    for node in &up {
+        found.extend(unfit(node, leader.is_some()));
+        found.extend(node.alarms().filter_map(|alarm| of_alarm(node, alarm)));
+        found.extend([damage(node), filling(node), expiring(node, now)].into_iter().flatten());
+    }
+    found.extend(links(&up));
+    found.extend(clocks(&up, now));
+    let old = up.iter().filter(|node| node.supported_feature_level < REPORTING_LEVEL);
+    let unchecked = old.map(|node| {
+        let reason = format!(
+            "node {} runs release 0.1, which does not report all its problems, such as an expiring \
+             certificate",
+            node.node_id
+        );
+        Unchecked::new(ProblemScope::Cluster, reason)
+    });
+    let mut problems = merged(found);
+    sort(&mut problems);
+    ListProblemsResponse { problems, unchecked: unchecked.collect(), ..Default::default() }
+}
+
+/// Puts problems into the order of the list.
+pub(crate) fn sort(problems: &mut [Problem]) {
+    problems.sort_by(|a, b| {
+        (a.scope, b.severity, a.code, &a.object).cmp(&(b.scope, a.severity, b.code, &b.object))
+    });
+}
+
+/// Joins the problems that have the same code and object.
+fn merged(found: Vec<Problem>) -> Vec<Problem> {
+    let mut all = BTreeMap::<_, Problem>::new();
+    for problem in found {
+        all.entry((problem.code, problem.object.clone()))
+            .and_modify(|first| {
+                first.summary = format!("{}; {}", first.summary, problem.summary);
+                first.severity = first.severity.max(problem.severity);
+            })
+            .or_insert(problem);
+    }
+    all.into_values().collect()
+}
+
+/// A problem of a node; the text follows the node's name.
+fn of(node: &NodeStatus, code: Code, text: &str) -> Problem {
+    about(node, code, format!("node {} {text}", node.node_id))
+}
+
+fn about(node: &NodeStatus, code: Code, summary: String) -> Problem {
+    Problem::new(code, node.node_id.to_string(), summary).with("address", &node.client_address)
+}
+
+fn has(node: &NodeStatus, alarm: Alarm) -> bool {
+    node.alarms.contains(&alarm.into())
+}
+
+/// The forecast for a cluster that works. A single voter gets none, because it would never end.
+fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
+    let works = |node: &NodeStatus| {
+        node.problem.is_empty() && node.catch_up_needs_bytes == 0 && !has(node, Alarm::CannotStore)
+    };
+    let working = up.iter().filter(|node| voters.contains(&node.node_id) && works(node)).count();
+    let (all, needed) = (voters.len(), voters.len() / 2 + 1);
+    (all > 1 && working <= needed).then(|| {
+        let summary = format!(
+            "one more failure stops the cluster: {working} of {all} voters work, and it needs {needed}"
+        );
+        Problem::new(Code::QuorumAtRisk, "", summary)
+    })
+}
+
+fn unfit(node: &NodeStatus, is_led: bool) -> Option<Problem> {
+    if node.problem.starts_with(ApplyFailure::PREFIX) {
+        return Some(of(node, Code::ApplyFailed, &node.problem));
+    }
+    // Without a leader no node can serve, and that is reported once.
+    (is_led && !node.problem.is_empty() && !node.cannot_commit)
+        .then(|| of(node, Code::NodeNotReady, &node.problem))
+}
+
+fn of_alarm(node: &NodeStatus, alarm: Alarm) -> Option<Problem> {
+    let (id, free) = (node.node_id, node.disk_free_bytes >> 20);
+    Some(match alarm {
+        Alarm::NoSpace => {
+            let needed = node.disk_min_free_bytes.max(node.catch_up_needs_bytes).div_ceil(1 << 20);
+            let text = format!(
+                "has too little disk space: {free} MiB are free, and it needs {needed} MiB"
+            );
+            of(node, Code::DiskFull, &text)
+        }
+        Alarm::NoSpaceForEvents => {
+            let summary = format!(
+                "appends are rejected because the disk of node {id} is nearly full: trim or delete \
+                 streams, or free space there"
+            );
+            about(node, Code::DiskRejectsEvents, summary)
+        }
+        Alarm::IndexFull => of(
+            node,
+            Code::IndexFull,
+            "rejects new keys, because its index has reached index_memory",
+        ),
+        Alarm::CannotStore => {
+            of(node, Code::CannotStore, &format!("cannot store: {}", node.storage_problem))
+        }
+        Alarm::SettingsInvalid => {
+            let why = match &*node.settings_problem {
+                "" => "see `quorate node --check` there",
+                mistake => mistake,
+            };
+            of(node, Code::SettingsInvalid, &format!("would not start again: {why}"))
+        }
+        Alarm::RowsSaved => of(
+            node,
+            Code::RowsSaved,
+            "was outvoted, and has saved the rows that differed: examine and remove the files in \
+             saved-rows/ of its data directory",
+        ),
+        Alarm::DataLost => of(node, Code::DataLost, &node.repair),
+        Alarm::LogTimeAhead => {
+            let summary = format!(
+                "log time is ahead at node {id}: correct the clocks, then run `quorate cluster \
+                 repair-time`"
+            );
+            about(node, Code::ClockWrong, summary)
+        }
+        Alarm::ClockJump => {
+            let jump = node.clock_jump.and_then(|jump| Duration::try_from(jump).ok());
+            let summary = format!(
+                "the clocks have jumped ahead by {}: correct them, or run `quorate cluster \
+                 repair-time --accept-jump`",
+                rounded(jump.unwrap_or_default())
+            );
+            Problem::new(Code::ClockJump, "", summary)
+        }
+        Alarm::StateDiffers | Alarm::Unspecified => return None,
+    })
+}
+
+fn damage(node: &NodeStatus) -> Option<Problem> {
+    if !node.state_difference.is_empty() {
+        let summary = format!("node {}: {}", node.node_id, node.state_difference);
+        return Some(about(node, Code::NodeDamaged, summary));
+    }
+    (!node.repair.is_empty() && !has(node, Alarm::DataLost))
+        .then(|| of(node, Code::NodeDamaged, &node.repair).with_severity(Severity::Notice))
+}
+
+fn filling(node: &NodeStatus) -> Option<Problem> {
+    let (state, largest) = (node.state_bytes, node.replaceable_state_bytes);
+    let (free, reserved) = (node.disk_free_bytes, node.disk_events_min_free_bytes);
+    let text = if largest > 0 && state >= largest / 100 * STATE_WARNING_PERCENT {
+        format!(
+            "has {} MiB of state, and a replacement with a disk of its size can receive {} MiB at \
+             most: enlarge the disks, or delete data",
+            state >> 20,
+            largest >> 20
+        )
+    } else if (1..reserved.saturating_add(node.disk_min_free_bytes)).contains(&free)
+        && reserved > 0
+        && !has(node, Alarm::NoSpace)
+        && !has(node, Alarm::NoSpaceForEvents)
+    {
+        format!(
+            "has {} MiB of free disk space, and appends stop at {} MiB",
+            free >> 20,
+            reserved >> 20
+        )
+    } else {
+        return None;
+    };
+    Some(of(node, Code::DiskFillingUp, &text))
+}
+
+fn expiring(node: &NodeStatus, now: LogTime) -> Option<Problem> {
+    let expiry = node.certificate_expiry?;
+    let left = LogTime::from_timestamp(expiry).since(now);
+    let verb = if left.is_zero() { "has expired" } else { "expires" };
+    let text = format!("has a certificate in {} that {verb} at {expiry}", node.certificate_file);
+    let severity = if left < CERTIFICATE_CRITICAL { Severity::Critical } else { Severity::Warning };
+    (left < CERTIFICATE_WARNING)
+        .then(|| of(node, Code::CertificateExpiring, &text).with_severity(severity))
+}
+
+/// The failing links, without those to a node that is simply down.
+fn links(up: &[&NodeStatus]) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for node in up {
+        for FailingLink { node_id: to, connected, reason } in &node.failing_links {
+            let (from, peer) = (node.node_id, up.iter().find(|peer| peer.node_id == *to));
+            let mut back = peer.iter().flat_map(|peer| &peer.failing_links);
+            let is_mutual = !connected && back.any(|link| link.node_id == from && !link.connected);
+            let summary = match (*connected, is_mutual) {
+                (true, _) => format!(
+                    "node {from} is connected to node {to}, but cannot dial its address: {reason}"
+                ),
+                (_, true) if from < *to => {
+                    format!("nodes {from} and {to} cannot reach each other: {reason}")
+                }
+                (_, false) if peer.is_some() => {
+                    format!("node {from} has no connection to node {to}: {reason}")
+                }
+                _ => continue,
+            };
+            let object = format!("{}-{}", from.min(*to), from.max(*to));
+            let severity = if is_mutual { Severity::Warning } else { Severity::Notice };
+            found.push(Problem::new(Code::LinkFailing, object, summary).with_severity(severity));
+        }
+    }
+    found
+}
+
+/// The clocks that are far from the middle one. Of two middle ones, that nearer to `now` counts.
+fn clocks(up: &[&NodeStatus], now: LogTime) -> Vec<Problem> {
+    let apart = |a: LogTime, b: LogTime| a.since(b).max(b.since(a));
+    let clock = |node: &NodeStatus| node.clock.map(LogTime::from_timestamp);
+    let all = BTreeSet::from_iter(up.iter().filter_map(|node| Some((clock(node)?, node.node_id))));
+    let middle = all.iter().skip(all.len().saturating_sub(1) / 2).take(2 - all.len() % 2);
+    let Some(&(middle, other)) = middle.min_by_key(|(clock, _)| apart(*clock, now)) else {
+        return Vec::new();
+    };
+    let wrong = up.iter().filter_map(|node| {
+        let clock = clock(node).filter(|clock| apart(*clock, middle) > CLOCK_DEVIATION_MAX)?;
+        let side = if clock > middle { "ahead of" } else { "behind" };
+        let (id, span) = (node.node_id, rounded(apart(clock, middle)));
+        let summary = format!("the clock of node {id} is {span} {side} that of node {other}");
+        Some(about(node, Code::ClockWrong, summary))
+    });
+    wrong.collect()
+}
+
+/// A span in its largest unit of which it has at least two.
+fn rounded(span: Duration) -> String {
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let unit = units.into_iter().find(|(seconds, _)| span.as_secs() >= 2 * seconds);
+    let (seconds, unit) = unit.unwrap_or((1, 's'));
+    format!("{:.0}{unit}", span.div_duration_f64(Duration::from_secs(seconds)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: LogTime = LogTime::from_millis(1_000_000_000);
+
+    fn after(seconds: u64) -> prost_types::Timestamp {
+        NOW.after(Duration::from_secs(seconds)).to_timestamp()
+    }
+
+    /// The list for three voters, of which the first leads, after a change.
+    fn list(change: impl FnOnce(&mut [NodeStatus; 3])) -> ListProblemsResponse {
+        let mut nodes = [1, 2, 3].map(|node_id| NodeStatus {
+            node_id,
+            reachable: true,
+            role: if node_id == 1 { Role::Leader } else { Role::Follower }.into(),
+            supported_feature_level: 2,
+            clock: Some(after(0)),
+            ..Default::default()
+        });
+        change(&mut nodes);
+        cluster_problems(&nodes, &[1, 2, 3], NOW)
+    }
+
+    fn shown(change: impl FnOnce(&mut [NodeStatus; 3])) -> String {
+        let show = |problem: &Problem| {
+            format!("{} {}({})", problem.severity().name(), problem.code().name(), problem.object)
+        };
+        Vec::from_iter(list(change).problems.iter().map(show)).join(", ")
+    }
+
+    #[test]
+    fn the_loss_of_members_is_a_forecast_and_then_an_outage() {
+        assert_eq!(list(|_| {}), ListProblemsResponse::default());
+        let risk = "notice quorum_at_risk()";
+        assert_eq!(shown(|all| all[1].reachable = false), format!("warning node_down(2), {risk}"));
+        let behind = shown(|all| all[2].problem = "is far behind".into());
+        assert_eq!(behind, format!("warning node_not_ready(3), {risk}"));
+        let stalled = shown(|all| (all[0].cannot_commit, all[0].problem) = (true, "waits".into()));
+        assert_eq!(stalled, "critical no_commits()");
+        let deposed = shown(|all| {
+            (all[1].term, all[1].problem) = (1, "knows no leader".into());
+            all[2].problem = "cannot apply entry 8".into();
+        });
+        assert_eq!(deposed, "critical no_leader(), critical apply_failed(3)");
+    }
+
+    #[test]
+    fn a_link_is_a_warning_only_if_both_directions_fail_between_running_nodes() {
+        let link =
+            |node_id, connected| vec![FailingLink { node_id, connected, reason: "x".into() }];
+        let both = |connected| {
+            shown(|all| {
+                all[1].failing_links = link(3, connected);
+                all[2].failing_links = link(2, connected);
+            })
+        };
+        assert_eq!(both(true), "notice link_failing(2-3)");
+        assert_eq!(both(false), "warning link_failing(2-3)");
+        let down = shown(|all| (all[1].failing_links, all[2].reachable) = (link(3, false), false));
+        assert!(!down.contains("link"), "{down}");
+    }
+
+    #[test]
+    fn the_wrong_clock_is_named_also_among_two() {
+        for is_third_up in [true, false] {
+            let list =
+                list(|all| (all[0].clock, all[2].reachable) = (Some(after(3_600)), is_third_up));
+            let mut wrong = list.problems.iter().filter(|found| found.code() == Code::ClockWrong);
+            let summary = &wrong.next().expect("one is wrong").summary;
+            assert!(summary.starts_with("the clock of node 1 is 60m ahead"), "{summary}");
+            assert_eq!(wrong.next(), None);
+        }
+    }
+
+    #[test]
+    fn a_certificate_is_a_problem_from_two_weeks_before_its_expiry() {
+        let left = |days: u64| shown(|all| all[0].certificate_expiry = Some(after(days * 86_400)));
+        let expected = ["", "warning certificate_expiring(1)", "critical certificate_expiring(1)"];
+        assert_eq!([14, 13, 1].map(left), expected);
+    }
+
+    #[test]
+    fn each_alarm_is_listed_and_a_repair_is_only_a_notice() {
+        for alarm in (1..1000).filter_map(|number| Alarm::try_from(number).ok()) {
+            let list = list(|all| {
+                all[1].alarms = vec![alarm.into()];
+                all[1].state_difference = "differs".repeat((alarm == Alarm::StateDiffers).into());
+            });
+            let is_urgent = |problem: &Problem| problem.severity() > Severity::Notice;
+            assert!(list.problems.iter().any(is_urgent), "{alarm:?}");
+        }
+        assert_eq!(shown(|all| all[1].repair = "repairs".into()), "notice node_damaged(2)");
+    }
+
+    #[test]
+    fn a_member_of_the_first_release_is_unchecked() {
+        let list = list(|all| all[2].supported_feature_level = 1);
+        assert!(list.problems.is_empty() && list.unchecked[0].reason.starts_with("node 3 runs"));
+    }
+}
