@@ -688,3 +688,47 @@ tests:
         eval_time: 10m
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateSagaStuck", cluster="a", queue="orders"}' }
+
+  - name: a link fails in one direction, which is no alert, and then in both
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="link_failing", severity="notice", scope="cluster"}', values: 1x9 0x15 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="link_failing", severity="warning", scope="cluster"}', values: 0x9 1x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateLinkFailing", cluster="a"}' }
+
+  - name: problems of applications appear and end; the old state of a node that is cut off does not count
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="service_without_instances", severity="critical", scope="application"}', values: 0x4 1x9 0x9 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n2", code="service_without_instances", severity="critical", scope="application"}', values: 0x4 1x19 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="shard_unserved", severity="critical", scope="application"}', values: 0x4 1x9 0x9 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n2", code="shard_unserved", severity="critical", scope="application"}', values: 0x4 1x19 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="saga_deleted", severity="warning", scope="application"}', values: 0x4 1x9 0x9 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n2", code="saga_deleted", severity="warning", scope="application"}', values: 0x4 1x19 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="saga_runner_missing", severity="warning", scope="application"}', values: 0x4 1x9 0x9 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n2", code="saga_runner_missing", severity="warning", scope="application"}', values: 0x4 1x19 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="shard_load_failing", severity="warning", scope="application"}', values: 0x4 1x9 0x9 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n2", code="shard_load_failing", severity="warning", scope="application"}', values: 0x4 1x19 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 6m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateServiceWithoutInstances", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateShardUnserved", cluster="a"}' }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateServiceWithoutInstances", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateShardUnserved", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateSagaDeleted", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateSagaRunnerMissing", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateShardLoadFailing", cluster="a"}' }
+      - { expr: *firing, eval_time: 15m, exp_samples: [] }

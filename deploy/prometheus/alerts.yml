@@ -66,6 +66,14 @@ groups:
           summary: '{{ $labels.instance }} does not answer scrapes.'
           runbook_url: docs/operations/runbook.md#quoratenodedown
 
+      - alert: QuorateLinkFailing
+        expr: max by (job, cluster) (quorate_problems{code="link_failing", severity="warning"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} pairs of nodes that cannot reach each other; `quorate status` names them.'
+          runbook_url: docs/operations/runbook.md#quoratelinkfailing
+
       - alert: QuorateMemberNotScraped
         expr: |
           max by (job, cluster) (sum without (state) (quorate_cluster_members{state=~"voter|learner"}))
@@ -322,6 +330,14 @@ groups:
 
   - name: quorate-applications
     rules:
+      - alert: QuorateServiceWithoutInstances
+        expr: min by (job, cluster) (sum without (severity) (quorate_problems{code="service_without_instances"})) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} services without a usable instance; `quorate status` names them.'
+          runbook_url: docs/operations/runbook.md#quorateservicewithoutinstances
+
       - alert: QuorateGroupLagging
         expr: min by (job, cluster, group) (quorate_group_lag) > 10000
         for: 15m
@@ -424,3 +440,35 @@ groups:
         annotations:
           summary: 'Queue {{ $labels.queue }} has {{ $value }} stuck sagas.'
           runbook_url: docs/operations/runbook.md#quoratesagastuck
+
+      - alert: QuorateSagaDeleted
+        expr: min by (job, cluster) (sum without (severity) (quorate_problems{code="saga_deleted"})) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} sagas whose keys were deleted while they ran; `quorate status` names them.'
+          runbook_url: docs/operations/runbook.md#quoratesagadeleted
+
+      - alert: QuorateSagaRunnerMissing
+        expr: min by (job, cluster) (sum without (severity) (quorate_problems{code="saga_runner_missing"})) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} queues of sagas without a runner; `quorate status` names them.'
+          runbook_url: docs/operations/runbook.md#quoratesagarunnermissing
+
+      - alert: QuorateShardUnserved
+        expr: min by (job, cluster) (sum without (severity) (quorate_problems{code="shard_unserved"})) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} sets with shards that no member serves; `quorate status` names them.'
+          runbook_url: docs/operations/runbook.md#quorateshardunserved
+
+      - alert: QuorateShardLoadFailing
+        expr: min by (job, cluster) (sum without (severity) (quorate_problems{code="shard_load_failing"})) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} members that cannot load shards; `quorate status` names them.'
+          runbook_url: docs/operations/runbook.md#quorateshardloadfailing

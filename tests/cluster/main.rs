@@ -26,6 +26,7 @@ mod load;
 mod operations;
 mod permissions;
 mod ports;
+mod problems;
 mod security;
 mod services;
 mod skip;

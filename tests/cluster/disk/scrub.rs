@@ -25,10 +25,10 @@ use crate::{
 
 /// The first bytes of the rows of changes and of events.
 const CHANGES: u8 = 0x14;
-const EVENTS: u8 = 0x40;
+pub(crate) const EVENTS: u8 = 0x40;
 
 /// Replaces a text in a row of a node's store, with valid checksums.
-async fn alter(cluster: &mut Cluster, id: u64, table: u8, texts: (&str, &str)) {
+pub(crate) async fn alter(cluster: &mut Cluster, id: u64, table: u8, texts: (&str, &str)) {
     cluster.stop(id).await;
     alter_stopped(cluster, id, table, texts);
     cluster.restart(id).await;

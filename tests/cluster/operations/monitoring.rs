@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{pb::lock::v1::AcquireRequest, testing::Cluster};
+use quorate::{
+    pb::{cluster::v1::ProblemCode, lock::v1::AcquireRequest},
+    testing::Cluster,
+};
 use quorate_harness::http::Request;
 use serde_json::Value;
 use tokio::{
@@ -42,7 +45,8 @@ fn each_alert_has_a_runbook_entry_and_a_case_in_which_it_fires() {
     let rules =
         Vec::from_iter(ALERTS.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')));
     let entries = RUNBOOK.split("\n### ").skip(1).filter_map(|entry| entry.split_once('\n'));
-    let entries = Vec::from_iter(entries);
+    let has_alert = |name: &str| rules.iter().any(|(alert, _)| *alert == name);
+    let entries = Vec::from_iter(entries.filter(|(name, _)| has_alert(name) || !is_problem(name)));
     assert!(!rules.is_empty());
     assert_eq!(
         Vec::from_iter(rules.iter().map(|(name, _)| name)),
@@ -198,14 +202,22 @@ async fn saga_runner(cluster: &Cluster, dir: &Path) -> (Child, String) {
     (process, address)
 }
 
-/// Runs each command of the runbook once, as printed. One of them saves a backup.
+/// Whether the entry with this heading belongs to a problem.
+fn is_problem(heading: &str) -> bool {
+    ProblemCode::all().any(|code| code.runbook().ends_with(&format!("#{}", heading.to_lowercase())))
+}
+
+/// Runs each command of the runbook once, as printed. One of them saves a backup. The entries of
+/// problems have their own test, which causes each.
 async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
     let mut script = vec![
         "quorate events groups create billing --stream orders",
         "quorate namespace create shop",
     ];
-    let blocks = RUNBOOK.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
-    for command in blocks {
+    let entries = RUNBOOK.split("\n### ").filter_map(|entry| entry.split_once('\n'));
+    let entries = entries.filter(|(heading, _)| !is_problem(heading));
+    let blocks = entries.flat_map(|(_, entry)| entry.split("```sh\n").skip(1));
+    for command in blocks.filter_map(|block| block.split("```").next()) {
         if !script.contains(&command) {
             script.push(command);
         }
@@ -220,7 +232,6 @@ async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
         .env("QUORATE_TLS_CA", cluster.ca_file())
         .env("QUORATE_TOKEN_FILE", cluster.token_file())
         .env("QUORATE_TIMEOUT", "30s")
-        .env("GROUP", "billing")
         .current_dir(dir);
     succeed(&mut shell).await;
 }
