@@ -62,6 +62,7 @@ fn the_commands_of_the_contract_are_taken_as_written() {
         "quorate discovery resolve web",
         "quorate service deregister web id",
         "quorate service register web --address h:1 --state draining",
+        "quorate service forget web",
         "quorate service drain web id",
         "quorate service resume web id",
         "quorate service list",

@@ -17,7 +17,6 @@ mod blocking_reads;
 mod call;
 mod change;
 mod documents;
-mod fetch_locks;
 mod forward;
 pub mod joining;
 mod leader;
@@ -25,6 +24,7 @@ mod limits;
 mod node;
 mod operation;
 mod peers;
+mod problems;
 mod read;
 mod retry;
 pub mod sql;
@@ -61,6 +61,7 @@ pub use limits::{
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
+pub use problems::cluster_problems;
 pub use read::{
     Read,
     large::{Part, Parts, Ranges, RangesResponse},

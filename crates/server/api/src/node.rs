@@ -18,13 +18,14 @@ use crate::{
     },
     blocking_reads::Reads,
     call::Call,
-    fetch_locks::FetchLocks,
     forward::PeerReads,
     joining,
     limits::{
-        large_writes::LargeWrites, quotas::Limits, tenants::Tenants, topic_names::TopicNames,
+        fetch_locks::FetchLocks, large_writes::LargeWrites, quotas::Limits, tenants::Tenants,
+        topic_names::TopicNames,
     },
     peers::Peers,
+    problems::{Scan, Surveys},
     sql_pool::Pool,
 };
 use quorate_metrics::{Metrics, Subject};
@@ -102,6 +103,8 @@ pub struct Api {
     /// Runs reads that may take long.
     pub(crate) reads: Reads,
     pub(crate) fetches: FetchLocks,
+    pub(crate) problems: Arc<Scan>,
+    pub(crate) surveys: Surveys,
     pub(crate) topic_names: TopicNames,
     /// The renewals that all streams have in flight.
     pub(crate) renewals: Arc<FairSemaphore>,
@@ -131,6 +134,7 @@ impl Api {
             rates: Rates::default(),
             large_writes: LargeWrites::default(),
             tenants: Tenants::new(node.clone()),
+            problems: Scan::new(node.clone()),
             requires_auth,
             node,
             peers,
@@ -140,6 +144,7 @@ impl Api {
             activity,
             reads: Reads::default(),
             fetches: FetchLocks::default(),
+            surveys: Surveys::default(),
             topic_names: TopicNames::default(),
             renewals: FairSemaphore::new(limits.calls_max),
             backups: Arc::new(Semaphore::new(BACKUPS_MAX)),

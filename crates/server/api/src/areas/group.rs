@@ -5,7 +5,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::{call::Call, fetch_locks::FetchProgress, node::Api, read::Read};
+use crate::{call::Call, limits::fetch_locks::FetchProgress, node::Api, read::Read};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, Refusal, command::Op, outcome},
     group::v1::{

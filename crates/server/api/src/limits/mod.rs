@@ -1,5 +1,6 @@
 //! What the calls of a node share: quotas of concurrent calls and memory, and overload control.
 
+pub(crate) mod fetch_locks;
 pub(crate) mod large_writes;
 pub(crate) mod overload;
 pub(crate) mod quotas;

@@ -1,0 +1,20 @@
+//! What needs attention: the problems of the cluster, and the scan for those of applications (decision 71).
+
+mod board;
+mod cluster;
+mod groups;
+mod sagas;
+mod scan;
+mod scanner;
+mod shards;
+mod source;
+mod sources;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use board::Found;
+pub use cluster::cluster_problems;
+pub(crate) use cluster::sort;
+pub(crate) use scan::Scan;
+pub(crate) use survey::{Survey, Surveys};

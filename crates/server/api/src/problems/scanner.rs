@@ -1,0 +1,173 @@
+//! Runs the sources of problems in rounds, one page at a time.
+//!
+//! Each source has its own round, so that one with many objects delays no other. A round starts only if
+//! the state has changed, or a finding depends on a time that has come: an idle cluster reads nothing.
+//! This file has no clock and no task.
+
+use std::sync::Mutex;
+
+use super::{
+    board::{Board, Found},
+    groups, sagas, shards,
+    source::{Audience, Next, Page, Source},
+    sources,
+};
+use quorate_state_machine::{Error, Rights, View, namespace_of};
+use quorate_types::{Duration, LogIndex, LogTime, lock};
+
+/// The shortest time between the starts of two rounds of a source.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// The same after a round that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A round that takes longer is reported.
+const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// `None` is the source for sagas, which alone has a memory.
+const SOURCES: [(&str, Option<Source>); 9] = [
+    ("services", Some(sources::services)),
+    ("consumer groups", Some(groups::native)),
+    ("Kafka's groups", Some(groups::kafka)),
+    ("queries", Some(sources::queries)),
+    ("erasures", Some(sources::erasures)),
+    ("namespaces", Some(sources::quotas)),
+    ("resources", Some(sources::resources)),
+    ("sagas", None),
+    ("shards", Some(shards::scan)),
+];
+
+/// The progress and the findings of a source.
+#[derive(Debug, Default)]
+struct Round {
+    board: Board,
+    /// Where the round continues; `None` between rounds.
+    next: Next,
+    /// The applied index and the time at its start.
+    began: (LogIndex, LogTime),
+    /// When another round is needed although the state is the same.
+    expires: Option<LogTime>,
+    /// The index at the start of the last round that has ended.
+    ended: Option<LogIndex>,
+    has_failed: bool,
+    /// Why the last round has not examined everything.
+    incomplete: Option<&'static str>,
+}
+
+impl Round {
+    fn is_due(&self, index: LogIndex, now: LogTime) -> bool {
+        let (seen, began) = self.began;
+        let interval = if self.has_failed { RETRY_INTERVAL } else { ROUND_INTERVAL };
+        let is_stale = index != seen || self.expires.is_some_and(|expires| expires <= now);
+        // The clock may have been set back.
+        let has_rested = !(began..began.after(interval)).contains(&now);
+        self.next.is_some() || self.ended.is_none() || (is_stale && has_rested)
+    }
+}
+
+/// The scan of a node.
+#[derive(Debug, Default)]
+pub(super) struct Scanner {
+    rounds: [Mutex<Round>; SOURCES.len()],
+    sagas: Mutex<sagas::Memory>,
+}
+
+impl Scanner {
+    /// Whether a step would do anything.
+    pub(super) fn is_due(&self, index: LogIndex, now: LogTime) -> bool {
+        self.rounds.iter().any(|round| lock(round).is_due(index, now))
+    }
+
+    /// The index that all sources have examined, or have failed to.
+    pub(super) fn scanned(&self) -> Option<LogIndex> {
+        self.rounds.iter().map(|round| lock(round).ended).min().flatten()
+    }
+
+    /// Examines one page of each source that is due, in a view that includes `index`.
+    pub(super) fn step(&self, view: &View, index: LogIndex, now: LogTime) {
+        for ((what, source), state) in SOURCES.iter().zip(&self.rounds) {
+            let mut round = lock(state);
+            if !round.is_due(index, now) {
+                continue;
+            }
+            if round.next.is_none() {
+                (round.began, round.expires) = ((index, now), None);
+                round.board.begin_round();
+            }
+            let from = round.next.get_or_insert_default().clone();
+            // Lists do not wait for the store.
+            drop(round);
+            let mut page = Page::new(now);
+            let result = match source {
+                Some(source) => source(view, &from, &mut page),
+                None => sagas::scan(view, &from, &mut page, &mut lock(&self.sagas)),
+            };
+            let result = result.and_then(|next| {
+                let owners = page.findings.iter().map(|found| namespace(view, &found.audience));
+                Ok((next, owners.collect::<Result<Vec<_>, _>>()?))
+            });
+            let mut round = lock(state);
+            match result {
+                Ok((next, namespaces)) => {
+                    let findings = core::mem::take(&mut page.findings);
+                    for (namespace, finding) in namespaces.into_iter().zip(findings) {
+                        round.board.add(namespace, finding, &mut page);
+                    }
+                    round.next = next;
+                    if round.next.is_none() {
+                        round.incomplete = page.incomplete;
+                    }
+                    round.expires = round.expires.into_iter().chain(page.expires).min();
+                    if round.next.is_some() {
+                        continue;
+                    }
+                    round.has_failed = false;
+                    if round.board.end_round() {
+                        round.expires = Some(now);
+                    }
+                }
+                Err(error) => {
+                    if !round.has_failed {
+                        tracing::warn!(what, ?error, "cannot scan for problems");
+                    }
+                    (round.next, round.expires, round.has_failed) = (None, Some(now), true);
+                }
+            }
+            round.ended = Some(round.began.0);
+        }
+    }
+
+    /// What a caller sees; `None` sees all.
+    pub(super) fn list(&self, rights: Option<&Rights>, now: LogTime) -> Found {
+        let rights = rights.filter(|rights| rights.is_restricted());
+        let (mut found, mut unfinished) = (Found::default(), Vec::new());
+        for ((what, _), round) in SOURCES.iter().zip(&self.rounds) {
+            let round = lock(round);
+            round.board.list(rights, &mut found);
+            let is_late = round.next.is_some() && now.since(round.began.1) > ROUND_TIME_MAX;
+            if round.has_failed {
+                found.add_unchecked(format!("this node cannot read its {what}"));
+            } else if round.ended.is_none() || is_late {
+                unfinished.push(*what);
+            } else if let Some(reason) = round.incomplete {
+                found.add_unchecked(reason.to_owned());
+            }
+        }
+        if !unfinished.is_empty() {
+            let what = unfinished.join(", ");
+            found.add_unchecked(format!("this node has not finished its scan of {what}"));
+        }
+        found
+    }
+}
+
+/// The namespace in whose share a finding counts; empty if there is none.
+fn namespace(view: &View, audience: &Audience) -> Result<String, Error> {
+    Ok(match audience {
+        Audience::Namespace(name) | Audience::User(_, name) => name.clone(),
+        Audience::Readers(kind, name) => match namespace_of(*kind, name.as_bytes()) {
+            Some(prefix) if view.namespace_number(name)?.is_some() => {
+                String::from_utf8_lossy(prefix).into_owned()
+            }
+            _ => String::new(),
+        },
+    })
+}

@@ -1,0 +1,154 @@
+//! What a source of problems reports, and who may see it.
+//!
+//! A source is a function, usually without state. It examines one page of objects in a view, and returns
+//! where the next page starts.
+
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    cluster::v1::{Problem, ProblemCode, Severity},
+};
+use quorate_state_machine::{Error, Names, RequiredAccess, Rights, View};
+use quorate_types::{Duration, LogTime};
+
+/// About how many objects a page examines.
+pub(super) const OBJECTS_PER_PAGE: usize = 256;
+
+/// The most bytes that a summary quotes of a reason.
+const QUOTED_BYTES_MAX: usize = 400;
+
+/// Where the next page starts; `None` after the last.
+pub(super) type Next = Option<Vec<u8>>;
+
+/// Examines the page that starts at a cursor, which is empty for the first.
+pub(super) type Source = fn(&View, &[u8], &mut Page) -> Result<Next, Error>;
+
+/// The restricted callers that see a problem.
+#[derive(Clone, Debug)]
+pub(super) enum Audience {
+    /// Those that may read this name.
+    Readers(Kind, String),
+    /// The users and the administrators of this namespace.
+    Namespace(String),
+    /// The user with this id, which is in this namespace.
+    User(u64, String),
+}
+
+impl<Name: Into<String>> From<(Kind, Name)> for Audience {
+    fn from((kind, name): (Kind, Name)) -> Self {
+        Self::Readers(kind, name.into())
+    }
+}
+
+impl Audience {
+    pub(super) fn includes(&self, rights: &Rights) -> bool {
+        match self {
+            Self::Readers(kind, name) => rights.may_read(*kind, name),
+            Self::Namespace(name) => {
+                let prefix = format!("{name}/");
+                let all = RequiredAccess::new(Access::Admin, Kind::Cluster, Names::prefix(&prefix));
+                rights.home().is_some_and(|home| home.name == *name) || rights.allows(&all)
+            }
+            Self::User(id, _) => rights.actor().user_id == *id,
+        }
+    }
+}
+
+/// How long a finding must last before it is listed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Delay {
+    /// Counted from its start.
+    Age(Duration),
+    /// Counted from when this node first saw it with this mark of progress, or with any.
+    Observed(Duration, Option<u64>),
+}
+
+/// A problem, as a source reports it.
+#[derive(Clone, Debug)]
+pub(super) struct Finding {
+    pub(super) problem: Problem,
+    pub(super) audience: Audience,
+    pub(super) delay: Delay,
+    /// The end of the summary, and the further grants that a caller needs to see it.
+    pub(super) quote: Option<(String, Vec<RequiredAccess<'static>>)>,
+}
+
+impl Finding {
+    pub(super) fn new(
+        code: ProblemCode,
+        object: impl Into<String>,
+        audience: impl Into<Audience>,
+        summary: impl Into<String>,
+    ) -> Self {
+        let (problem, audience) = (Problem::new(code, object, summary), audience.into());
+        Self { problem, audience, delay: Delay::Age(Duration::ZERO), quote: None }
+    }
+
+    /// Sets the time of day at which it began. The default is when this node first saw it.
+    pub(super) fn since(mut self, time: impl Into<Option<LogTime>>) -> Self {
+        self.problem.since = time.into().map(LogTime::to_timestamp);
+        self
+    }
+
+    /// Lists it only once it has lasted this long.
+    pub(super) fn after(self, age: Duration) -> Self {
+        Self { delay: Delay::Age(age), ..self }
+    }
+
+    pub(super) fn severity(self, severity: Severity) -> Self {
+        Self { problem: self.problem.with_severity(severity), ..self }
+    }
+
+    /// Ends the summary with a reason that may quote events, for the callers that may read these streams.
+    pub(super) fn quoting<'a>(
+        self,
+        reason: &str,
+        streams: impl Iterator<Item = Names<'a>>,
+    ) -> Self {
+        let quoted = &reason[..reason.floor_char_boundary(QUOTED_BYTES_MAX)];
+        let more = if quoted.len() < reason.len() { "..." } else { "" };
+        let text = format!(": {}{more}", quoted.replace(char::is_control, " "));
+        let read = |names| RequiredAccess::new(Access::Read, Kind::Stream, names).into_owned();
+        Self { quote: (!reason.is_empty()).then(|| (text, streams.map(read).collect())), ..self }
+    }
+
+    /// Adds a detail for programs.
+    pub(super) fn with(self, key: &str, value: impl core::fmt::Display) -> Self {
+        Self { problem: self.problem.with(key, value), ..self }
+    }
+}
+
+/// The findings of one page.
+#[derive(Debug)]
+pub(super) struct Page {
+    now: LogTime,
+    pub(super) findings: Vec<Finding>,
+    /// When the findings may differ although the state is the same.
+    pub(super) expires: Option<LogTime>,
+    /// Set in the last page of a round that has not examined everything: why.
+    pub(super) incomplete: Option<&'static str>,
+}
+
+impl Page {
+    pub(super) const fn new(now: LogTime) -> Self {
+        Self { now, findings: Vec::new(), expires: None, incomplete: None }
+    }
+
+    /// The time of day.
+    pub(super) const fn now(&self) -> LogTime {
+        self.now
+    }
+
+    /// Adds a finding. A round reports each code at most once for an object.
+    pub(super) fn report(&mut self, finding: Finding) {
+        self.findings.push(finding);
+    }
+
+    /// Whether a time of day is at least so long ago. If not, the source runs again once it is.
+    pub(super) fn is_older(&mut self, time: LogTime, age: Duration) -> bool {
+        let due = time.after(age);
+        if self.now < due {
+            self.expires = Some(self.expires.map_or(due, |known| known.min(due)));
+        }
+        due <= self.now
+    }
+}
