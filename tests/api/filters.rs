@@ -27,6 +27,34 @@ fn with(types: &[&str], tags: &[&str]) -> Vec<EventFilter> {
 }
 
 #[tokio::test]
+async fn a_read_by_key_counts_only_matches_and_reports_how_far_it_has_searched() {
+    let cluster = settled().await;
+    let mut node = Node::of(&cluster, 1).await;
+    let keyed = |key: &'static str| Event { key: Some(key.into()), ..event("", "Paid") };
+    let events = ["a", "b", "a", "b", "a", "b"].map(keyed).into();
+    node.event.append(append("orders", events)).await.expect("appended");
+    for (key, backwards, limit, versions, through) in [
+        ("a", false, 0, vec![1, 3, 5], 6),
+        ("a", false, 2, vec![1, 3], 4),
+        ("b", true, 2, vec![6, 4], 3),
+        ("c", true, 1, vec![], 1),
+    ] {
+        let request = ReadRequest {
+            stream: "orders".into(),
+            key: Some(key.into()),
+            backwards,
+            limit,
+            report_progress: true,
+            ..Default::default()
+        };
+        let answers = drained(node.event.read(request).await).await.expect("read");
+        let events = answers.iter().flat_map(|answer| &answer.events);
+        assert_eq!(Vec::from_iter(events.map(|event| event.version)), versions);
+        assert_eq!(answers.last().and_then(|answer| answer.through), Some(through), "{versions:?}");
+    }
+}
+
+#[tokio::test]
 async fn every_node_finds_events_by_type_and_tag_forwards_and_backwards() {
     let cluster = settled().await;
     let mut node = Node::of(&cluster, 1).await;

@@ -241,7 +241,16 @@ async fn read(context: &Context, args: ReadArgs) -> Result<(), Error> {
     let ReadArgs { stream, from, backwards, filter, limit, stale, raw } = args;
     let filters = filter.into_filters();
     let Start { from, from_time, .. } = from;
-    let request = ReadRequest { stream, from, from_time, limit, stale, filters, backwards };
+    let request = ReadRequest {
+        stream,
+        from,
+        from_time,
+        limit,
+        stale,
+        filters,
+        backwards,
+        ..Default::default()
+    };
     let mut read = context.client.events().read(request);
     let show = canonical(context, raw);
     while let Some(response) = read.next().await? {

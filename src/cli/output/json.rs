@@ -143,7 +143,7 @@ mod tests {
     fn an_answer_without_a_json_form_is_an_error() {
         let beyond = prost_types::Timestamp { seconds: i64::MAX, nanos: 0 };
         let event = event::v1::RecordedEvent { record_time: Some(beyond), ..Default::default() };
-        let response = event::v1::ReadResponse { events: vec![event] };
+        let response = event::v1::ReadResponse { events: vec![event], through: None };
         let error = line(&response).expect_err("the year is far beyond 9999").to_string();
         assert!(error.contains("ReadResponse"), "{error}");
     }

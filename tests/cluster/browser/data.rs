@@ -18,6 +18,11 @@ fn the_page_shows_keys_locks_services_streams_and_sql() {
     locks(&mut page);
     services(&page);
     shards::assignment(&page);
+    // The 64 locks of the shards fill more than a page.
+    page.cli("lock acquire zebra --ttl 1h", "");
+    page.follow("data/locks");
+    page.sees(LIST, "zebra");
+    assert_eq!(page.texts(&format!("{LIST} a")), ["db", "mail", "zebra"]);
     streams(&page);
     sql(&mut page);
     page.end();
@@ -40,16 +45,20 @@ fn keys(page: &mut Visit) {
     page.press(ESCAPE);
     page.sees("a:focus", "greeting");
 
-    for n in 10..36 {
-        page.cli(&format!("kv put many/{n} x"), "");
-    }
+    let key = |n| format!("{{\"key\":\"many/{n}\",\"value\":\"x\"}}\n");
+    page.cli("kv load -", (10..36).map(key).collect::<String>());
     page.cli("kv put many0 outside", "");
     page.fill("[type=search]", "many/");
-    page.sees(&format!("{LIST}:first-child"), "many/10");
+    page.sees(&format!("{LIST}:first-child"), "10 x");
     page.click("[data-action=next]");
-    page.sees(&format!("{LIST}:only-child"), "many/35");
+    page.sees(&format!("{LIST}:only-child"), "35 x");
     page.click("[data-action=previous]");
-    page.sees(&format!("{LIST}:last-child"), "many/34");
+    page.sees(&format!("{LIST}:last-child"), "34 x");
+    page.run("history.back()");
+    page.sees(&format!("{LIST}:only-child"), "35 x");
+    page.click(".path a");
+    page.sees(LIST, "many0");
+    assert_eq!(page.texts(&format!("{LIST} a")), ["greeting", "many/", "many0"]);
     page.fill("[type=search]", "none");
     page.sees(".empty", "No name begins with “none”");
 }
@@ -72,7 +81,11 @@ fn values(page: &Visit) {
 fn locks(page: &mut Visit) {
     page.cli("lock acquire db --owner ada --ttl 1h", "");
     page.spawn("lock acquire db --owner bob --ttl 1h");
+    page.cli("lock acquire election/cron --ttl 1h", "");
+    page.cli("lock acquire mail --ttl 1h", "");
     page.follow("data/locks");
+    page.sees(LIST, "mail");
+    assert_eq!(page.texts(&format!("{LIST} a")), ["db", "mail"]);
     page.follow("data/locks/db");
     page.sees(DETAIL, "holds ada");
     page.sees(DETAIL, "waits #1 bob");

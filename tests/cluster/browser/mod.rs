@@ -4,10 +4,13 @@
 
 mod cluster;
 mod data;
+mod editing;
 mod experiments;
 mod operations;
+mod overview;
 mod shards;
 mod simulator;
 mod stage;
+mod streaming;
 mod visit;
-mod webdriver;
+pub(crate) mod webdriver;

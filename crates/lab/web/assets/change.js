@@ -17,11 +17,11 @@ let permit = {};
 export async function readPermit(line) {
   permit = await get('/api/changes').catch((error) => ({ refusal: error.message, needs_token: error.needsToken, failed: !error.needsToken }));
   const { refusal, user, needs_token } = permit;
-  set(document.body, { 'data-changes': !refusal });
+  set(document.body, { 'data-changes': !refusal, 'data-enforced': permit.enforced });
   const signIn = needs_token && button('sign-in', 'Sign in', () => askForToken(refusal, true), 'small');
   const reason = refusal?.split('`').map((part, at) => (at % 2 ? h('code', {}, part) : part));
   if (refusal) refill(line, badge('Read-only'), ' ', reason, ' ', signIn);
-  else if (user) refill(line, 'Signed in as ', h('b', {}, user), '. Your changes are in the audit log.');
+  else if (user) refill(line, 'Signed in as ', h('b', {}, user), '. Changes are made with your grants.');
   else refill(line, badge('No login', 'warn'), ' Everyone who reaches this page can make changes, and no audit log records them.');
 }
 
@@ -63,6 +63,7 @@ export function modal(style) {
  * `title`, `content` and `verb` for the question; `kind` and `name` of the grant; `method` and `request()`;
  * `done(response)`, which describes the result; and optionally `back(error)`, which returns to a draft,
  * `access` if the grant is not `write`, and `idempotent` if the request has no id because it needs none.
+ * `audited: false` marks what the audit log omits. A transaction of keys has `refused()` in place of `done` if its comparison fails.
  */
 export function confirmChange(change, dialog = modal()) {
   const { status } = dialog;
@@ -80,7 +81,9 @@ export function confirmChange(change, dialog = modal()) {
     status.say('Sending…');
     let result;
     try {
-      result = [change.done(await post(`/api/changes/quorate.${change.method}`, request, AbortSignal.timeout(CHANGE_TIMEOUT_MS))), 'good'];
+      const response = await post(`/api/changes/quorate.${change.method}`, request, AbortSignal.timeout(CHANGE_TIMEOUT_MS));
+      const isRefused = change.refused && !response.succeeded;
+      result = isRefused ? [await change.refused(), 'warn'] : [change.done(response), 'good'];
       submit.hidden = true;
       if (back) back.hidden = true;
       fill(cancel, 'Close').focus();
@@ -108,7 +111,7 @@ export function confirmChange(change, dialog = modal()) {
   const back = change.back && button('back', 'Back', () => change.back(failure));
   const cancel = button('cancel', 'Cancel', dialog.close);
   const record = permit.user ? ['The audit log will record this under ', h('b', {}, permit.user), '.'] : 'This cluster has no audit log.';
-  const note = h('span', { class: 'muted grow' }, record);
+  const note = h('span', { class: 'muted grow' }, change.audited === false ? 'The audit log does not record this kind of change.' : record);
   dialog.show(change.title, change.content, [note, cancel, back, submit]);
   if (!permit.enforced) return;
   const { access = 'write' } = change;

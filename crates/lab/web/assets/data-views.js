@@ -1,18 +1,23 @@
 // What the Data tab reads, and the rows that it makes of the responses.
 //
-// A source has `columns` and `read(call, subject, cursor)`. The subject is the filter of a list, or
-// the name of the opened item as bytes. It returns `{rows, next, note, summary}`, where `next` is the
-// cursor of the next page. A row with a `name` can be opened. Proto3 JSON omits zeros and empty lists.
+// A source has `columns` and `read(call, subject, cursor, parameters)`. The subject is the filter of a
+// list, or the name of the opened item as bytes; the parameters are those of the address. It returns
+// `{rows, next, note, summary}`, where `next` is the cursor of the next page, a text or a number, and
+// optionally its own `empty` and the `pause` before a refresh. A row with a `name` can be opened: the
+// source's `detail` then shows it, followed by `detail.also`. Proto3 JSON omits zeros and empty lists.
 
 import { changeButton, confirmChange } from './change.js';
 import { documents } from './documents.js';
 import { h } from './dom.js';
-import { groups } from './groups.js';
+import { groups, kafkaGroups } from './groups.js';
+import { keys } from './keys.js';
 import { PAGE, aside, link, named, numeric, slice } from './listing.js';
 import { members, queries, sessions } from './operations.js';
+import { sagas } from './sagas.js';
 import { shards } from './shards.js';
+import { events, streams, topics } from './streams.js';
 import { transactions } from './transactions.js';
-import { decode, preview, printable, size, time, typed, value, word } from './values.js';
+import { decode, time, word } from './values.js';
 import { badge, count } from './widgets.js';
 
 /** The rows of a page for which each row needs a call. */
@@ -21,7 +26,6 @@ const SHORT_PAGE = 10;
 /** How many instances of a service are counted by their health. */
 const COUNTED_INSTANCES = 200;
 
-const RANGE = 'kv.v1.KvService/Range';
 const ELECTION = 'election/';
 const RESOLVE = 'discovery.v1.DiscoveryService/Resolve';
 
@@ -30,77 +34,50 @@ const pairs = (map = {}) =>
     .map((pair) => pair.join('='))
     .sort();
 
-/** The first key after all keys with this prefix; a zero byte means that there is none. */
-function prefixEnd(prefix) {
-  const stem = prefix.replace(/\xff+$/, '');
-  return stem ? stem.slice(0, -1) + String.fromCharCode(stem.charCodeAt(stem.length - 1) + 1) : '\0';
-}
-
-const keys = {
-  title: 'Keys',
-  empty: ['There are no keys. Write one:', 'quorate kv put greeting hello'],
-  columns: ['Key', 'Value', numeric('Version'), numeric('Revision')],
-  async read(call, filter, cursor) {
-    const prefix = typed(filter);
-    const range = { key: cursor ?? btoa(prefix || '\0'), rangeEnd: btoa(prefixEnd(prefix)), limit: PAGE };
-    const { kvs = [], nextKey, revision = 0 } = await call(RANGE, range);
-    const rows = kvs.map((kv) => ({ name: atob(kv.key), cells: [preview(kv.value), kv.version, kv.modRevision] }));
-    return { rows, next: nextKey, note: `At revision ${revision}` };
-  },
-  detail: {
-    title: 'History of',
-    hint: 'Choose a key to see its history.',
-    empty: ['This key does not exist.'],
-    columns: [numeric('Version'), numeric('Revision'), 'Value'],
-    // Each version is read at the revision before its successor. A watch would have to pass over the
-    // changes of all other keys.
-    async read(call, key, cursor) {
-      const rows = [];
-      let revision = cursor;
-      while (rows.length < SHORT_PAGE) {
-        const answer = await call(RANGE, { key: btoa(key), revision }).catch((error) => {
-          if (error.reason !== 'COMPACTED') throw error;
-        });
-        if (!answer) return { rows, note: 'Older versions were compacted' };
-        const [kv] = answer.kvs ?? [];
-        if (!kv) return { rows };
-        const content = [
-          value(kv.value, `revision-${kv.modRevision}`),
-          aside(kv.sessionId > 0 && `session ${kv.sessionId}`, kv.leaseId && `lease ${BigInt(kv.leaseId).toString(16)}`),
-        ];
-        rows.push({ id: kv.modRevision, cells: [kv.version, kv.modRevision, content] });
-        if (kv.modRevision === kv.createRevision) return { rows, note: `Created at revision ${kv.createRevision}` };
-        revision = String(BigInt(kv.modRevision) - 1n);
-      }
-      return { rows, next: revision, note: 'Newest first' };
-    },
-  },
-};
-
 const owner = (party) => party.owner || h('span', { class: 'muted' }, 'unnamed');
 const mode = (party) => (party.permits ? `1 of ${count(party.permits, 'permit')}` : party.shared ? 'shared' : 'exclusive');
 
 /** A holder or a waiter. */
 const claim = (party) => [owner(party), aside(mode(party), party.ttl && `TTL ${party.ttl}`, party.sessionId > 0 && `session ${party.sessionId}`, party.value)];
 
+/** The prefixes of the locks that have views of their own. */
+const OTHER_LOCKS = [ELECTION, 'shard/'];
+
+/** The first locks after the name `pageToken`. The locks of each other view cost one call, however many they are. */
+async function plainLocks(call, prefix, pageToken) {
+  const found = [];
+  for (;;) {
+    const { locks = [], nextPageToken, revision = 0 } = await call('lock.v1.LockService/List', { prefix, pageToken, pageSize: PAGE + 1 });
+    const otherOf = (name = '') => OTHER_LOCKS.find((other) => name.startsWith(other));
+    found.push(...locks.filter(({ name }) => !otherOf(name)));
+    // A token is the last name of its page, in each release.
+    const end = otherOf(nextPageToken) && `${otherOf(nextPageToken)}\u{10ffff}`;
+    if (found.length > PAGE) return { locks: found.slice(0, PAGE), nextPageToken: found[PAGE - 1].name, revision };
+    if (!nextPageToken || (end && nextPageToken.startsWith(end))) return { locks: found, nextPageToken, revision };
+    pageToken = end ?? nextPageToken;
+  }
+}
+
 const locks = {
   title: 'Locks',
   empty: ['No lock is held. Run this in two terminals to see a queue:', 'quorate lock acquire demo -- sleep 60'],
   columns: ['Lock', 'Holder', numeric('Token'), numeric('Waiting')],
   async read(call, prefix, pageToken) {
-    const { locks = [], nextPageToken, revision = 0 } = await call('lock.v1.LockService/List', { prefix, pageToken, pageSize: PAGE });
+    const { locks, nextPageToken, revision } = await plainLocks(call, prefix, pageToken);
     const rows = locks.map(({ name, holder, grantCount, waiterCount = 0 }) => {
       const holders = holder ? [owner(holder), aside(grantCount > 1 && `and ${grantCount - 1} more`)] : badge('lock delay', 'warn');
       return named(name, holders, holder?.fencingToken, waiterCount);
     });
-    return { rows, next: nextPageToken, note: `At coordination revision ${revision}` };
+    const empty = prefix && !nextPageToken ? [`No name begins with “${prefix}”, unless it is an election's or a shard's.`] : undefined;
+    return { rows, empty, next: nextPageToken, note: `Without those of elections and shards. At coordination revision ${revision}` };
   },
   detail: {
     title: 'Holders and queue of',
     hint: 'Choose a lock to see its holders and its queue.',
     empty: ['This lock is free.'],
     columns: ['State', 'Owner', numeric('Token'), 'Since'],
-    async read(call, name, cursor, [holds, holding, waiting] = ['holds', 'holder', 'waiter']) {
+    async read(call, name, cursor) {
+      const [holds, holding, waiting] = name.startsWith(ELECTION) ? ['leads', 'leader', 'candidate'] : ['holds', 'holder', 'waiter'];
       const { lock = {} } = await call('lock.v1.LockService/Describe', { name: decode(name) });
       const { holder = [], otherHolders = [], delayed = [], waiters = [], waiterCount } = lock;
       const holders = [holder, otherHolders].flat();
@@ -130,7 +107,7 @@ const elections = {
     hint: 'Choose an election to see its leader and its candidates.',
     empty: ['This election has no leader and no candidates.'],
     columns: locks.detail.columns,
-    read: (call, name, cursor) => locks.detail.read(call, ELECTION + name, cursor, ['leads', 'leader', 'candidate']),
+    read: (call, name, cursor) => locks.detail.read(call, ELECTION + name, cursor),
   },
 };
 
@@ -184,7 +161,7 @@ const services = {
     title: 'Instances of',
     hint: 'Choose a service to see its instances.',
     empty: ['This service has no instances.'],
-    columns: ['Instance', 'Health', numeric('Weight'), 'Since', { title: 'Actions', change: true }],
+    columns: ['Instance', 'Health', numeric('Weight'), 'Registered', { title: 'Actions', change: true }],
     async read(call, name, pageToken) {
       const { instances = [], nextPageToken } = await call(RESOLVE, { service: decode(name), pageToken, pageSize: PAGE });
       const rows = instances.map(({ instanceId: id, zone, version, ttl, probe, ...one }) => {
@@ -229,44 +206,31 @@ const maintenance = {
   },
 };
 
-function eventRow({ version, position, type, data, key, tags = [], headers = [], ...event }) {
-  const labels = aside(
-    key && `key ${printable(atob(key))}`,
-    tags.map((tag) => `#${tag}`),
-    pairs(event.metadata),
-    headers.map((header) => `${header.name}: ${printable(atob(header.value ?? ''))}`),
-  );
-  const content = [h('div', {}, h('strong', { title: `id ${event.id}` }, type)), data != null && value(data, `event-${position}`), labels];
-  const recorded = event.eventTime && h('div', {}, aside(`recorded ${time(event.recordTime).textContent}`));
-  return { id: version, cells: [version, content, [time(event.eventTime ?? event.recordTime), recorded, aside(`position ${position}`)]] };
-}
-
-const streams = {
-  title: 'Streams',
-  empty: ['There are no streams. Append an event:', `echo '{"type":"Visited","data":{"n":1}}' | quorate events append visits`],
-  columns: ['Stream', numeric('Events'), numeric('Version'), numeric('Size')],
-  async read(call, prefix, pageToken) {
-    const { streams = [], nextPageToken, lastPosition = 0 } = await call('event.v1.EventService/ListStreams', { prefix, pageToken, pageSize: PAGE });
-    const rows = streams.map(({ name, version = 0, firstVersion = 1, bytes }) =>
-      named(name, String(BigInt(version) + 1n - BigInt(firstVersion)), version, size(bytes)),
-    );
-    return { rows, next: nextPageToken, note: `At position ${lastPosition}` };
-  },
-  detail: {
-    title: 'Events of',
-    hint: 'Choose a stream to see its events.',
-    empty: ['This stream retains no events.'],
-    columns: [numeric('Version'), 'Event', 'Time'],
-    async read(call, name, from) {
-      const request = { stream: decode(name), from, backwards: true, limit: PAGE + 1 };
-      const { messages = [], truncated } = await call('event.v1.EventService/Read', request);
-      const events = messages.flatMap((message) => message.events ?? []);
-      const rows = events.slice(0, PAGE).map(eventRow);
-      const last = BigInt(rows.at(-1)?.id ?? 0);
-      return { rows, next: (truncated || events.length > PAGE) && last > 1n && String(last - 1n), note: 'Newest first' };
-    },
-  },
+/** The lists, by their names in the address. */
+export const VIEWS = {
+  events,
+  topics,
+  'kafka-groups': kafkaGroups,
+  keys,
+  locks,
+  elections,
+  sessions,
+  services,
+  maintenance,
+  shards,
+  sagas,
+  configuration: documents,
+  streams,
+  groups,
+  transactions,
+  queries,
+  members,
 };
 
-/** The lists, by their names in the address. */
-export const VIEWS = { keys, locks, elections, sessions, services, maintenance, shards, documents, streams, groups, transactions, queries, members };
+/** The order of the links to them. */
+export const NAV = {
+  Values: ['keys', 'configuration'],
+  Streaming: ['streams', 'events', 'topics', 'groups', 'kafka-groups', 'queries', 'sql'],
+  Coordination: ['locks', 'elections', 'shards', 'sagas', 'transactions', 'sessions'],
+  Discovery: ['services', 'maintenance', 'members'],
+};

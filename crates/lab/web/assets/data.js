@@ -1,13 +1,16 @@
-// <q-data>: what the cluster stores, at `#data/VIEW/NAME`. It reads only while it is visible, and
-// writes only through change.js.
+// <q-data>: what the cluster stores, at the addresses of address.js. It reads only while it is
+// visible, and writes only through change.js.
 
+import { address, changed, go, here } from './address.js';
 import { permitFailed, readPermit } from './change.js';
-import { VIEWS } from './data-views.js';
+import { NAV, VIEWS } from './data-views.js';
 import { fill, h, set } from './dom.js';
 import { Listing } from './listing.js';
 import { sqlView } from './sql.js';
-import { fromAddress, printable } from './values.js';
-import { Pane, button, nothing } from './widgets.js';
+import { printable } from './values.js';
+import { Pane, button } from './widgets.js';
+
+const ALL = { ...VIEWS, sql: { title: 'SQL', view: sqlView } };
 
 /** How long after the last keystroke a filter applies, in milliseconds. */
 const TYPING_MS = 200;
@@ -15,40 +18,74 @@ const TYPING_MS = 200;
 /** How often the viewer's rights are asked for again while they are unknown, in milliseconds. */
 const PERMIT_MS = 5000;
 
+/** A listing whose page is the parameter `name` of the address, unless its source names another. */
+function paged(listing, name) {
+  const { cursor = name, turning } = listing.source;
+  listing.onturn = (page) => go(changed({ ...turning, [cursor]: page }));
+  return { listing, show: (subject, { [cursor]: page, ...parameters }) => listing.show(subject, parameters, page || undefined) };
+}
+
 /** A list with a filter, beside the details of the opened item. */
 function listView(name) {
-  const source = VIEWS[name];
-  const items = new Listing(source, source.title, '', `#data/${name}/`);
-  let timer;
-  const oninput = ({ target }) => {
+  const source = ALL[name];
+  /** The parameters of the list, which stay when an item is opened or closed. */
+  let own = {};
+  const implied = (item) => (item && source.prefixOf?.(item, own)) || '';
+  const to = (item, changes) => {
+    const { prefix, ...rest } = { ...own, ...changes };
+    return address(name, item, { prefix: prefix !== implied(item) && prefix, ...rest });
+  };
+  const items = paged(new Listing(source, source.title, '', source.detail || source.filter !== false ? to : undefined), 'page');
+  const { heading, element: panel } = items.listing;
+  let timer, typedAddress;
+  const filter = h('input', { type: 'search', placeholder: 'Filter by prefix', 'aria-label': `Filter ${name} by prefix`, spellcheck: 'false' });
+  const apply = () => {
+    if (!filter.checkVisibility()) return;
+    // An opened key implies its folder, so an empty filter closes it.
+    const target = !filter.value && implied(here().item) ? to('', { prefix: '', page: null }) : changed({ prefix: filter.value, page: null });
+    // One word is one step of the history.
+    go(target, location.hash === typedAddress);
+    typedAddress = location.hash;
+  };
+  filter.oninput = () => {
     clearTimeout(timer);
-    timer = setTimeout(() => items.filter(target.value), TYPING_MS);
+    timer = setTimeout(apply, TYPING_MS);
   };
-  if (source.action) items.heading.after(source.action());
-  if (source.filter !== false)
-    items.heading.after(
-      h('input', { type: 'search', placeholder: 'Filter by prefix', 'aria-label': `Filter ${name} by prefix`, spellcheck: 'false', oninput }),
-    );
-  if (!source.detail) return { element: set(items.element, { 'data-part': 'list' }), open: () => [items] };
-  const side = h('div', { 'data-part': 'detail' });
+  if (source.action) heading.after(source.action(() => own.prefix));
+  if (source.filter !== false) heading.after(filter);
+  if (source.detail) panel.append(h('p', { class: 'hint muted' }, source.detail.hint));
+  const side = h('div', { 'data-part': 'detail', class: 'stack' });
   const close = () => {
-    (items.mark() ?? items.heading).focus();
-    location.hash = `data/${name}`;
+    (items.listing.mark() ?? heading).focus();
+    go(to(''));
   };
+  let [opened, details] = ['', []];
+  const build = (item) => {
+    const { title, also } = source.detail;
+    details = item ? [paged(new Listing(source.detail, `${title} ${printable(item)}`, item), 'at')] : [];
+    if (item && also) details.push(paged(new Listing(also, also.title, item), 'also'));
+    fill(
+      side,
+      details.map(({ listing }) => listing.element),
+    );
+    details[0]?.listing.heading.after(button('close', 'Close', close, 'small'));
+    details[0]?.listing.heading.focus();
+  };
+  side.onkeydown = (event) => void (event.key === 'Escape' && !event.target.matches('input, select') && close());
+  set(panel, { 'data-part': 'list' });
   return {
-    element: h('div', { class: 'data-split' }, set(items.element, { 'data-part': 'list' }), side),
+    element: source.detail ? h('div', { class: 'data-split' }, panel, side) : panel,
     /** Opens an item, or none; returns the listings that are now visible. */
-    open(item) {
-      items.mark();
-      if (!item) {
-        fill(side, nothing(source.detail.hint));
-        return [items];
-      }
-      const detail = new Listing(source.detail, `${source.detail.title} ${printable(item)}`, item);
-      detail.heading.after(button('close', 'Close', close, 'small'));
-      fill(side, set(detail.element, { onkeydown: (event) => void (event.key === 'Escape' && close()) }));
-      detail.heading.focus();
-      return [items, detail];
+    open(item, { prefix, page, flat, ...parameters }) {
+      own = { flat, page };
+      own.prefix = prefix ?? implied(item);
+      if (location.hash !== typedAddress) [filter.value, typedAddress] = [own.prefix, null];
+      if (!source.detail) item = '';
+      if (item !== opened) build((opened = item));
+      items.show(source.filter === false ? '' : own.prefix, { flat, page, ...(!source.detail && parameters) });
+      items.listing.mark();
+      for (const detail of details) detail.show(item, parameters);
+      return [items, ...details].map(({ listing }) => listing);
     },
   };
 }
@@ -62,15 +99,19 @@ customElements.define(
     #timer;
 
     build() {
-      const titles = Object.entries({ ...VIEWS, sql: { title: 'SQL' } });
+      const anchor = (name) => ALL[name] && h('a', { href: address(name) }, ALL[name].title);
+      const others = Object.keys(ALL).filter((name) => !Object.values(NAV).flat().includes(name));
+      const groups = Object.entries(NAV).map(([title, names], at, { length }) =>
+        h('div', {}, h('h3', {}, title), [...names, ...(at === length - 1 ? others : [])].map(anchor)),
+      );
+      this.nav = h('nav', { class: 'data-kinds', 'aria-label': 'Kinds of data' }, groups);
       this.permit = h('p', { class: 'permit muted' });
-      this.links = titles.map(([name, { title }]) => h('a', { href: `#data/${name}` }, title));
       this.automatic = h('input', { type: 'checkbox', name: 'automatic', checked: true });
       this.body = h('div');
       fill(
         this,
         h('h2', { class: 'sr-only' }, 'Data'),
-        h('nav', { class: 'data-kinds', 'aria-label': 'Kinds of data' }, this.links),
+        this.nav,
         h(
           'div',
           { class: 'row data-tools' },
@@ -85,19 +126,23 @@ customElements.define(
       setInterval(() => this.#current && !document.hidden && permitFailed() && readPermit(this.permit), PERMIT_MS);
     }
 
-    show(name, ...item) {
+    show() {
       this.hide();
-      if (name !== 'sql' && !Object.hasOwn(VIEWS, name)) name = 'keys';
-      for (const link of this.links) set(link, { 'aria-current': link.hash === `#data/${name}` ? 'page' : null });
-      if (!this.#views.has(name)) this.#views.set(name, name === 'sql' ? sqlView() : listView(name));
+      const { view: wanted, item, parameters } = here();
+      if (wanted === 'documents') return go(address('configuration', item, parameters), true);
+      const name = Object.hasOwn(ALL, wanted) ? wanted : 'keys';
+      for (const link of this.nav.querySelectorAll('a')) set(link, { 'aria-current': link.hash === address(name) ? 'page' : null });
+      // In a narrow window the links are one row.
+      this.nav.scrollLeft = this.nav.querySelector('[aria-current]').offsetLeft - this.nav.clientWidth / 3;
+      if (!this.#views.has(name)) this.#views.set(name, ALL[name].view?.() ?? listView(name));
       const view = (this.#current = this.#views.get(name));
       if (!view.element.isConnected) fill(this.body, view.element);
-      this.#visible = view.open(fromAddress(item.join('/')));
+      this.#visible = view.open(item, parameters);
       view.follow?.(true);
       this.#refresh();
       this.#timer = setInterval(() => {
-        if (this.automatic.checked && !document.hidden) this.#visible.forEach((listing) => listing.tick());
-      }, 500);
+        for (const listing of document.hidden ? [] : this.#visible) if (this.automatic.checked || listing.parameters.live) listing.tick();
+      }, 250);
     }
 
     hide() {

@@ -1,19 +1,25 @@
 // Shows the values of proto3 JSON. Bytes are held as `atob` returns them: one character per byte.
 // Integers of 64 bits stay strings or become BigInts, because a JavaScript number would round them.
 
-import { download, fill, h } from './dom.js';
+import { download, fill, h, toast } from './dom.js';
+import { coloured, isJson, tree } from './json.js';
 import { button, count } from './widgets.js';
 
 /** The characters of a preview, and of the longest line that is shown without being opened. */
-const PREVIEW = 40;
+const PREVIEW = 120;
 const LINE = 200;
 
 /** How many bytes of a value are shown when it is opened. */
 const OPENED_BYTES = 16_384;
 
 const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
-const array = (bytes) => Uint8Array.from(bytes, (byte) => byte.charCodeAt(0));
 const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, '0');
+
+function array(bytes) {
+  const codes = new Uint8Array(bytes.length);
+  for (let at = 0; at < bytes.length; at++) codes[at] = bytes.charCodeAt(at);
+  return codes;
+}
 
 /** The UTF-8 of a text. */
 export const encode = (text) => Array.from(new TextEncoder().encode(text), (code) => String.fromCharCode(code)).join('');
@@ -29,7 +35,7 @@ export function decode(bytes) {
 
 /** Like `decode`, but control characters other than white space also make bytes binary. */
 // biome-ignore lint/suspicious/noControlCharactersInRegex: it searches for them
-const readable = (bytes) => (/[\0-\x08\x0e-\x1f\x7f]/.test(bytes) ? null : decode(bytes));
+export const readable = (bytes) => (/[\0-\x08\x0e-\x1f\x7f]/.test(bytes) ? null : decode(bytes));
 
 /** A name as text; a binary one with escapes such as `\xff`. */
 export const printable = (bytes) => readable(bytes) ?? bytes.replace(/[^ -~]|\\/g, (byte) => `\\x${hex(byte)}`);
@@ -38,6 +44,16 @@ const unhex = (_, digits) => String.fromCharCode(parseInt(digits, 16));
 
 /** The bytes of a typed name, which may have the escapes of `printable`. */
 export const typed = (text) => encode(text).replace(/\\x([0-9a-f]{2})/gi, unhex);
+
+/** The text for a field of which `typed` makes these bytes again. */
+export const escaped = (bytes) => readable(bytes)?.replace(/[\t-\r]|\\(?=x[0-9a-f]{2})/gi, (byte) => `\\x${hex(byte)}`) ?? printable(bytes);
+
+/** Bytes as lines of hexadecimal digits, and the reverse; null if the text has anything else. */
+export const toHex = (bytes) => (bytes.match(/.{1,16}/gs) ?? []).map((line) => [...line].map(hex).join(' ')).join('\n');
+export function fromHex(text) {
+  const digits = text.replace(/\s/g, '');
+  return /[^0-9a-f]/i.test(digits) || digits.length % 2 ? null : digits.replace(/(..)/g, unhex);
+}
 
 /** Bytes as a part of an address, and the reverse. Unlike `decodeURIComponent`, it accepts all bytes. */
 export const toAddress = (bytes) => bytes.replace(/[^\w./-]/g, (byte) => `%${hex(byte)}`);
@@ -69,31 +85,41 @@ export const words = (name, skipped) =>
     .join(' ')
     .toLowerCase() || 'unknown';
 
-/** The beginning of a value that is given in base64. */
-export function preview(base64 = '') {
+/** The beginning of a value that is given in base64. `length` is its size, if only a part is given. */
+export function preview(base64 = '', length) {
   const bytes = atob(base64);
-  if (!bytes) return h('span', { class: 'muted' }, 'empty');
-  const text = readable(bytes);
-  const shown = text?.slice(0, PREVIEW) ?? [...bytes.slice(0, 8)].map(hex).join(' ');
-  const cut = text ? text.length > PREVIEW : bytes.length > 8;
-  const remark = (cut || !text) && h('span', { class: 'muted' }, ` (${text ? '' : 'binary, '}${size(bytes.length)})`);
-  return [h('span', { class: 'mono' }, shown, cut && '…'), remark];
+  return glimpse(bytes, readable(bytes), length);
 }
 
-/** Like `preview`, but a long or binary value can be opened and saved as `file`. */
-export function value(base64 = '', file) {
+function glimpse(bytes, text, length = bytes.length) {
+  if (!bytes) return h('span', { class: 'muted' }, 'empty');
+  const start = text?.slice(0, PREVIEW) ?? [...bytes.slice(0, 8)].map(hex).join(' ');
+  const cut = text ? text.length > PREVIEW || length > bytes.length : length > 8;
+  const remark = (cut || !text) && h('span', { class: 'muted' }, ` (${text ? '' : 'binary, '}${size(length)})`);
+  return h('span', { class: 'glimpse' }, h('span', { class: 'mono' }, text && isJson(text) ? coloured(start) : start, cut && '…'), remark);
+}
+
+/** Like `preview`, but JSON and a long or binary value can be opened, copied, and saved as `file`. */
+export function value(base64 = '', file, open = false) {
   const bytes = atob(base64);
   const text = readable(bytes);
-  if (text?.length <= LINE && !text.includes('\n')) return text ? h('span', { class: 'mono' }, text) : preview();
-  const body = h('div');
-  const ontoggle = () =>
-    fill(
-      body,
-      h('pre', { tabindex: 0, class: text ? 'wrapped' : null }, text?.slice(0, OPENED_BYTES) ?? dump(bytes.slice(0, OPENED_BYTES))),
-      (text ?? bytes).length > OPENED_BYTES && h('p', { class: 'muted' }, 'This is only the beginning.'),
+  const folds = text && isJson(text);
+  if (!bytes) return preview();
+  if (!open && !folds && text?.length <= LINE && !text.includes('\n')) return h('span', { class: 'mono' }, text);
+  const copy = () => navigator.clipboard.writeText(text).catch(toast);
+  const content = () => [
+    folds ? tree(text) : h('pre', { tabindex: 0, class: text ? 'wrapped' : null }, text?.slice(0, OPENED_BYTES) ?? dump(bytes.slice(0, OPENED_BYTES))),
+    h(
+      'div',
+      { class: 'row' },
+      text && navigator.clipboard && button('copy-value', 'Copy', copy, 'small'),
       button('save-value', `Save ${count(bytes.length, 'byte')}`, () => download(file, array(bytes)), 'small'),
-    );
-  return h('details', { ontoggle }, h('summary', {}, preview(base64)), body);
+      !folds && (text ?? bytes).length > OPENED_BYTES && h('span', { class: 'muted' }, 'This is only the beginning.'),
+    ),
+  ];
+  if (open) return h('div', { class: 'value' }, content());
+  const body = h('div');
+  return h('details', { class: 'value', ontoggle: () => body.hasChildNodes() || fill(body, content()) }, h('summary', {}, glimpse(bytes, text)), body);
 }
 
 /** Lines of an offset, eight bytes in hexadecimal, and the same as ASCII. */

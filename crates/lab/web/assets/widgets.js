@@ -9,7 +9,7 @@ import { fill, h, list, set, text } from './dom.js';
 export class Pane extends HTMLElement {
   connectedCallback() {
     const route = () => {
-      const [tab, ...parts] = location.hash.slice(1).split('/');
+      const [tab, ...parts] = location.hash.slice(1).split('?')[0].split('/');
       if (`q-${tab}` === this.localName) this.show?.(...parts);
       else this.hide?.();
     };
@@ -100,7 +100,7 @@ export function table(label) {
       h(
         'tr',
         {},
-        columns.map((column) => h('td', { class: style(column) })),
+        columns.map((column) => h('td', { class: style(column), 'data-label': column.title ?? column })),
       );
     list(
       body,

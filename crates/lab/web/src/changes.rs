@@ -1,23 +1,26 @@
-//! The changes that a viewer may make: documents, maintenance, the replay of parked events, and
-//! the abort of a transaction.
+//! The changes that a viewer may make: those of one key or document, and those that mend problems.
 //!
-//! Each is one call with the viewer's own token, so the nodes authorize it and audit it under that
-//! name. If the nodes enforce no grants, changes are refused unless the operator has allowed them.
+//! Each uses the viewer's own token, so the nodes authorize it and audit it under that name. If the
+//! nodes enforce no grants, changes are refused unless the operator has allowed them.
+
+use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
     answer::Failure,
     gateway::{parse, print},
+    sagas,
 };
 use quorate_client::{Client, Error};
 use quorate_proto::{
     auth::v1::{Mode, StatusRequest, StatusResponse},
     config::v1::{PublishRequest, RollbackRequest},
-    discovery::v1::{InstanceState, SetInstanceStateRequest},
-    group::v1::{ParkedAction, SettleParkedRequest},
+    discovery::v1::{DeregisterRequest, InstanceState, SetInstanceStateRequest},
+    kv::v1::{TxnRequest, compare, request_op::Request},
+    sql::v1::ExecuteRequest,
 };
 
 /// The author of a document in a cluster without users.
@@ -90,6 +93,12 @@ pub(crate) async fn call(
             require(request.expected_version.is_some(), VERSION)?;
             print(&client.configs().rollback(request).await?)
         }
+        "discovery.v1.DiscoveryService/Deregister" => {
+            let request: DeregisterRequest = parse(body)?;
+            let removes_nothing = request.forget_service && request.instance_id.is_empty();
+            require(removes_nothing, "the page only forgets a service that has no instances")?;
+            print(&client.discovery().deregister(request).await?)
+        }
         "discovery.v1.DiscoveryService/SetInstanceState" => {
             let request = SetInstanceStateRequest { operator: true, ..parse(body)? };
             let states = [InstanceState::Maintenance, InstanceState::Serving];
@@ -99,14 +108,63 @@ pub(crate) async fn call(
             print(&client.discovery().set_instance_state(request).await?)
         }
         "group.v1.GroupService/SettleParked" => {
-            let request: SettleParkedRequest = parse(body)?;
-            require(request.action() == ParkedAction::Replay, "the page only replays events")?;
-            print(&client.groups().settle_parked(request).await?)
+            print(&client.groups().settle_parked(parse(body)?).await?)
+        }
+        "sagas/Abandon" => sagas::abandon(client, &author, body).await,
+        "sagas/Cancel" => sagas::cancel(client, &author, body).await,
+        "sagas/Retry" => sagas::retry(client, body).await,
+        "sql/Resume" => {
+            let resume: Resume = serde_json::from_value(body).map_err(Failure::invalid)?;
+            client.sql_with(resume.into()).await.map(drop)?;
+            Ok(b"{}".to_vec())
+        }
+        "kv.v1.KvService/Txn" => {
+            let request: TxnRequest = parse(body)?;
+            let why = "the page only puts or deletes one key, after a check of its `modRevision`";
+            require(is_checked_write(&request), why)?;
+            print(&client.kv().txn(request).await?)
         }
         "transaction.v1.TransactionService/Abort" => {
             print(&client.transactions().abort(parse(body)?).await?)
         }
         _ => Err(Failure::new(StatusCode::NOT_FOUND, format!("the page cannot call {method:?}"))),
+    }
+}
+
+/// Whether a transaction changes one key, and only if that still has the revision that the viewer saw.
+fn is_checked_write(txn: &TxnRequest) -> bool {
+    let ([check], [write], []) = (&txn.compare[..], &txn.success[..], &txn.failure[..]) else {
+        return false;
+    };
+    let key = match &write.request {
+        Some(Request::Put(put)) if put.session_id == 0 && put.lease_id == 0 => &put.key,
+        Some(Request::DeleteRange(delete)) if delete.range_end.is_empty() => &delete.key,
+        _ => return false,
+    };
+    check.key == *key
+        && check.range_end.is_empty()
+        && check.operator() == compare::Operator::Equal
+        && matches!(check.target, Some(compare::Target::ModRevision(_)))
+}
+
+/// Resumes a persistent query. The server writes the statement, so that it can be no other.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct Resume {
+    name: String,
+    #[serde(default)]
+    options: BTreeMap<String, String>,
+    #[serde(default)]
+    request_id: String,
+}
+
+impl From<Resume> for ExecuteRequest {
+    fn from(Resume { name, options, request_id }: Resume) -> Self {
+        let quote = |text: &str| format!("'{}'", text.replace('\'', "''"));
+        let pairs = options.iter().map(|(key, value)| format!("{} = {}", quote(key), quote(value)));
+        let pairs = Vec::from_iter(pairs).join(", ");
+        let with = if pairs.is_empty() { pairs } else { format!(" WITH ({pairs})") };
+        Self { sql: format!("RESUME QUERY {}{with}", quote(&name)), request_id, ..Self::default() }
     }
 }
 
@@ -118,6 +176,26 @@ fn require(holds: bool, why: &str) -> Result<(), Failure> {
 mod tests {
     use super::*;
     use quorate_proto::auth::v1::User;
+
+    #[test]
+    fn a_key_is_changed_only_alone_and_after_a_check_of_its_revision() {
+        use serde_json::json;
+        let check = json!({"key": "YQ==", "operator": "OPERATOR_EQUAL", "modRevision": 0});
+        let other = json!({"key": "YQ==", "operator": "OPERATOR_GREATER", "modRevision": 0});
+        let put = json!({"put": {"key": "YQ=="}});
+        for (compare, success, is_allowed) in [
+            (json!([check]), json!([put]), true),
+            (json!([check]), json!([{"deleteRange": {"key": "YQ=="}}]), true),
+            (json!([]), json!([put]), false),
+            (json!([other]), json!([put]), false),
+            (json!([check]), json!([put, put]), false),
+            (json!([check]), json!([{"put": {"key": "Yg=="}}]), false),
+            (json!([check]), json!([{"deleteRange": {"key": "YQ==", "rangeEnd": "AA=="}}]), false),
+        ] {
+            let txn = json!({"compare": compare, "success": success});
+            assert_eq!(is_checked_write(&parse(txn.clone()).unwrap()), is_allowed, "{txn}");
+        }
+    }
 
     #[test]
     fn a_change_needs_enforced_grants_or_the_flag_and_a_user_if_the_cluster_has_any() {

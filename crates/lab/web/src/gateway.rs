@@ -17,7 +17,7 @@ use crate::answer::Failure;
 use quorate_client::{Client, Error, SqlResult};
 use quorate_proto::{
     config::v1::GetRequest,
-    event::v1::ReadRequest,
+    event::v1::{DescribeStreamRequest, ReadRequest},
     kv::v1::RangeRequest,
     sql::v1::{ExecuteRequest, ExecuteResponse},
 };
@@ -41,6 +41,9 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
         "cluster.v1.ClusterService/ListMembers" => {
             print(&client.cluster().members(parse(body)?).await?)
         }
+        "cluster.v1.ClusterService/ListProblems" => {
+            print(&client.cluster().problems(parse(body)?).await?)
+        }
         "cluster.v1.ClusterService/Status" => print(&client.cluster().status(parse(body)?).await?),
         "config.v1.ConfigService/Get" => {
             print(&client.configs().get(parse::<GetRequest>(body)?).await?)
@@ -56,19 +59,35 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
         "discovery.v1.DiscoveryService/Resolve" => {
             print(&client.discovery().resolve(parse(body)?).await?)
         }
+        "event.v1.EventService/DescribeStream" => {
+            print(&client.events().describe_stream(parse::<DescribeStreamRequest>(body)?).await?)
+        }
         "event.v1.EventService/ListStreams" => {
             print(&client.events().list_streams(parse(body)?).await?)
+        }
+        "event.v1.EventService/ListTopics" => {
+            print(&client.events().list_topics(parse(body)?).await?)
         }
         "event.v1.EventService/Read" => {
             collect(client.events().read(parse::<ReadRequest>(body)?), FINITE_LIMIT).await
         }
+        "group.v1.GroupService/Describe" => print(&client.groups().describe(parse(body)?).await?),
+        "group.v1.GroupService/DescribeKafka" => {
+            print(&client.groups().describe_kafka(parse(body)?).await?)
+        }
         "group.v1.GroupService/List" => print(&client.groups().list(parse(body)?).await?),
+        "group.v1.GroupService/ListKafka" => {
+            print(&client.groups().list_kafka(parse(body)?).await?)
+        }
         "group.v1.GroupService/ListParked" => {
             print(&client.groups().list_parked(parse(body)?).await?)
         }
         "kv.v1.KvService/Range" => print(&client.kv().range(parse::<RangeRequest>(body)?).await?),
         "lock.v1.LockService/Describe" => print(&client.locks().describe(parse(body)?).await?),
         "lock.v1.LockService/List" => print(&client.locks().list(parse(body)?).await?),
+        "sagas/Describe" => crate::sagas::describe(client, body).await,
+        "sagas/List" => crate::sagas::list(client, body).await,
+        "sagas/ListQueues" => crate::sagas::queues(client).await,
         "session.v1.SessionService/Describe" => {
             print(&client.sessions().describe(parse(body)?).await?)
         }

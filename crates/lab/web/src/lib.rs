@@ -1,19 +1,21 @@
-//! The web page and its HTTP API (`docs/laboratory/api.md`).
+//! The web page and its HTTP API (`docs/reference/page-api.md`).
 //!
 //! The server is a client of the cluster and never runs in a node (decision 28). A request passes
 //! `server` (connections), `access` (who may ask) and `routes`. It ends in `assets`, in [`live`]
-//! (events and faults), in `gateway` (reads), in `changes` or in `jobs` (the simulator). `viewer`
+//! (events and faults), in `gateway` and `browse` (reads), in `changes` or in `jobs` (the simulator). `viewer`
 //! has the cluster authorize the request by its own token.
 
 mod access;
 mod answer;
 mod assets;
+mod browse;
 mod changes;
 mod gateway;
 pub mod job;
 mod jobs;
 pub mod live;
 mod routes;
+mod sagas;
 mod server;
 mod viewer;
 

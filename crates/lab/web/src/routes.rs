@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{
     answer::{Answer, Failure, JSON, Json, Slots, holding, reply},
     assets,
+    browse::{self, Folder},
     changes::{self, Permit},
     gateway,
     job::{Job, PlanText},
@@ -54,8 +55,7 @@ pub struct Site {
     pub client: Client,
     /// Allows faults and the workload.
     pub lab: Option<Lab>,
-    /// Lets viewers change documents, maintenance and parked events even if the cluster does not
-    /// enforce permissions.
+    /// Lets viewers make changes even if the cluster does not enforce permissions.
     pub allow_changes: bool,
     /// Offers the simulator and the experiments, which run in this program; see [`crate::job`].
     pub simulator: Option<PathBuf>,
@@ -87,6 +87,8 @@ impl Site {
             .route("/api/info", get(move || async move { reply(&info) }))
             .route("/api/events", get(events))
             .route("/api/rpc/{*method}", post(rpc))
+            .route("/api/folder", post(folder))
+            .route("/api/search", post(search))
             .route("/api/sql", post(sql))
             .route("/api/changes", get(permit))
             .route("/api/changes/{*method}", post(write));
@@ -214,6 +216,17 @@ async fn rpc(
     let slot = cluster.reads.take()?;
     let client = viewer.client(&cluster.client);
     Ok(holding(slot, JSON, gateway::call(&client, tail(&uri), body).await?))
+}
+
+async fn folder(cluster: State<Arc<Cluster>>, viewer: Viewer, Json(body): Json<Folder>) -> Answer {
+    let slot = cluster.reads.take()?;
+    let page = body.read(&viewer.client(&cluster.client)).await?;
+    Ok(holding(slot, JSON, page.to_string().into_bytes()))
+}
+
+async fn search(cluster: State<Arc<Cluster>>, viewer: Viewer, Json(body): Json<Value>) -> Answer {
+    let slot = cluster.reads.take()?;
+    Ok(holding(slot, JSON, browse::search(&viewer.client(&cluster.client), body).await?))
 }
 
 impl Cluster {

@@ -391,10 +391,10 @@ mod tests {
     #[test]
     fn a_read_continues_behind_the_last_event_and_ends_at_its_limit() {
         let mut read = ReadRequest { stream: "s".to_owned(), limit: 3, ..Default::default() };
-        let mut two = ReadResponse { events: vec![event(1, 10), event(2, 14)] };
+        let mut two = ReadResponse { events: vec![event(1, 10), event(2, 14)], through: None };
         assert_eq!(read.advance(&mut two), Disposition::Deliver);
         assert_eq!((read.from, read.limit), (3, 1));
-        let mut third = ReadResponse { events: vec![event(3, 15)] };
+        let mut third = ReadResponse { events: vec![event(3, 15)], through: None };
         assert_eq!(read.advance(&mut third), Disposition::Last);
     }
 
@@ -402,7 +402,7 @@ mod tests {
     fn a_start_at_a_time_continues_by_number() {
         let (from_time, events) = (Some(prost_types::Timestamp::default()), vec![event(2, 14)]);
         let mut read = ReadRequest { from_time, ..Default::default() };
-        read.advance(&mut ReadResponse { events: events.clone() });
+        read.advance(&mut ReadResponse { events: events.clone(), through: None });
         assert_eq!((read.from, read.from_time), (15, None));
         let mut subscription = SubscribeRequest { from_time, ..Default::default() };
         subscription.advance(&mut SubscribeResponse::default());
@@ -415,12 +415,15 @@ mod tests {
     fn a_read_backwards_continues_before_the_last_event_and_ends_at_the_first() {
         let mut read = ReadRequest { backwards: true, ..Default::default() };
         assert_eq!(
-            read.advance(&mut ReadResponse { events: vec![event(3, 9), event(2, 4)] }),
+            read.advance(&mut ReadResponse {
+                events: vec![event(3, 9), event(2, 4)],
+                through: None
+            }),
             Disposition::Deliver
         );
         assert_eq!(read.from, 3);
         assert_eq!(
-            read.advance(&mut ReadResponse { events: vec![event(1, 1)] }),
+            read.advance(&mut ReadResponse { events: vec![event(1, 1)], through: None }),
             Disposition::Last
         );
     }

@@ -313,7 +313,8 @@ async fn read_all(
     request: ReadRequest,
     queue: Queue<WithEvents<ReadResponse>>,
 ) -> Result<(), Refusal> {
-    let ReadRequest { stream, mut from, limit, filters, backwards, .. } = request;
+    let ReadRequest { stream, mut from, limit, filters, backwards, key, report_progress, .. } =
+        request;
     if backwards {
         from = if from == 0 { last } else { from.min(last) };
     }
@@ -321,19 +322,26 @@ async fn read_all(
     let mut left = if limit == 0 { u64::MAX } else { limit };
     while left > 0 && from <= last && (from > 0 || !backwards) {
         let Ok(permit) = queue.reserve_read().await else { return Ok(()) };
-        let count_max =
-            usize::try_from(left).map_or(READ_EVENTS_MAX, |left| left.min(READ_EVENTS_MAX));
+        let wanted = usize::try_from(left).unwrap_or(usize::MAX);
+        // Events with other keys fill a page too.
+        let count_max = if key.is_some() { READ_EVENTS_MAX } else { wanted.min(READ_EVENTS_MAX) };
         let (selection, start) = (Arc::clone(&of), from);
         let read = move |view: &View| {
             let (stream, filters) = &*selection;
             page(view, &Selection { stream, filters, backwards }, start, count_max)
         };
         let page = api.scan(tenant, None, read).await?;
-        let EventPage { mut events, through, more, .. } = page;
-        events.retain(|event| order_in(&of.0, event) <= last);
+        let EventPage { mut events, mut through, more, .. } = page;
+        let has_key = |event: &StoredEvent| key.is_none() || event.key() == key.as_deref();
+        events.retain(|event| order_in(&of.0, event) <= last && has_key(event));
+        if let Some(omitted) = events.get(wanted).map(|event| order_in(&of.0, event)) {
+            through = if backwards { omitted + 1 } else { omitted - 1 };
+            events.truncate(wanted);
+        }
         left = left.saturating_sub(events.len() as u64);
-        if !events.is_empty() {
-            permit.send(WithEvents { events, rest: ReadResponse::default() });
+        if !events.is_empty() || report_progress {
+            let through = report_progress.then_some(through.min(last));
+            permit.send(WithEvents { events, rest: ReadResponse { through, events: Vec::new() } });
         }
         if !more {
             break;
