@@ -341,7 +341,12 @@ async fn a_member_whose_loads_panic_is_shown_with_its_error_and_its_shard_return
     let cluster = Cluster::start(1).await;
     let (client, cli) = (cluster.client(), Cli::at(cluster.endpoint(1)));
     let load_backoff = Duration::from_secs(3_600).try_into().ok();
-    let set = ShardSet { service: "counter".into(), shard_count: SHARDS, load_backoff, ..Default::default() };
+    let set = ShardSet {
+        service: "counter".into(),
+        shard_count: SHARDS,
+        load_backoff,
+        ..Default::default()
+    };
     let join = async |panics: bool| {
         let builder = Member::builder(&client, SET, "127.0.0.1:1").define_with(set.clone());
         let handler = Arc::new(Panicking(AtomicBool::new(panics)));

@@ -5,10 +5,10 @@ use crate::{
     plan::{
         DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, damage,
         seeds::{
-            DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, DELTAS_FROM, DOCUMENTS_FROM, FAILING_LOADS_FROM, GROUPS_FROM,
-            HOVERING_FROM, LEASES_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SHARDS_FROM,
-            SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, TOPICS_FROM, TRANSACTIONS_FROM,
-            UPGRADES_FROM,
+            DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, DELTAS_FROM, DOCUMENTS_FROM,
+            FAILING_LOADS_FROM, GROUPS_FROM, HOVERING_FROM, LEASES_FROM, MEMBERS_FROM, PROBES_FROM,
+            QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM,
+            TOPICS_FROM, TRANSACTIONS_FROM, UPGRADES_FROM,
         },
     },
     workload::{Expect, Family, Intent, Planned, RENEWED_TTL_MS, Shape, generate},
@@ -47,7 +47,8 @@ pub fn draw(seed: u64) -> Plan {
         && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
         && !is_modelled;
     settings.shards = seed >= SHARDS_FROM && seed % 9 == SHARDS_FROM % 9 && !is_modelled;
-    settings.failing_loads = settings.shards && seed >= FAILING_LOADS_FROM && !(seed / 9).is_multiple_of(3);
+    settings.failing_loads =
+        settings.shards && seed >= FAILING_LOADS_FROM && !(seed / 9).is_multiple_of(3);
     settings.topics = seed >= TOPICS_FROM && seed % 9 == TOPICS_FROM % 9 && !is_modelled;
     if is_modelled || settings.has_application() {
         (settings.probes, settings.queries, settings.upgrades) = (false, false, false);

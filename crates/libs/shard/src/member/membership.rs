@@ -66,9 +66,11 @@ impl Membership {
             reports_loads: true,
         };
         match client.shards().join(request.clone()).await {
-            Err(error) if error.reason() == Some(Reason::FeatureLevelTooLow) => {
-                client.shards().join(JoinRequest { reports_loads: false, ..request }).await.map(drop)
-            }
+            Err(error) if error.reason() == Some(Reason::FeatureLevelTooLow) => client
+                .shards()
+                .join(JoinRequest { reports_loads: false, ..request })
+                .await
+                .map(drop),
             joined => joined.map(drop),
         }
     }

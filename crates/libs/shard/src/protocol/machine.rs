@@ -7,7 +7,10 @@
 //! After each input, the driver starts the callbacks of [`Machine::poll`] and sends
 //! [`Machine::report`] and [`Machine::report_loads`]. It also polls at [`Machine::next_deadline`].
 
-use quorate_proto::shard::v1::{Grant, Shard, shard::{Load, State}};
+use quorate_proto::shard::v1::{
+    Grant, Shard,
+    shard::{Load, State},
+};
 use quorate_resilience::backoff;
 use quorate_types::{Duration, FencingToken, Instant, LogTime, SessionId, plant};
 
@@ -331,9 +334,11 @@ impl Machine {
     pub fn report_loads(&self) -> Option<Report> {
         let session = self.session.filter(|_| !self.stopping)?;
         let mut report = Report { session, ..Report::default() };
-        let due = (0..).zip(&self.slots).filter_map(|(shard, slot)| Some((shard, slot.due_result()?)));
+        let due =
+            (0..).zip(&self.slots).filter_map(|(shard, slot)| Some((shard, slot.due_result()?)));
         for (shard, result) in due.take(STEPS_MAX) {
-            let grants = if result.round.is_none() { &mut report.loaded } else { &mut report.failed };
+            let grants =
+                if result.round.is_none() { &mut report.loaded } else { &mut report.failed };
             grants.push(Grant { shard, fencing_token: result.token.value() });
             report.results.push((shard, result));
         }

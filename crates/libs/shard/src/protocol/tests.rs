@@ -1,7 +1,9 @@
 //! The published vectors, and a member's decisions for given assignments.
 
 use quorate_proto::shard::v1::{
-    Grant, Member, Shard, ShardEvent, ShardSet, member, shard::{Load, State}, shard_event::Change,
+    Grant, Member, Shard, ShardEvent, ShardSet, member,
+    shard::{Load, State},
+    shard_event::Change,
 };
 use quorate_types::{Duration, FencingToken, Instant, LogTime, SessionId};
 

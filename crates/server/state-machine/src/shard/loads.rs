@@ -219,7 +219,8 @@ impl Loads<'_> {
     }
 
     fn tallies(&self) -> Vec<Tally> {
-        let (mut tallies, sessions) = (vec![Tally::default(); self.members.len()], self.by_session());
+        let (mut tallies, sessions) =
+            (vec![Tally::default(); self.members.len()], self.by_session());
         for row in self.shards.iter() {
             let shard = &row.shard;
             if row.is_loaded()
@@ -265,7 +266,8 @@ impl Loads<'_> {
         buffer: &mut WriteBuffer<'_>,
         changes_left: &mut usize,
     ) -> Result<bool, StoreError> {
-        let (tallies, sessions, stored) = (self.tallies(), self.by_session(), self.members.to_vec());
+        let (tallies, sessions, stored) =
+            (self.tallies(), self.by_session(), self.members.to_vec());
         for row in self.members.iter_mut().filter(|row| row.excluded_until_ms <= self.now_ms) {
             row.member.excluded_until = None;
         }
@@ -316,7 +318,8 @@ impl Loads<'_> {
         plant!(ShardFailedLoadStays => return Ok((0, u64::MAX)));
         let (mut tallies, members) = (self.tallies(), &*self.members);
         let healthy: Vec<_> = (0..members.len()).filter(|at| members[*at].is_healthy()).collect();
-        let open: Vec<_> = healthy.iter().copied().filter(|at| !members[*at].is_excluded()).collect();
+        let open: Vec<_> =
+            healthy.iter().copied().filter(|at| !members[*at].is_excluded()).collect();
         let newest_ms = open.iter().map(|at| members[*at].since_ms).max().unwrap_or(0);
         let is_moving = |row: &&ShardRow| row.is_moving() && row.shard.failure.is_some();
         let mut moving = self.shards.iter().filter(is_moving).count();
@@ -326,7 +329,8 @@ impl Loads<'_> {
             if (shard.state(), shard.load()) != (State::Owned, Load::Failed) {
                 continue;
             }
-            let rank = |at: usize| failed.iter().position(|id| *id == members[at].member.session_id);
+            let rank =
+                |at: usize| failed.iter().position(|id| *id == members[at].member.session_id);
             let owner = find(members, &shard.owner);
             let is_leaving = !owner.is_some_and(|at| members[at].accepts(shard.session_id));
             let pin = find(members, &shard.pin)
@@ -347,11 +351,18 @@ impl Loads<'_> {
                 let count = (tally.loaded + tally.arriving + tally.retried) as u64;
                 let is_standby = member.state() != member::State::Active;
                 let doubts = (member.failure.is_some(), is_standby, tally.loaded == 0);
-                (pin != Some(*at), rank(*at), doubts, (count << 16) / u64::from(member.weight.max(1)))
+                (
+                    pin != Some(*at),
+                    rank(*at),
+                    doubts,
+                    (count << 16) / u64::from(member.weight.max(1)),
+                )
             };
             let takers = if is_leaving && open.is_empty() { &healthy } else { &open };
-            let others =
-                takers.iter().copied().filter(|at| members[*at].member.session_id != shard.session_id);
+            let others = takers
+                .iter()
+                .copied()
+                .filter(|at| members[*at].member.session_id != shard.session_id);
             let Some(next) = others.min_by_key(preference) else { continue };
             tallies[next].retried += 1;
             row.shard.next.clone_from(&members[next].member.instance_id);
@@ -384,9 +395,8 @@ impl Loads<'_> {
         buffer: &mut WriteBuffer<'_>,
         intakes: &[usize],
     ) -> Result<bool, StoreError> {
-        let rests = |row: &ShardRow| {
-            row.shard.state() == State::Owned && row.shard.load() != Load::Loading
-        };
+        let rests =
+            |row: &ShardRow| row.shard.state() == State::Owned && row.shard.load() != Load::Loading;
         let mut has_ended = false;
         if self.shards.iter().all(rests) {
             for (row, intake) in self.members.iter_mut().zip(intakes) {

@@ -10,7 +10,10 @@ use crate::{
     lock,
 };
 use quorate_proto::{
-    shard::v1::{Member, ShardSet, shard::{Load, State}},
+    shard::v1::{
+        Member, ShardSet,
+        shard::{Load, State},
+    },
     shard_lock,
 };
 use quorate_store::StoreError;

@@ -189,7 +189,8 @@ impl Pass {
             *changes_left -= 1;
             let (row, member) = (&mut self.shards[shard], &self.members[member].member);
             if row.shard.state() == State::Owned {
-                (row.shard.next, row.shard.next_session_id) = (member.instance_id.clone(), member.session_id);
+                (row.shard.next, row.shard.next_session_id) =
+                    (member.instance_id.clone(), member.session_id);
                 row.enter(buffer, &self.set.name, State::Preparing)?;
                 moves += 1;
             } else {

@@ -14,9 +14,8 @@ use crate::core::{
 use quorate_proto::{
     auth::v1::Kind,
     shard::v1::{
-        DescribeRequest, DescribeResponse, ListRequest, ListResponse, LoadFailure, SetStatus, Shard, ShardEvent, ShardSet, member,
-        shard::State,
-        shard_event::Change as Changed,
+        DescribeRequest, DescribeResponse, ListRequest, ListResponse, LoadFailure, SetStatus,
+        Shard, ShardEvent, ShardSet, member, shard::State, shard_event::Change as Changed,
     },
 };
 use quorate_store::StoreError;
@@ -130,7 +129,8 @@ impl View {
             }
             let name = text(Fields::of_key(&key).rest())?;
             let set = rows::find_set(reader, &name)?.ok_or_else(|| miscounted("shard sets"))?;
-            let (members, mut shards) = (rows::members(reader, &name)?, rows::shards(reader, &set)?);
+            let (members, mut shards) =
+                (rows::members(reader, &name)?, rows::shards(reader, &set)?);
             shards.retain(|row| !row.is_loaded() || row.shard.state() == State::Releasing);
             let unserved = shards.into_iter().map(|row| {
                 let since = row.loading_since.or(row.shard.state_time);

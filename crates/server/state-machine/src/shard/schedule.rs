@@ -9,7 +9,10 @@ use std::collections::BTreeSet;
 
 use super::rows::{Control, MemberRow, ServiceSets, ShardRow};
 use crate::core::{Fields, Key, Keyspace, Table, TimerKind, WriteBuffer};
-use quorate_proto::{SHARD_PREFIX, shard::v1::shard::{Load, State}};
+use quorate_proto::{
+    SHARD_PREFIX,
+    shard::v1::shard::{Load, State},
+};
 use quorate_store::StoreError;
 use quorate_types::LogTime;
 

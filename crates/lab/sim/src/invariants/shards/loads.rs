@@ -54,14 +54,19 @@ impl Model {
             (Load::Loading | Load::Unspecified, Load::Failed) => {
                 self.failed.insert(grant, table.now);
                 let is_late = new.failure.as_ref().is_some_and(|all| all.error != "simulated");
-                self.counts.count(if is_late { "shard loads timed out" } else { "shard loads failed" });
+                self.counts.count(if is_late {
+                    "shard loads timed out"
+                } else {
+                    "shard loads failed"
+                });
             }
             _ => {}
         }
         let chosen = match (old.state(), new.state()) {
             (Step::Owned, Step::Releasing) => {
                 self.counts.count("shards moved on");
-                let has_waited = self.failed.get(&grant).is_some_and(|at| at.after(STAY) <= table.now);
+                let has_waited =
+                    self.failed.get(&grant).is_some_and(|at| at.after(STAY) <= table.now);
                 self.require(has_waited, "shard-load-backoff", || {
                     format!("shard {} moves on without a back-off", describe_shard(new))
                 })?;

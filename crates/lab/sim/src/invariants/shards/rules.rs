@@ -237,7 +237,8 @@ impl Model {
     ) -> Result<(), Broken> {
         match (old.row.state(), new.state()) {
             (Step::Owned, Step::Preparing) => {
-                let counts = |slot: &&Slot| is_moving(slot.row.state()) && slot.row.failure.is_none();
+                let counts =
+                    |slot: &&Slot| is_moving(slot.row.state()) && slot.row.failure.is_none();
                 let moving = self.table.shards.iter().filter(counts).count();
                 let limit = self.table.set.moves_max as usize;
                 self.counts.add_events("shard moves at the limit", u64::from(moving + 1 == limit));
@@ -366,7 +367,8 @@ impl Model {
                 },
             }
         };
-        let is_reliable = |seat: &Seat| own_state(&seat.row).0 == Active && seat.row.failure.is_none();
+        let is_reliable =
+            |seat: &Seat| own_state(&seat.row).0 == Active && seat.row.failure.is_none();
         let has_active = self.table.members.values().any(is_reliable);
         for Seat { row, .. } in self.table.members.values() {
             let expected = match own_state(row) {

@@ -5,7 +5,14 @@ use proptest::prelude::*;
 use super::{Candidate, Placement, Plan, Role, Slot, assign};
 
 fn active(weight: u32) -> Candidate<'static> {
-    Candidate { role: Role::Active, is_in_grace: false, had_share: true, weight, zone: "", intake: usize::MAX }
+    Candidate {
+        role: Role::Active,
+        is_in_grace: false,
+        had_share: true,
+        weight,
+        zone: "",
+        intake: usize::MAX,
+    }
 }
 
 fn owned(owner: usize) -> Slot {

@@ -49,7 +49,9 @@ impl Fleet {
                 match (shard.state(), ability(&shard.owner, shard.number)) {
                     (State::Preparing, _) => _ = self.report(shard.next_session_id, false, &shard),
                     (State::Releasing, Some(_)) => _ = self.report(shard.session_id, true, &shard),
-                    (State::Owned, Some(can)) if is_open && (can || shard.load() != Load::Failed) => {
+                    (State::Owned, Some(can))
+                        if is_open && (can || shard.load() != Load::Failed) =>
+                    {
                         failed.extend((!can).then_some(shard.owner.as_str()));
                         self.ok(self.results(&[shard], can));
                     }

@@ -52,7 +52,14 @@ impl Fleet {
             Some(_) => Defects::Poisoned(rng.below(shard_count.into()) as u32),
         };
         Self {
-            environment: Environment { defects, now, has_faults: true, rng, fastest_ppm, sent: Vec::new() },
+            environment: Environment {
+                defects,
+                now,
+                has_faults: true,
+                rng,
+                fastest_ppm,
+                sent: Vec::new(),
+            },
             members: Vec::new(),
             pending: BTreeMap::new(),
             healed_for: Duration::ZERO,
