@@ -163,11 +163,9 @@ pub(super) fn scan(
             work += 1 + memory.read_keys(view, &queue, page)?;
             continue;
         };
-        if is_current {
-            memory.visit.hash = memory.find_deleted(view, &queue, hash, page, &mut work)?;
-            if memory.visit.hash.is_some() {
-                continue;
-            }
+        memory.visit.hash = memory.find_deleted(view, &queue, hash, page, &mut work)?;
+        if memory.visit.hash.is_some() {
+            continue;
         }
         work += memory.leave(view, &queue, page)?;
         // No name lies between this one and the next.
@@ -307,7 +305,7 @@ impl Memory {
             };
             let key =
                 RangeRequest { key: queue.key(&id).into(), keys_only: true, ..Default::default() };
-            if view.range(&key)?.kvs.is_empty() {
+            if view.range(&key)?.kvs.is_empty() && !may_have_stopped(view, queue, &id, self.next)? {
                 let summary = format!(
                     "the key of saga {id:?} of queue {:?} was deleted while it was running, so its steps may be partly done",
                     queue.name()
@@ -347,6 +345,15 @@ impl Memory {
         page.report(Finding { delay, ..finding.with("queue", name) });
         Ok(8)
     }
+}
+
+/// Whether a saga may have stopped among the events that are not followed yet, from this position on.
+fn may_have_stopped(view: &View, queue: &Queue, id: &str, from: u64) -> Result<bool, Error> {
+    let own = queue.filter(id).expect("the id was checked");
+    let filters = [STOPS.iter().fold(own, |all, kind| all.kind(kind.as_str())).into()];
+    let of = Selection { filters: &filters, ..Selection::default() };
+    let found = view.event_page(&of, from, 16, FOLLOWED_BYTES_MAX)?;
+    Ok(found.more || found.events.iter().any(|event| event.stream == queue.name()))
 }
 
 /// The group of this name, if it is that of a queue.
