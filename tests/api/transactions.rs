@@ -19,13 +19,17 @@ use quorate::{
         },
     },
     testing::Cluster,
+    transaction::{
+        Coordinator, Database, Finding,
+        driver::{Connection, DatabaseError, Driver, Inspection, Operation, Xid},
+    },
 };
 use tokio::time::timeout;
 use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
-    LIMIT, PROGRAM,
+    LIMIT, PROGRAM, eventually,
     raw_grpc::{event, span},
     shell::Shell,
 };
@@ -197,6 +201,7 @@ async fn the_first_decision_wins_and_survives_a_failover_and_a_restore() {
     let mut app = App::start(cluster.client(), "orders").await;
     let committed = no_later_request_changes_a_decision(&app).await;
     a_branch_commits_only_if_it_is_listed_and_in_the_right_database(&app).await;
+    the_commands_warn_that_no_resolver_has_looked(&shell).await;
     branches_are_in_doubt_until_they_are_finished_or_no_longer_reported(&app).await;
     the_commands_show_and_abort(&app, &shell).await;
 
@@ -299,10 +304,24 @@ async fn branches_are_in_doubt_until_they_are_finished_or_no_longer_reported(app
     assert!(times.map(|time| SystemTime::try_from(time.expect("set")).expect("valid")).is_sorted());
 }
 
+async fn the_commands_warn_that_no_resolver_has_looked(shell: &Shell) {
+    for (command, text) in [
+        ("list", "warning: no resolver has ever looked at \"orders\""),
+        ("list --resource orders", "hint: start one with `quorate transactions resolve"),
+        ("list -o jsonl", r#""resourcesWithoutResolver":["orders"]"#),
+        ("list --resource order -o jsonl", r#""resourcesWithoutResolver":[]"#),
+        ("resources", " never\nwarning: no resolver has ever looked"),
+        ("resources -o jsonl", r#""resolver":"RESOLVER_STATE_NEVER""#),
+    ] {
+        check(shell, &format!("quorate transactions {command}"), 0, text).await;
+    }
+}
+
 /// Aborts transaction 6.
 async fn the_commands_show_and_abort(app: &App, shell: &Shell) {
     let [one, six] = [1, 6].map(|number| app.id(number));
     for (command, code, text) in [
+        ("list -o jsonl".into(), 0, r#""resourcesWithoutResolver":[]"#.into()),
         ("list".into(), 0, format!("\norders {six} 1 undecided ")),
         ("list | grep -cE ' [0-9.]+m?s$'".into(), 0, "2\n".into()),
         ("list -o csv".into(), 0, format!("branch,state,age\norders,{one},1,committed,")),
@@ -416,4 +435,76 @@ async fn a_cluster_at_level_1_accepts_the_abort_of_prepared_branches() {
     let cluster = Cluster::builder(1).program(PROGRAM).settings(held).start().await;
     let app = App::start(cluster.client(), "db").await;
     assert_eq!(app.abort(app.id(1), "").await.unwrap(), State::Aborted);
+}
+
+/// A database that is set up as this resource, and accepts each statement.
+#[derive(Clone, Debug)]
+struct Obliging(Resource);
+
+#[tonic::async_trait]
+impl Driver for Obliging {
+    async fn connect(&self) -> Result<Box<dyn Connection>, DatabaseError> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+#[tonic::async_trait]
+impl Connection for Obliging {
+    async fn begin(&mut self, _: &Xid) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    async fn execute(&mut self, _: Operation, _: &Xid) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    async fn scan(&mut self) -> Result<Vec<Xid>, DatabaseError> {
+        Ok(Vec::new())
+    }
+
+    async fn inspect(&mut self) -> Result<Inspection, DatabaseError> {
+        let row = [self.0.resource_id.clone(), self.0.name.clone(), String::new()];
+        Ok(Inspection { origin: String::new(), rows: vec![row], problems: Vec::new() })
+    }
+
+    async fn audit(&mut self) -> Result<Vec<Finding>, DatabaseError> {
+        Ok(Vec::new())
+    }
+
+    async fn store(&mut self, _: Uuid, _: &str, _: bool) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    fn release(self: Box<Self>) {}
+}
+
+#[tokio::test]
+async fn a_client_that_may_only_write_is_warned_once_of_a_resource_without_a_resolver() {
+    let cluster = Cluster::builder(1).program(PROGRAM).auth().start().await;
+    let shell = Shell::new(&cluster.endpoints());
+    let script = "quorate role create apps; quorate role grant apps write resource db- --prefix
+        quorate user create app --role apps; quorate token create app > app";
+    let token = cluster.token_file();
+    shell.ok(&format!("export QUORATE_TOKEN_FILE='{}'\n{script}", token.display())).await;
+    let watched = App::start(cluster.client(), "db-watched").await;
+    let alone = App::start(cluster.client(), "db-alone").await;
+    watched.report(&watched.resource, Vec::new()).await.expect("reported");
+
+    let path = shell.dir.path().join("log");
+    let file = std::sync::Mutex::new(fs::File::create(&path).unwrap());
+    let _logging =
+        tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(file).finish());
+    let client = cluster.client_as(Token::from_file(&shell.dir.path().join("app")).ok());
+    let coordinator = Coordinator::new(&client);
+    for app in [&watched, &alone, &alone, &alone] {
+        let database = Database::new(&app.resource.name, Obliging(app.resource.clone()));
+        let mut transaction = coordinator.begin().await.unwrap();
+        transaction.branch(&database.open(&client).await.unwrap()).await.unwrap();
+        transaction.commit().await.unwrap();
+    }
+    let log = eventually("the warning", async || {
+        fs::read_to_string(&path).ok().filter(|log| log.contains("db-alone"))
+    })
+    .await;
+    assert_eq!(log.matches("resource has no resolver").count(), 1, "{log}");
 }

@@ -95,6 +95,29 @@ def test_a_write_has_both_keys_and_events_or_neither(client: quorate.Client) -> 
     assert (client.kv.get("both"), [event.type for event in client.events.read("both")]) == (b"first", ["first"])
 
 
+def test_a_client_warns_once_of_a_resource_without_a_resolver(
+    cluster: Cluster, orders: Database, caplog: pytest.LogCaptureFixture
+) -> None:
+    database = orders.create("unwatched")
+
+    def warnings(client: quorate.Client) -> int:
+        caplog.clear()
+        with database.connect() as connection:
+            for _ in range(2):
+                with client.transaction() as tx:
+                    rows(tx.postgres(connection), "SELECT 1")
+        return caplog.text.count("resource 'unwatched' has no resolver")
+
+    with cluster.client() as client, cluster.client() as later:
+        with database.connect() as connection:
+            resource = client.transactions.init(connection, "unwatched")
+        assert warnings(client) == 1
+        [status] = client.transactions.resources("unwatched")
+        assert status.resolver == pb.transaction.RESOLVER_STATE_NEVER
+        client.call(pb.transaction.ReportRequest(resource=resource.encoded()))
+        assert warnings(later) == 0
+
+
 def test_a_commit_reaches_all_stores_and_closing_the_client_finishes_it(cluster: Cluster, shop: Shop) -> None:
     steps: list[str] = []
     xids: list[str] = []

@@ -6,14 +6,15 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
+use serde_json::Value;
 use tonic::Code;
 
 use crate::cli::{
-    Error, Globals,
+    Error, Globals, OutputFormat,
     common::Prefix,
     context::Context,
     event::range,
-    output::{Cell, Paint, Shown, Table, duration, fields, printable, span_text, time},
+    output::{Cell, Paint, Shown, Table, duration, fields, plain, printable, say, span_text, time},
     transaction::{
         database::DatabaseArgs,
         write::{self, WriteArgs},
@@ -21,14 +22,18 @@ use crate::cli::{
 };
 use quorate_proto::transaction::v1::{
     AbortRequest, DeleteResourceRequest, DescribeRequest, DescribeResponse, ListRequest,
-    ListResourcesRequest, State, Transaction,
+    ListResourcesRequest, ListResourcesResponse, ListResponse, ResolverState, ResourceStatus,
+    State, Transaction,
 };
 use quorate_types::TransactionId;
+
+/// The most resources that get a warning of their own.
+const WARNINGS_MAX: usize = 10;
 
 /// `quorate transactions`.
 #[derive(Debug, Subcommand)]
 pub enum TransactionsCommand {
-    /// List the branches in doubt, with their age
+    /// List the branches in doubt, with their age; warns of databases without a resolver
     #[command(after_help = "Example:\n  quorate transactions list --resource orders")]
     List {
         /// Only the branches in this database
@@ -135,34 +140,92 @@ impl TransactionsCommand {
 
 async fn list(context: &Context, resource: Option<String>, stale: bool) -> Result<(), Error> {
     let resource = resource.unwrap_or_default();
-    let request = ListRequest { resource, stale, ..Default::default() };
+    let request = ListRequest { resource: resource.clone(), stale, ..Default::default() };
     let all = context.client.all_pages(request).await?;
-    context.show.answer(&all, |all| {
-        let mut table = Table::new(&["RESOURCE", "TRANSACTION", "BRANCH", "STATE", "AGE"]);
-        for found in &all.branches {
-            let branch = found.branch.clone().unwrap_or_default();
-            let paint = if found.state() == State::Unknown { Paint::Bad } else { Paint::Plain };
-            table.row([
-                printable(&found.resource).into(),
-                branch.transaction_id.into(),
-                branch.number.into(),
-                Cell::painted(word(found.state()), paint),
-                age(found.since_time, all.read_time).into(),
-            ]);
-        }
-        table.into()
-    })
+    let mut known = read_resources(context, resource.clone(), stale).await?;
+    known.resources.retain(|status| resource.is_empty() || name_of(status) == resource);
+    if matches!(context.show.format, OutputFormat::Json | OutputFormat::Jsonl) {
+        let mut json: Value = serde_json::from_str(&plain::text(&all, false)?).expect("it is JSON");
+        json["resourcesWithoutResolver"] = without_resolver(&known).map(name_of).collect();
+        context.show.json(&json)?;
+    } else {
+        context.show.answer(&all, branches)?;
+    }
+    warn_of_missing_resolvers(&known);
+    Ok(())
+}
+
+fn branches(all: &ListResponse) -> Shown {
+    let mut table = Table::new(&["RESOURCE", "TRANSACTION", "BRANCH", "STATE", "AGE"]);
+    for found in &all.branches {
+        let branch = found.branch.clone().unwrap_or_default();
+        let paint = if found.state() == State::Unknown { Paint::Bad } else { Paint::Plain };
+        table.row([
+            printable(&found.resource).into(),
+            branch.transaction_id.into(),
+            branch.number.into(),
+            Cell::painted(word(found.state()), paint),
+            age(found.since_time, all.read_time).into(),
+        ]);
+    }
+    table.into()
+}
+
+async fn read_resources(
+    context: &Context,
+    prefix: String,
+    stale: bool,
+) -> Result<ListResourcesResponse, Error> {
+    let request = ListResourcesRequest { prefix, stale, ..Default::default() };
+    let mut all = context.client.all_pages(request).await?;
+    all.judge_resolvers();
+    Ok(all)
+}
+
+fn name_of(status: &ResourceStatus) -> &str {
+    status.resource.as_ref().map_or("", |resource| &resource.name)
+}
+
+fn without_resolver(all: &ListResourcesResponse) -> impl Iterator<Item = &ResourceStatus> {
+    all.resources.iter().filter(|status| status.resolver().is_missing())
+}
+
+/// Only a resolver finds the branches of a crashed client, so without one an empty list proves nothing.
+fn warn_of_missing_resolvers(all: &ListResourcesResponse) {
+    let missing: Vec<_> = without_resolver(all).collect();
+    for status in missing.iter().take(WARNINGS_MAX) {
+        let name = name_of(status);
+        let looked = match status.scan_time {
+            None => format!("has ever looked at {name:?}"),
+            scan => format!("has looked at {name:?} for {}", age(scan, all.read_time)),
+        };
+        say(&format!(
+            "warning: no resolver {looked}, so branches may lock its rows and not be shown here"
+        ));
+    }
+    if missing.len() > WARNINGS_MAX {
+        say(&format!("warning: {} resources in all have no resolver", missing.len()));
+    }
+    if !missing.is_empty() {
+        say(&format!("hint: {}", ResolverState::REMEDY));
+    }
 }
 
 async fn resources(context: &Context, prefix: Prefix, stale: bool) -> Result<(), Error> {
-    let prefix = prefix.text();
-    let request = ListResourcesRequest { prefix, stale, ..Default::default() };
-    let all = context.client.all_pages(request).await?;
+    let all = read_resources(context, prefix.text(), stale).await?;
     context.show.answer(&all, |all| {
-        let mut table =
-            Table::new(&["RESOURCE", "UNFINISHED", "REPORTED", "OLDEST", "SINCE SCAN", "ID"]);
+        let header =
+            ["RESOURCE", "UNFINISHED", "REPORTED", "OLDEST", "SINCE SCAN", "ID", "RESOLVER"];
+        let mut table = Table::new(&header);
         for status in &all.resources {
             let resource = status.resource.clone().unwrap_or_default();
+            let resolver = match status.resolver() {
+                ResolverState::Active => Cell::painted("active", Paint::Plain),
+                ResolverState::Overdue => Cell::painted("overdue", Paint::Bad),
+                ResolverState::Never | ResolverState::Unspecified => {
+                    Cell::painted("never", Paint::Bad)
+                }
+            };
             table.row([
                 printable(&resource.name).into(),
                 status.unfinished_count.into(),
@@ -170,10 +233,13 @@ async fn resources(context: &Context, prefix: Prefix, stale: bool) -> Result<(),
                 age(status.oldest_time, all.read_time).into(),
                 age(status.scan_time, all.read_time).into(),
                 resource.resource_id.into(),
+                resolver,
             ]);
         }
         table.into()
-    })
+    })?;
+    warn_of_missing_resolvers(&all);
+    Ok(())
 }
 
 async fn abort(context: &Context, args: AbortArgs) -> Result<(), Error> {

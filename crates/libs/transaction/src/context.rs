@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 
-use crate::{error::Error, finisher::Finisher, step::Observer};
+use crate::{error::Error, finisher::Finisher, resolver_check::ResolverCheck, step::Observer};
 use quorate_client::{Client, SessionGuard, Transactions};
 use quorate_proto::cluster::v1::StatusRequest;
 use quorate_types::{ClusterId, TransactionId};
@@ -59,6 +59,7 @@ pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) cluster: Transactions,
     pub(crate) finisher: Finisher,
+    pub(crate) resolver_check: ResolverCheck,
     session: Mutex<Option<Opening>>,
 }
 
@@ -66,7 +67,8 @@ impl Context {
     pub(crate) fn start(settings: Settings) -> Self {
         let cluster = settings.client.transactions();
         let finisher = Finisher::start(cluster.clone(), settings.observer.clone());
-        Self { settings, cluster, finisher, session: Mutex::new(None) }
+        let resolver_check = ResolverCheck::new(cluster.clone());
+        Self { settings, cluster, finisher, resolver_check, session: Mutex::new(None) }
     }
 
     fn slot(&self) -> MutexGuard<'_, Option<Opening>> {

@@ -16,6 +16,8 @@ const TTL: Duration = Duration::from_secs(10);
 
 /// Begins transactions in one session, which it opens at the first and replaces if it is lost. A process
 /// needs one. Cheap to clone.
+///
+/// While it has branches in a resource without a resolver, it logs a warning once a minute.
 #[derive(Clone, Debug)]
 pub struct Coordinator(Arc<Context>);
 

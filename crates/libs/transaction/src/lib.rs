@@ -22,6 +22,7 @@ mod pooled;
 mod postgres;
 pub mod protocol;
 mod resolver;
+mod resolver_check;
 mod run;
 mod step;
 mod transaction;

@@ -79,6 +79,7 @@ impl Transaction {
         }
         let number = u32::try_from(count + 1).expect("there are few branches");
         let xid = Xid { transaction: self.id, resource: resource.id(), number };
+        self.run.context.resolver_check.start_if_due(resource);
         let failed = |error: DatabaseError| Error::database(name, error);
         let mut connection = resource.database().driver().connect().await.map_err(failed)?;
         let limit = self.run.context.settings.statement_timeout;

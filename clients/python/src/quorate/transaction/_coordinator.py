@@ -1,9 +1,10 @@
 """What the transactions of one client share: its sessions, the checked resources, and the calls in the background.
 
-All of it runs on the background thread.
+Unless a method says otherwise, it runs on the background thread.
 """
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import threading
@@ -15,7 +16,7 @@ from typing import Any, NamedTuple
 from .. import pb
 from .._flavor import Handle
 from .._runner import in_thread, log
-from .._values import duration, process_name
+from .._values import duration, now, process_name
 from ..errors import OutcomeUnknown, QuorateError, Unavailable
 from ..lock import Session
 from ._database import Resource
@@ -23,6 +24,31 @@ from ._database import Resource
 _FINISH_PAUSE_SECONDS = 0.02
 _FINISH_BRANCHES_MAX = 1000
 _QUEUED_TRANSACTIONS_MAX = 10_000
+# As `ResolverState::OVERDUE_AFTER` in Rust. It is also how often a client asks.
+_RESOLVER_OVERDUE_SECONDS = 60
+
+
+def judged(page: pb.transaction.ListResourcesResponse) -> list[pb.transaction.ResourceStatus]:
+    """The resources of a page, with the `resolver` that a node of release 0.1 does not set."""
+    for status in page.resources:
+        if status.resolver:
+            continue
+        if not status.HasField("scan_time"):
+            status.resolver = pb.transaction.RESOLVER_STATE_NEVER
+        elif page.read_time.seconds - status.scan_time.seconds > _RESOLVER_OVERDUE_SECONDS:
+            status.resolver = pb.transaction.RESOLVER_STATE_OVERDUE
+        else:
+            status.resolver = pb.transaction.RESOLVER_STATE_ACTIVE
+    return list(page.resources)
+
+
+def warn_without_resolver(name: str, resolver: int) -> None:
+    if resolver in (pb.transaction.RESOLVER_STATE_NEVER, pb.transaction.RESOLVER_STATE_OVERDUE):
+        log.warning(
+            "resource %r has no resolver, so the branches of a crashed client keep their locks and are not listed; "
+            "start one with `quorate transactions resolve --config databases.toml`",
+            name,
+        )
 
 
 class Committed(NamedTuple):
@@ -65,6 +91,28 @@ class Coordinator(Handle[Any]):
         self._owners: dict[float, asyncio.Task[Owner]] = {}
         self._queued: deque[Committed] = deque()
         self._finishing: asyncio.Task[None] | None = None
+        self._resolver_checks: dict[Resource, float] = {}
+
+    def check_resolver(self, resource: Resource, known: int) -> None:
+        """Warns once a minute of a resource without a resolver. Any thread may call it, and it never waits."""
+        if now() < self._resolver_checks.get(resource, 0):
+            return
+        self._resolver_checks[resource] = now() + _RESOLVER_OVERDUE_SECONDS
+        if known:
+            warn_without_resolver(resource.name, known)
+        else:
+            self._core.runner.soon(lambda: self._core.runner.background(self._ask_for_resolver(resource)))
+
+    async def _ask_for_resolver(self, resource: Resource) -> None:
+        with contextlib.suppress(QuorateError):
+            check = pb.transaction.ResolveRequest(resource=resource.encoded())
+            state = (await self._core.call(check, pb.transaction.ResolveResponse)).resolver
+            if not state:
+                # A node of release 0.1 reports scans only to users that may read the resource.
+                request = pb.transaction.ListResourcesRequest(prefix=resource.name, page_size=1)
+                found = judged(await self._core.call(request, pb.transaction.ListResourcesResponse))
+                state = next((status.resolver for status in found if status.resource.name == resource.name), state)
+            warn_without_resolver(resource.name, state)
 
     async def begin(self, ttl: float) -> tuple[Owner, str]:
         """A session, and a new transaction's id in it."""

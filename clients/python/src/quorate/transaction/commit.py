@@ -185,10 +185,12 @@ class Transaction(Caller[F]):
         self._branches.append(branch := kind(database, self.id, len(self._branches)))
         try:
             branch.resource = await database.resource()
+            resolver = pb.transaction.RESOLVER_STATE_UNSPECIFIED
             if branch.resource not in self._owner.checked:
                 check = pb.transaction.ResolveRequest(resource=branch.resource.encoded())
-                await self._call(check, pb.transaction.ResolveResponse)
+                resolver = (await self._call(check, pb.transaction.ResolveResponse)).resolver
                 self._owner.checked.add(branch.resource)
+            self._coordinator.check_resolver(branch.resource, resolver)
             await branch.begin()
         except BaseException as error:
             branch.failure = error

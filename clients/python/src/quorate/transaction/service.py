@@ -2,7 +2,7 @@
 
 import re
 import uuid
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, overload
 
@@ -13,6 +13,7 @@ from .._values import as_uuid
 from ..errors import ResourceNotFound, WrongResource
 from ..event import Event, Filter, RecordedEvent, _append
 from ..kv import TxnResult, _entry
+from ._coordinator import judged, warn_without_resolver
 from ._database import Database, Resource, unfit
 
 
@@ -91,10 +92,26 @@ class Transactions(Caller[F]):
 
     @operation
     async def list(self, resource: str = "") -> Stream[F, pb.transaction.BranchInDoubt]:
-        """The branches in doubt in one resource, or in all that the user may read. It reads them page by page."""
+        """The branches in doubt in one resource, or in all that the user may read. It reads them page by page.
+
+        It logs a warning for each resource without a resolver, whose branches it may omit.
+        """
+        async for statuses in self._resources(resource):
+            for status in statuses:
+                if resource in ("", status.resource.name):
+                    warn_without_resolver(status.resource.name, status.resolver)
         request = pb.transaction.ListRequest(resource=resource)
         pages = self._core.pages(request, pb.transaction.ListResponse, lambda page: page.branches)
         return await Stream(self, pages)._opened()
+
+    @operation
+    async def resources(self, prefix: str = "") -> Stream[F, pb.transaction.ResourceStatus]:
+        """The registered databases that the user may read. `resolver` says whether a resolver looks at each."""
+        return await Stream(self, self._resources(prefix))._opened()
+
+    def _resources(self, prefix: str) -> AsyncGenerator[Sequence[pb.transaction.ResourceStatus]]:
+        request = pb.transaction.ListResourcesRequest(prefix=prefix)
+        return self._core.pages(request, pb.transaction.ListResourcesResponse, judged)
 
     @operation
     async def describe(self, transaction_id: str) -> pb.transaction.Transaction:

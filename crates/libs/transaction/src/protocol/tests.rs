@@ -170,6 +170,7 @@ mod resolve {
     fn verdicts(verdicts: &[Verdict]) -> Input {
         Input::Resolved(ResolveResponse {
             verdicts: verdicts.iter().map(|&verdict| verdict.into()).collect(),
+            ..Default::default()
         })
     }
 

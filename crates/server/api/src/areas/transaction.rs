@@ -7,8 +7,8 @@ use quorate_proto::{
     command::v1::{Refusal, command::Op},
     transaction::v1::{
         DescribeRequest, DescribeResponse, ListRequest, ListResourcesRequest,
-        ListResourcesResponse, ListResponse, ResolveRequest, ResolveResponse, WriteRequest,
-        WriteResponse,
+        ListResourcesResponse, ListResponse, ResolveRequest, ResolveResponse, ResolverState,
+        WriteRequest, WriteResponse,
     },
 };
 use quorate_replica::to_refusal;
@@ -39,6 +39,13 @@ impl Read for ResolveRequest {
     fn run(&self, view: &View) -> Result<ResolveResponse, Refusal> {
         view.transaction_verdicts(self).map_err(to_refusal)
     }
+
+    fn complete(response: &mut ResolveResponse, api: &Api) {
+        if response.verdicts.is_empty() {
+            let now = api.node.time_of_day().to_timestamp();
+            response.set_resolver(ResolverState::at(response.scan_time, now));
+        }
+    }
 }
 
 impl Read for DescribeRequest {
@@ -68,6 +75,7 @@ impl Read for ListResourcesRequest {
 
     fn complete(response: &mut ListResourcesResponse, api: &Api) {
         advance(&mut response.read_time, api);
+        response.judge_resolvers();
     }
 }
 

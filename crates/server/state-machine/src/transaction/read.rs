@@ -78,6 +78,12 @@ impl View {
         let branches = parse_branches(&request.branches, BATCH_MAX)?;
         let row = registered(reader, resource)?;
         let (mut response, mut verdicts) = (ResolveResponse::default(), Verdicts::new(self));
+        if branches.is_empty() {
+            let report: Option<ReportRow> = load(reader, &report_key(&resource.name))?;
+            let head = self.head()?;
+            response.scan_time =
+                report.map(|report| to_time_of_day(&head, report.time_ms).to_timestamp());
+        }
         for branch in branches {
             response.push_verdicts(verdicts.of((&resource.name, &row), branch)?.0);
         }
@@ -198,8 +204,10 @@ impl View {
                 oldest_time: doubt.oldest_ms().map(time),
                 scan_time: report.map(|report| time(report.time_ms)),
                 create_time: Some(time(row.create_ms)),
+                ..ResourceStatus::default()
             });
         }
+        response.judge_resolvers();
         Ok(response)
     }
 
