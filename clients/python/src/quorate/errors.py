@@ -202,6 +202,14 @@ class ResourceInUse(FailedPrecondition):
     """The database has unfinished branches."""
 
 
+class SagaEnded(FailedPrecondition):
+    """The saga has ended, so it cannot be retried, cancelled or abandoned."""
+
+
+class TooLateToCancel(FailedPrecondition):
+    """All actions of the saga have succeeded, so its confirmations may have begun."""
+
+
 class StepRefused(FailedPrecondition):
     """The barrier refuses this call of a saga. Roll back, and answer with HTTP 409 or gRPC's ABORTED."""
 
