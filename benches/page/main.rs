@@ -112,7 +112,7 @@ fn main() {
             thread::sleep(Duration::from_secs(seconds));
             String::new()
         });
-        browser.open(&format!("http://127.0.0.1:{base_port}/"));
+        browser.open(&format!("http://127.0.0.1:{base_port}/#cluster"));
         browser.sees("[data-node][data-role=leader]", "");
         let open = measure("open", &server, || {
             let count = include_str!("frames.js");

@@ -1,4 +1,4 @@
-//! The Cluster tab, with real processes and faults by click.
+//! The Raft tab, with real processes and faults by click.
 
 use serde_json::json;
 
@@ -7,9 +7,9 @@ use crate::operations::up::free_base_port;
 
 const LEADER: &str = "[data-node][data-role=leader]";
 
-/// A laboratory whose faults outlast the test.
+/// A laboratory, which opens with this tab. Its faults outlast the test.
 fn laboratory() -> Option<Visit> {
-    let page = Visit::start("lab --no-open", "cluster")?;
+    let page = Visit::start("lab --no-open", "")?;
     page.click("select[name=for_ms] option:last-child");
     Some(page)
 }
@@ -47,6 +47,8 @@ fn without_a_quorum_the_page_shows_stale_data_with_a_warning() {
     page.cli("kv put !first survivor", "");
     kill(&page, "2");
     kill(&page, "3");
+    page.follow("overview");
+    page.sees(".problem[data-code=no_leader]", "critical");
     page.follow("data");
     page.sees("[data-part=list] .warn", "may be out of date");
     page.follow("data/keys/%21first");
@@ -66,7 +68,7 @@ fn the_operators_page_offers_no_faults_and_follows_the_systems_theme() {
     page.serve(&format!("web --listen 127.0.0.1:{port}"), port, "cluster");
     page.sees(LEADER, "");
     assert!(page.texts("[data-fault], [data-heal]").is_empty());
-    assert_eq!(page.texts("#top nav a"), ["Cluster", "Data"]);
+    assert_eq!(page.texts("#top nav a"), ["Overview", "Raft", "Data"]);
 
     let red = |theme: &str| {
         let media = json!({"features": [{"name": "prefers-color-scheme", "value": theme}]});

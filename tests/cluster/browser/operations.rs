@@ -26,7 +26,7 @@ const MARKUP: &str = "<img/src=x>";
 
 #[test]
 fn an_operator_sees_everything_and_changes_only_after_a_confirmation_under_the_own_name() {
-    let Some(mut page) = Visit::start("up --nodes 1 --auth", "data/documents") else { return };
+    let Some(mut page) = Visit::start("up --nodes 1 --auth", "data/configuration") else { return };
     let statuses = ["status of 400", "status of 403", "status of 409"];
     page.expected_errors.extend(statuses.into_iter().chain(["status of 503", "status of 504"]));
     page.cli("user create ada --role admin", "");
@@ -45,7 +45,7 @@ fn an_operator_sees_everything_and_changes_only_after_a_confirmation_under_the_o
     page.end();
 }
 
-fn sign_in(page: &Visit, user: &str) {
+pub(super) fn sign_in(page: &Visit, user: &str) {
     let token = page.cli(&format!("token create {user}"), "");
     page.fill("#sign-in input", &format!("{}{ENTER}", token.trim()));
     page.sees(".permit", &format!("Signed in as {user}"));
@@ -53,14 +53,14 @@ fn sign_in(page: &Visit, user: &str) {
 
 /// Confirms a change, and closes its dialog.
 #[track_caller]
-fn confirm(page: &Visit, result: &str) {
+pub(super) fn confirm(page: &Visit, result: &str) {
     page.click(CONFIRM);
     page.sees("dialog .good", result);
     page.press(ENTER);
 }
 
 /// Lets a script replace each `response` of a path, until it restores the `real` fetch.
-fn intercept(page: &Visit, path: &str, script: &str) {
+pub(super) fn intercept(page: &Visit, path: &str, script: &str) {
     page.run(&format!(
         "const real = fetch;
         window.fetch = async (...call) => {{
@@ -83,7 +83,7 @@ fn a_publication_is_refused_after_another_one(page: &Visit) {
     page.click("[data-action=review]");
     page.fill("dialog [name=comment]", MARKUP);
     confirm(page, "Published version 1");
-    page.follow("data/documents/shop");
+    page.follow("data/configuration/shop");
     assert!(page.sees(DETAIL, MARKUP).contains("by ada"));
 
     page.tab_to("[data-action=edit]");
@@ -149,6 +149,7 @@ fn parked_events(page: &Visit) {
     page.sees(LIST, "billing orders 1 ");
     page.follow("data/groups/billing");
     page.sees("[data-part=detail] footer", "26 parked events");
+    page.sees(DETAIL, "worker 0 26");
     page.sees(DETAIL, &format!("exit code 65: {MARKUP} 1 attempt"));
     page.is_accessible();
     page.click("[data-part=detail] [data-action=next]");
@@ -201,12 +202,7 @@ fn elections_sessions_and_members(page: &mut Visit) {
 
     page.follow("data/members");
     page.sees(LIST, "n1 voter leader");
-    page.sees(".summary", "none has an alarm");
-    let alarm = "const status = await response.json();
-        status.nodes[0].alarms = ['ALARM_NO_SPACE'];
-        return Response.json(status);";
-    intercept(page, "ClusterService/Status", alarm);
-    page.sees(".summary .bad", "n1: no space");
+    page.sees(".summary", "none has a problem");
     page.is_accessible();
 }
 
@@ -290,10 +286,10 @@ fn only_an_undecided_transaction_can_be_aborted(page: &Visit) {
 fn a_reader_is_refused(page: &Visit) {
     page.cli("role grant readers read document shop", "");
     page.cli("user create bob --role readers", "");
-    page.follow("data/documents");
+    page.follow("data/configuration");
     page.click("#show-token");
     sign_in(page, "bob");
-    page.follow("data/documents/shop");
+    page.follow("data/configuration/shop");
     page.click(&format!("{DETAIL}:nth-child(2) [data-action=roll-back]"));
     page.sees("dialog", "bob lacks write");
     page.click(CONFIRM);
@@ -309,7 +305,11 @@ fn without_enforced_grants_changes_need_the_flag(page: &mut Visit) {
 
     // This server has the token of `admin` too.
     let port = free_base_port();
-    page.serve(&format!("web --listen 127.0.0.1:{port} --allow-changes"), port, "data/documents");
+    page.serve(
+        &format!("web --listen 127.0.0.1:{port} --allow-changes"),
+        port,
+        "data/configuration",
+    );
     page.sees(".permit", "needs your token");
     page.click("[data-action=sign-in]");
     sign_in(page, "bob");

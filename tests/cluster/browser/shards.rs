@@ -1,4 +1,4 @@
-//! The Data tab shows a shard set: its grid, a move in flight, a pin and its members.
+//! The Data tab shows a shard set: its grid, a move in flight, a pin, a failed load and its members.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use quorate::{
     pb::{
         discovery::v1::RegisterRequest,
         session::v1::OpenSessionRequest,
-        shard::v1::{JoinRequest, PinRequest},
+        shard::v1::{DescribeRequest, FailedLoad, JoinRequest, PinRequest, ReportRequest},
     },
 };
 
@@ -32,6 +32,17 @@ async fn join(client: &Client, id: &str) {
     client.discovery().register_instance(instance).await.expect("registered");
     let request = JoinRequest { name, instance_id, session_id, ..Default::default() };
     client.shards().join(request).await.expect("joined");
+}
+
+/// Reports that the owner of shard 0 cannot load it.
+async fn fail_load(client: &Client) {
+    let name = "carts".to_owned();
+    let describe = DescribeRequest { name: name.clone(), ..Default::default() };
+    let shard = client.shards().describe(describe).await.expect("a set").shards.remove(0);
+    let error = "no such table".to_owned();
+    let failed = vec![FailedLoad { shard: 0, fencing_token: shard.fencing_token, error }];
+    let report = ReportRequest { name, session_id: shard.session_id, failed, ..Default::default() };
+    client.shards().report(report).await.expect("reported");
 }
 
 pub(super) fn assignment(page: &Visit) {
@@ -61,5 +72,10 @@ pub(super) fn assignment(page: &Visit) {
     assert_ne!(colours[0], colours[1]);
     let cells = [".shard-grid [data-shard='0'] rect", ".shard-grid .next"];
     assert_eq!(cells.map(|cell| page.attribute(cell, "fill")), colours);
+
+    runtime.block_on(fail_load(&client));
+    page.sees(".shard-failures tbody tr", "0 ada no such table");
+    page.sees("[data-part=list] tbody tr", "1 not loaded");
+    page.attribute("[data-shard='0'] .failed", "d");
     page.is_accessible();
 }

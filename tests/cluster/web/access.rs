@@ -98,7 +98,8 @@ async fn a_laboratory_allows_only_the_changes_of_the_page(page: Page) {
     for (method, body, words) in [
         ("config.v1.ConfigService/Publish", json!({}), "expectedVersion"),
         ("config.v1.ConfigService/Rollback", json!({}), "expectedVersion"),
-        ("group.v1.GroupService/SettleParked", json!({"action": 2}), "only replays"),
+        ("discovery.v1.DiscoveryService/Deregister", json!({"instanceId": "a"}), "only forgets"),
+        ("sql/Resume", json!({"name": "q", "sql": "DROP QUERY q"}), "unknown field"),
         (set_state, json!({"state": 2}), "only sets and ends"),
         (set_state, json!({"state": 3, "registrationId": 1}), "not for operators"),
     ] {

@@ -1,4 +1,4 @@
-// Calls to the page's server (docs/laboratory/api.md). Paths begin with `/api/`. A failed call throws an
+// Calls to the page's server (docs/reference/page-api.md). Paths begin with `/api/`. A failed call throws an
 // Error with a sentence for the reader and the HTTP `status`; `certain` is whether the server has reported
 // that the call had no effect. `signal` is an optional AbortSignal.
 

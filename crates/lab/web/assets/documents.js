@@ -133,7 +133,7 @@ const published = ({ publishTime, author }) => [time(publishTime), aside(author 
 const source = (label, text) => h('pre', { class: 'document', tabindex: 0, role: 'group', 'aria-label': label }, text);
 
 export const documents = {
-  title: 'Documents',
+  title: 'Configuration',
   empty: ['There are no configuration documents. Publish one:', 'quorate config publish shop shop.toml'],
   columns: ['Document', 'Format', numeric('Version'), 'Published'],
   action: () => changeButton('create', 'New…', 'document', () => edit()),

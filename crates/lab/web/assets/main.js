@@ -4,13 +4,19 @@
 import { follow, get } from './api.js';
 import './cluster.js';
 import { h, set, text, toast } from './dom.js';
+import './overview.js';
 
 const find = (selector) => document.querySelector(selector);
 const links = [...document.querySelectorAll('#top nav a')];
 const cluster = find('main').appendChild(h('q-cluster', { hidden: true }));
+const overview = find('main').appendChild(h('q-overview', { hidden: true }));
+
+/** The first tab: Raft's view in a laboratory, and otherwise the problems. */
+let start = '#overview';
 
 function route() {
-  const current = links.find((link) => !link.hidden && link.hash === location.hash.split('/')[0]) ?? links[0];
+  const current = links.find((link) => !link.hidden && link.hash === location.hash.split(/[/?]/)[0]);
+  if (!current) return location.replace(start);
   const name = current.hash.slice(1);
   for (const link of links) set(link, { 'aria-current': link === current ? 'page' : null });
   if (!find(`q-${name}`)) {
@@ -28,6 +34,7 @@ async function configure() {
     for (const link of links) link.hidden = 'lab' in link.dataset && !info.simulator;
     text(find('#version'), `Quorate ${info.version}`);
     cluster.allowFaults(info.faults);
+    start = info.faults ? '#cluster' : '#overview';
   } catch (error) {
     toast(error);
   }
@@ -35,8 +42,10 @@ async function configure() {
 }
 
 function showConnection(live, denial) {
-  set(find('#connection'), { 'data-state': live ? 'live' : 'lost', class: `badge ${live ? 'good' : 'bad'}` });
-  text(find('#connection'), live ? 'Connected' : denial ? 'No access' : 'Reconnecting');
+  const isLimited = denial && !denial.needsToken;
+  set(find('#connection'), { 'data-state': live ? 'live' : 'lost', class: `badge ${live ? 'good' : isLimited ? '' : 'bad'}` });
+  text(find('#connection'), live ? 'Connected' : isLimited ? 'Limited access' : denial ? 'No access' : 'Reconnecting');
+  if (!live) overview.showLoss(denial);
   cluster.showConnection(live, denial);
 }
 
@@ -50,6 +59,7 @@ function connect() {
     if (find('#connection').dataset.state === 'lost') configure();
     showConnection(true);
     cluster.receive(events);
+    overview.receive(events);
   };
   disconnect = follow(receive, (denial) => showConnection(false, denial));
 }

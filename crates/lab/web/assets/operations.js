@@ -1,7 +1,9 @@
-// The views of sessions, persistent queries and members. They only read.
+// The views of sessions, persistent queries and members.
 
 import { h } from './dom.js';
 import { PAGE, aside, facts, link, named, numeric, slice } from './listing.js';
+import { resumeQuery } from './mend.js';
+import { TONES, addressOf, nodeBadges, readProblems, roleBadge } from './problems.js';
 import { decode, size, time, word, words } from './values.js';
 import { badge, count } from './widgets.js';
 
@@ -47,7 +49,6 @@ export const sessions = {
 
 export const queries = {
   title: 'Queries',
-  filter: false,
   empty: ['There are no persistent queries. Create one:', `quorate sql -e "CREATE QUERY copy AS INSERT INTO STREAM 'copy' SELECT * FROM visits"`],
   columns: [
     'Persistent query',
@@ -59,48 +60,33 @@ export const queries = {
     numeric('Skipped'),
     numeric('Memory'),
     'Committed',
+    { title: 'Actions', change: true },
   ],
-  async read(call, _, pageToken) {
-    const { queries = [], nextPageToken, lastPosition = 0 } = await call('sql.v1.SqlService/ListQueries', { pageToken, pageSize: PAGE });
-    const rows = queries.map(({ name, state, reason, nodeId, stream = '', lateStream, progress = {}, commitTime }) => {
+  async read(call, prefix, pageToken) {
+    // The nodes have no filter, so a search takes their largest page.
+    const { queries = [], nextPageToken, lastPosition = 0 } = await call('sql.v1.SqlService/ListQueries', { pageToken, pageSize: prefix ? 0 : PAGE });
+    const matching = queries.filter(({ name }) => name.startsWith(prefix));
+    const rows = matching.map(({ name, state, reason, nodeId, stream = '', lateStream, progress = {}, commitTime }) => {
       const { position = 0, events = 0, late = 0, skipped = 0, stateBytes, watermark } = progress;
       const status = [badge(word(state), word(state) === 'running' ? 'good' : 'warn'), aside(nodeId && `on n${nodeId}`, reason)];
       const results = [link('streams', stream), lateStream && h('small', {}, 'late events: ', link('streams', lateStream))];
       const committed = [time(commitTime), watermark && h('small', {}, 'watermark ', time(watermark))];
-      return { id: name, cells: [h('strong', {}, name), status, results, position, events, late, skipped, size(stateBytes), committed] };
+      const action = h('div', { class: 'actions' }, word(state) === 'paused' && resumeQuery(name, reason));
+      return { id: name, cells: [h('strong', {}, name), status, results, position, events, late, skipped, size(stateBytes), committed, action] };
     });
     return { rows, next: nextPageToken, note: `As of each query's last commit. The last event of all streams has position ${lastPosition}.` };
   },
 };
 
-const ALARMS = {
-  ALARM_NO_SPACE: () => 'Its disk is nearly full, so requests that need space are rejected. Free some space.',
-  ALARM_NO_SPACE_FOR_EVENTS: () => 'Its disk is nearly full, so appends are rejected. Trim or delete streams, or free some space.',
-  ALARM_LOG_TIME_AHEAD: () => 'Log time is ahead of the clocks, and runs at half speed. Check the clocks of the nodes.',
-  ALARM_STATE_DIFFERS: (node) => node.stateDifference,
-  ALARM_CLOCK_JUMP: () => 'The clocks have jumped ahead, and log time does not follow. Correct them, or accept the jump.',
-  ALARM_CANNOT_STORE: (node) => `The node cannot store: ${node.storageProblem}.`,
-  ALARM_INDEX_FULL: () => 'Its index of keys exceeds --index-memory, so it rejects new keys.',
-};
-
-/** What needs an operator's attention on a node, as `[name, explanation]`. */
-const troubles = (node) =>
-  [
-    !node.reachable && ['no answer', node.error],
-    node.problem && ['problem', node.problem],
-    node.catchUpNeedsBytes && ['waits for disk space', `It needs ${size(node.catchUpNeedsBytes)} to catch up.`],
-    ...(node.alarms ?? []).map((alarm) => [words(alarm, 1), ALARMS[alarm]?.(node)]),
-  ].filter(Boolean);
-
 export const members = {
   title: 'Members',
   filter: false,
   empty: ['The cluster has not formed yet.'],
-  columns: ['Node', 'Membership', 'Role', 'Addresses', 'Alarms', numeric('Applied'), numeric('State'), numeric('Free disk'), 'Version'],
+  columns: ['Node', 'Membership', 'Role', 'Addresses', 'Problems', numeric('Applied'), numeric('State'), numeric('Free disk'), 'Version'],
   async read(call) {
     const { members = [] } = await call('cluster.v1.ClusterService/ListMembers', {});
-    // Status needs no quorum, and has no field `stale`.
-    const { nodes = [], leaderId, term = 0, clusterId } = await call('cluster.v1.ClusterService/Status', { stale: undefined });
+    const answer = await readProblems(call);
+    const { nodes, term = 0, clusterId } = answer.status;
     const rows = members.map(({ nodeId, state, priority, replaces, clientAddress, peerAddress }) => {
       const node = nodes.find((one) => one.nodeId === nodeId);
       const up = node?.reachable;
@@ -109,9 +95,9 @@ export const members = {
         cells: [
           h('strong', {}, `n${nodeId}`),
           [words(state, 2), aside(priority && `priority ${priority}`, replaces && `replaces n${replaces}`)],
-          up && [badge(words(node.role, 1), node.role === 'ROLE_LEADER' ? 'good' : ''), aside(node.draining && 'draining')],
+          node && [roleBadge(node), aside(node.draining && 'draining')],
           [h('span', { class: 'mono' }, clientAddress), aside(peerAddress && `peers ${peerAddress}`)],
-          node && troubles(node).map(([name]) => [badge(name, 'bad'), ' ']),
+          node && nodeBadges(answer, node),
           up && (node.appliedIndex ?? 0),
           up && size(node.stateBytes),
           node?.diskFreeBytes && size(node.diskFreeBytes),
@@ -119,11 +105,12 @@ export const members = {
         ],
       };
     });
-    const alarms = nodes.flatMap((node) => troubles(node).map(([name, why]) => [h('b', {}, `n${node.nodeId}: ${name}. `), why]));
-    if (!leaderId) alarms.unshift(h('b', {}, 'The node that answers knows no leader.'));
-    const summary = alarms.length
-      ? alarms.map((one) => h('p', { class: 'notice bad' }, one))
-      : h('p', { class: 'notice good' }, 'All nodes answer, and none has an alarm.');
+    const problems = answer.problems.filter(({ scope }) => scope === 'cluster');
+    const notices = [
+      ...problems.map((one) => h('p', { class: `notice ${TONES[one.severity]}` }, h('a', { href: addressOf(one) }, one.code), `: ${one.summary}`)),
+      ...answer.unchecked.filter(({ scope }) => scope !== 'application').map(({ reason }) => h('p', { class: 'notice warn' }, `Not checked: ${reason}`)),
+    ];
+    const summary = notices.length ? notices : h('p', { class: 'notice good' }, 'All nodes answer, and none has a problem.');
     return { rows, summary, note: `Cluster ${clusterId ?? 'without an id'}, term ${term}` };
   },
 };

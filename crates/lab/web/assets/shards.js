@@ -1,5 +1,5 @@
-// The view of shard sets: the assignment as a grid in the colours of the owners, the moves in flight,
-// and the members with their pins.
+// The view of shard sets: the assignment as a grid in the colours of the owners, the failed loads, the
+// moves in flight, and the members with their pins.
 
 import { h, svg } from './dom.js';
 import { PAGE, aside, facts, link, named, numeric, slice } from './listing.js';
@@ -8,8 +8,8 @@ import { badge, count, table } from './widgets.js';
 
 const SERVICE = 'shard.v1.ShardService';
 
-/** The most pinned shards that a member's row names. */
-const PINS_SHOWN = 12;
+/** The most shards that a row names. */
+const NUMBERS_SHOWN = 12;
 
 const TONES = { active: 'good', draining: 'warn', critical: 'bad', absent: 'bad' };
 const STEPS = { preparing: 'the next owner warms up', releasing: 'the owner flushes' };
@@ -42,14 +42,15 @@ const isMoving = ({ state }) => word(state) in STEPS;
 function grid(shards) {
   const columns = shards.length <= 64 ? 16 : shards.length <= 512 ? 32 : shards.length <= 2048 ? 64 : 96;
   const cells = shards.map((shard) => {
-    const { number, owner, next, pin, fencingToken } = shard;
+    const { number, owner, next, pin, fencingToken, failure } = shard;
     const about = [owner ? `${owner}, token ${fencingToken}` : 'no owner', next && `${owner ? 'moves to' : 'waits for'} ${next}`, pin && `pinned to ${pin}`];
     return svg(
       'g',
       { transform: `translate(${(number % columns) * 10} ${Math.floor(number / columns) * 10})`, 'data-shard': number },
-      svg('title', {}, `Shard ${number}: ${about.filter(Boolean).join('; ')}`),
+      svg('title', {}, `Shard ${number}: ${[...about, failure && `not loaded: ${failure.error}`].filter(Boolean).join('; ')}`),
       svg('rect', { width: 9, height: 9, rx: 1, ...(owner ? { fill: colour(owner) } : { class: 'unowned' }) }),
       next && svg('path', { class: 'next', d: 'M9 0V9H0Z', fill: colour(next) }),
+      failure && svg('path', { class: 'failed', d: 'M2 2 7 7M7 2 2 7' }),
       pin && svg('circle', { class: 'pin', cx: 4.5, cy: 4.5, r: 2 }),
     );
   });
@@ -61,7 +62,7 @@ function grid(shards) {
     h(
       'small',
       { class: 'muted' },
-      `${columns} shards in a row, in the colours of their owners. A corner shows the next owner, a dot a pin. Point at a shard for details.`,
+      `${columns} shards in a row, in the colours of their owners. A corner shows the next owner, a dot a pin, a cross a failed load. Point at a shard for details.`,
     ),
   );
 }
@@ -79,14 +80,52 @@ function movesTable(moves) {
   return element;
 }
 
-function memberRow({ instanceId: id, address, zone, weight = 0, state }, shards) {
-  const pins = shards.filter(({ pin }) => pin === id).map(({ number }) => number);
-  const more = pins.length > PINS_SHOWN && ` and ${pins.length - PINS_SHOWN} more`;
-  const owned = shards.filter(({ owner }) => owner === id).length;
-  return {
-    id,
-    cells: [[member(id), aside(address, zone)], badge(word(state), TONES[word(state)]), weight, owned, [pins.slice(0, PINS_SHOWN).join(', '), more]],
-  };
+/** The shards that no member has loaded since a failure, one row for each member and error. */
+function failuresTable(failed) {
+  const element = table('Failed loads');
+  element.classList.add('shard-failures');
+  const groups = Map.groupBy(failed, ({ failure }) => JSON.stringify([failure.instanceId, failure.error]));
+  element.draw(
+    ['Not loaded', 'By', 'Error', 'Since'],
+    [...groups].slice(0, PAGE).map(([id, all]) => {
+      const { instanceId, error } = all[0].failure;
+      const [since] = all.map(({ failure }) => failure.firstTime).sort();
+      return { id, cells: [numbers(all), h('span', { class: 'mono' }, instanceId), error, time(since)] };
+    }),
+  );
+  return element;
+}
+
+function numbers(shards) {
+  const shown = shards.slice(0, NUMBERS_SHOWN).map(({ number }) => number);
+  return [shown.join(', '), shards.length > NUMBERS_SHOWN && ` and ${shards.length - NUMBERS_SHOWN} more`];
+}
+
+/** What the cluster knows of a member that has failed to load a shard. */
+function loadFailure(failure, excludedUntil) {
+  const consequence = excludedUntil ? ['gets no shards until ', time(excludedUntil)] : 'gets one shard at a time';
+  return [' ', badge('cannot load', 'bad'), aside(`shard ${failure.shard ?? 0}: ${failure.error ?? ''}`), h('small', {}, consequence)];
+}
+
+function setRow({ name, service, shardCount }, status) {
+  const { unownedCount, failedCount, loadingCount, failingMemberCount } = status ?? {};
+  const badges = [
+    unownedCount && badge(`${unownedCount} without an owner`, 'bad'),
+    failedCount && badge(`${failedCount} not loaded`, 'bad'),
+    failingMemberCount && badge(`${count(failingMemberCount, 'member')} cannot load`, 'warn'),
+    loadingCount && badge(`${loadingCount} loading`),
+  ].filter(Boolean);
+  // A node of release 0.1 sends no status.
+  const state = badges.length ? badges.map((one) => [one, ' ']) : status && badge('served', 'good');
+  return named(name, link('services', service), shardCount, state);
+}
+
+function memberRow({ instanceId: id, address, zone, weight = 0, state, failure, excludedUntil }, shards) {
+  const owned = shards.filter(({ owner }) => owner === id);
+  const failed = owned.filter(({ load }) => load === 'LOAD_FAILED').length;
+  const tone = (failure || failed) && word(state) === 'active' ? '' : TONES[word(state)];
+  const status = [badge(word(state), tone), failure ? loadFailure(failure, excludedUntil) : failed > 0 && [' ', badge(`${failed} not loaded`, 'bad')]];
+  return { id, cells: [[member(id), aside(address, zone)], status, weight, owned.length, numbers(shards.filter(({ pin }) => pin === id))] };
 }
 
 /** A set with all its shards. Only ids of hundreds of bytes need a second call. */
@@ -103,10 +142,10 @@ async function describe(call, name) {
 export const shards = {
   title: 'Shards',
   empty: ['There are no shard sets. Define one:', 'quorate shards define carts --service carts --count 64'],
-  columns: ['Set', 'Service', numeric('Shards')],
+  columns: ['Set', 'Service', numeric('Shards'), 'State'],
   async read(call, prefix, pageToken) {
-    const { sets = [], nextPageToken } = await call(`${SERVICE}/List`, { prefix, pageToken, pageSize: PAGE });
-    return { rows: sets.map(({ name, service, shardCount }) => named(name, link('services', service), shardCount)), next: nextPageToken };
+    const { sets = [], statuses = [], nextPageToken } = await call(`${SERVICE}/List`, { prefix, pageToken, pageSize: PAGE });
+    return { rows: sets.map((set, at) => setRow(set, statuses[at])), next: nextPageToken };
   },
   detail: {
     title: 'Shards of',
@@ -118,16 +157,20 @@ export const shards = {
       assignColours(new Set([...members.map(({ instanceId }) => instanceId), ...shards.flatMap(({ owner, next }) => [owner, next])].filter(Boolean)));
       const moves = shards.filter(isMoving);
       const unowned = shards.filter(({ owner }) => !owner).length;
+      const failed = shards.filter(({ failure }) => failure);
       const summary = [
         facts({
           Shards: set.shardCount,
           'Without an owner': unowned && badge(unowned, 'bad'),
+          'Not loaded': failed.length && badge(failed.length, 'bad'),
+          Loading: shards.filter(({ load }) => load === 'LOAD_LOADING').length || null,
           Moving: `${moves.length} of at most ${set.movesMax}`,
           Pinned: shards.filter(({ pin }) => pin).length,
           'Restart grace': set.restartGrace,
           'Preferred zones': set.zones?.join(', '),
         }),
         grid(shards),
+        failed.length > 0 && failuresTable(failed),
         moves.length > 0 && movesTable(moves),
       ];
       const { rows, next } = slice(members, from);

@@ -4,13 +4,14 @@
 import { changeButton, confirmChange } from './change.js';
 import { duration, h } from './dom.js';
 import { PAGE, aside, named, numeric } from './listing.js';
+import { addressOf } from './problems.js';
 import { decode, word } from './values.js';
 import { badge } from './widgets.js';
 
 const SERVICE = 'transaction.v1.TransactionService';
 
-/** A resolver reports every 30 seconds. After this many milliseconds it counts as absent. */
-const SCAN_OVERDUE_MS = 120_000;
+/** A node of release 0.1 does not judge resolvers. Later ones have the same limit, in milliseconds. */
+const SCAN_OVERDUE_MS = 60_000;
 
 /** The tone of each state, and what its prepared branch waits for. */
 const STATES = {
@@ -38,10 +39,29 @@ function abort(resource, transactionId) {
   });
 }
 
-function lastScan(scanTime, readTime) {
-  if (!scanTime) return badge('no resolver', 'bad');
-  const ms = age(scanTime, readTime);
-  return ms > SCAN_OVERDUE_MS ? badge(`${duration(ms)} ago`, 'bad') : `${duration(ms)} ago`;
+const hasResolver = ({ resolver, scanTime }, readTime) =>
+  resolver ? resolver === 'RESOLVER_STATE_ACTIVE' : Boolean(scanTime) && age(scanTime, readTime) <= SCAN_OVERDUE_MS;
+
+/** Without a resolver, a count is only a lower bound. */
+function resourceRow(status, readTime) {
+  const { resource, unfinishedCount = 0, reportedCount = 0, oldestTime, scanTime } = status;
+  const isKnown = hasResolver(status, readTime);
+  const scan = scanTime ? `${duration(age(scanTime, readTime))} ago` : 'never';
+  const reported = isKnown ? reportedCount : reportedCount ? `≥\u00a0${reportedCount}` : h('span', { class: 'muted' }, 'unknown');
+  const oldest = oldestTime && duration(age(oldestTime, readTime));
+  return named(resource.name, unfinishedCount, reported, oldest, isKnown ? scan : [badge('no resolver', 'bad'), aside(scan)]);
+}
+
+function unwatched({ resource, scanTime }, readTime) {
+  const since = scanTime ? `has looked at this resource for ${duration(age(scanTime, readTime))}` : 'has ever looked at this resource';
+  const runbook = h('a', { href: addressOf({ code: 'resolver_missing', object: resource.name }) }, 'Runbook');
+  return h(
+    'p',
+    { class: 'notice warn' },
+    h('b', {}, `No resolver ${since}.`),
+    ' Its database may have prepared branches that lock rows and are not listed here. ',
+    runbook,
+  );
 }
 
 function branchRow({ resource, branch: { transactionId, number = 0 }, state, sinceTime }, readTime) {
@@ -62,19 +82,21 @@ export const transactions = {
   columns: ['Resource', numeric('Unfinished'), numeric('Reported'), numeric('Oldest'), 'Last scan'],
   async read(call, prefix, pageToken) {
     const { resources = [], nextPageToken, readTime } = await call(`${SERVICE}/ListResources`, { prefix, pageToken, pageSize: PAGE });
-    const rows = resources.map(({ resource, unfinishedCount = 0, reportedCount = 0, oldestTime, scanTime }) =>
-      named(resource.name, unfinishedCount, reportedCount, oldestTime && duration(age(oldestTime, readTime)), lastScan(scanTime, readTime)),
-    );
+    const rows = resources.map((status) => resourceRow(status, readTime));
     return { rows, next: nextPageToken };
   },
   detail: {
     title: 'Branches in doubt in',
     hint: 'Choose a resource to see its branches in doubt.',
-    empty: ['No branch is in doubt.'],
+    empty: ['No branch is known to be in doubt.'],
     columns: ['Transaction', 'State', numeric('Age'), { title: 'Actions', change: true }],
     async read(call, name, pageToken) {
       const { branches = [], nextPageToken, readTime } = await call(`${SERVICE}/List`, { resource: decode(name), pageToken, pageSize: PAGE });
-      return { rows: branches.map((one) => branchRow(one, readTime)), next: nextPageToken };
+      // A name comes before all others that begin with it.
+      const { resources: [status] = [] } = await call(`${SERVICE}/ListResources`, { prefix: decode(name), pageSize: 1 });
+      if (status?.resource.name !== decode(name)) throw new Error('This resource is not registered.');
+      const summary = !hasResolver(status, readTime) && unwatched(status, readTime);
+      return { rows: branches.map((one) => branchRow(one, readTime)), next: nextPageToken, summary };
     },
   },
 };
