@@ -103,7 +103,7 @@ fn sagas_have_lists_and_histories(page: &Visit) {
     page.click(".saga-states a:nth-child(2)");
     page.sees(LIST, "order-2 stuck");
     page.fill(".saga-tools input", &format!("order-2{ENTER}"));
-    page.click("[data-action=abandon-saga]");
+    page.click("[data-part=detail] [data-action=abandon-saga]");
     confirm(page, "is abandoned");
     page.sees("[data-part=list] .empty", "no stuck sagas");
     page.follow("overview");

@@ -62,7 +62,7 @@ export function modal(style) {
  * Asks for the confirmation of a change in `dialog`, and makes it. `change` has:
  * `title`, `content` and `verb` for the question; `kind` and `name` of the grant; `method` and `request()`;
  * `done(response)`, which describes the result; and optionally `back(error)`, which returns to a draft,
- * `access` if the grant is not `write`, and `idempotent` if the request has no id because it needs none.
+ * `dismiss` for another label than Cancel, `access` if the grant is not `write`, and `idempotent` if the request has no id because it needs none.
  * `audited: false` marks what the audit log omits. A transaction of keys has `refused()` in place of `done` if its comparison fails.
  */
 export function confirmChange(change, dialog = modal()) {
@@ -109,7 +109,7 @@ export function confirmChange(change, dialog = modal()) {
   };
   const submit = set(button('confirm', change.verb, send, 'primary'), { 'data-once': '' });
   const back = change.back && button('back', 'Back', () => change.back(failure));
-  const cancel = button('cancel', 'Cancel', dialog.close);
+  const cancel = button('cancel', change.dismiss ?? 'Cancel', dialog.close);
   const record = permit.user ? ['The audit log will record this under ', h('b', {}, permit.user), '.'] : 'This cluster has no audit log.';
   const note = h('span', { class: 'muted grow' }, change.audited === false ? 'The audit log does not record this kind of change.' : record);
   dialog.show(change.title, change.content, [note, cancel, back, submit]);

@@ -17,6 +17,7 @@ function steer(method, queue, id, { verb = method, effect, done, hasReason }) {
       title: `${method} the saga ${id}?`,
       content: [h('p', {}, effect, ' Its queue is ', bold(queue), '.'), hasReason && field('Reason, for its history (optional)', reason)],
       verb,
+      dismiss: 'Leave it',
       kind: 'key',
       name: `${queue}/${id}`,
       method: `sagas/${method}`,
@@ -127,7 +128,7 @@ export const sagaOf = (name) => [name.slice(0, Math.max(0, name.lastIndexOf('/')
 
 const MENDS = {
   __proto__: null,
-  saga_stuck: ({ object }) => [retrySaga, cancelSaga].map((mend) => mend(...sagaOf(object))),
+  saga_stuck: ({ object, details }) => [retrySaga, details.operation === 'action' ? cancelSaga : abandonSaga].map((mend) => mend(...sagaOf(object))),
   saga_deleted: ({ object }) => [cancelSaga, retrySaga, abandonSaga].map((mend) => mend(...sagaOf(object))),
   query_paused: ({ object, summary }) => resumeQuery(object, summary),
   group_parked_events: ({ object }) => [

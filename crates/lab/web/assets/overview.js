@@ -3,7 +3,7 @@
 
 import { rpc } from './api.js';
 import { permitFailed, readPermit } from './change.js';
-import { announce, duration, fill, h, number, set, svg } from './dom.js';
+import { announce, duration, fill, h, number, set, svg, text } from './dom.js';
 import { readEvent } from './events.js';
 import { aside, numeric } from './listing.js';
 import { icon } from './parts.js';
@@ -19,7 +19,8 @@ const READ_LIMIT_MS = 10_000;
 const ANSWER_MS_MAX = 15_000;
 const SAMPLE_MS_MAX = 4000;
 
-/** The period of the charts of the load, in milliseconds. */
+/** The shortest and the longest period of the charts of the load, in milliseconds. */
+const CHART_MS_MIN = 15_000;
 const CHART_MS = 120_000;
 
 const ICONS = { good: 'ok', bad: 'violation', warn: 'violation', info: 'violation' };
@@ -36,11 +37,11 @@ const FIGURES = [
 
 const box = (title, remark, content) => h('section', { class: 'panel', 'aria-label': title }, h('header', {}, h('h3', {}, title), remark), content);
 
-function sparkline(points, end) {
+function sparkline(points, end, period) {
   const top = Math.max(1e-9, ...points.map(({ value }) => value));
   const d = points.map(({ t, value }, at) => {
     const pen = at > 0 && t - points[at - 1].t < SAMPLE_MS_MAX ? 'L' : 'M';
-    return `${pen}${(100 - ((end - t) / CHART_MS) * 100).toFixed(1)} ${(29 - (value / top) * 27).toFixed(1)}`;
+    return `${pen}${(100 - ((end - t) / period) * 100).toFixed(1)} ${(29 - (value / top) * 27).toFixed(1)}`;
   });
   const attributes = { viewBox: '0 0 100 30', preserveAspectRatio: 'none', 'aria-hidden': true };
   return svg('svg', attributes, svg('line', { x2: 100, y1: 29, y2: 29 }), svg('path', { d: d.join('') }));
@@ -52,7 +53,7 @@ function storageRow(node, problems) {
   const isKnown = node.reachable && free > 0;
   const share = isKnown ? (state + 1) / (state + 1 + Math.max(0, free - reserve)) : 0;
   const problem = problems.find(({ code, object }) => code.startsWith('disk_') && object === node.nodeId);
-  const figures = isKnown ? [h('b', {}, size(state)), ' of state · ', h('b', {}, size(free)), ' free'] : 'unknown';
+  const figures = isKnown ? [state > 0 && [h('b', {}, size(state)), ' of state · '], h('b', {}, size(free)), ' free'] : 'unknown';
   return h(
     'div',
     { class: 'storage', 'data-tone': TONES[problem?.severity] },
@@ -90,13 +91,14 @@ customElements.define(
       this.banner = h('div', { class: 'verdict-banner' }, h('span'), h('div', { class: 'grow' }), h('small'));
       this.problems = problemList();
       this.load = h('div');
+      this.period = h('small', { class: 'muted' });
       this.storage = h('div', { class: 'stack' });
       this.members = table('Members');
       this.noMembers = h('div');
       fill(
         this,
         h('div', { class: 'overview-main stack' }, this.banner, this.problems, this.permit),
-        h('div', { class: 'overview-side' }, box('Load', h('small', { class: 'muted' }, 'Last 2 minutes'), this.load), box('Storage', null, this.storage)),
+        h('div', { class: 'overview-side' }, box('Load', this.period, this.load), box('Storage', null, this.storage)),
         set(box('Members', h('a', { href: '#data/members' }, 'Details'), [this.members, this.noMembers]), { 'data-part': 'members' }),
       );
       addEventListener('data-changed', () => this.#read());
@@ -162,7 +164,7 @@ customElements.define(
       const [symbol, about, source] = set(this.banner, { 'data-tone': tone }).children;
       set(this, { 'data-stale': Boolean(this.#error) });
       refill(symbol, icon(this.#error ? 'unknown' : (ICONS[tone] ?? 'unknown')));
-      const scope = answer && document.body.dataset.enforced === 'true' && 'The list has only the objects that you may read.';
+      const scope = answer && document.body.dataset.enforced === 'true' && h('small', {}, 'The list covers the cluster and the objects that you may read.');
       refill(about, h('h2', {}, headline), ...[...remarks, scope].filter(Boolean).map((remark) => h('p', {}, remark)));
       refill(source, answer && [`n${answer.status.nodeId} answered at `, time(answer.now.toISOString())]);
       if (this.#headline !== headline) announce((this.#headline = headline));
@@ -180,12 +182,14 @@ customElements.define(
     #drawLoad() {
       if (this.#denial) return refill(this.load, nothing('The load needs the grant “read cluster status”.'));
       const end = performance.now() + this.#offset;
+      const period = Math.max(CHART_MS_MIN, end - (this.#samples[0]?.t ?? end));
+      text(this.period, `Last ${Math.min(CHART_MS / 1000, Math.round(period / 1000))} s`);
       const figures = FIGURES.map(([label, name, line, format]) => {
         const points = this.#samples.filter(({ chart }) => chart === name).map(({ t, values }) => ({ t, value: values[line] ?? 0 }));
         const newest = points.at(-1);
         const isCurrent = newest && end - newest.t < SAMPLE_MS_MAX;
         const tone = isCurrent && line === 'failed' && newest.value > 0 ? 'bad' : null;
-        return h('div', { 'data-tone': tone }, h('dt', {}, label), h('dd', {}, isCurrent ? format(newest.value) : '–', sparkline(points, end)));
+        return h('div', { 'data-tone': tone }, h('dt', {}, label), h('dd', {}, isCurrent ? format(newest.value) : '–', sparkline(points, end, period)));
       });
       refill(this.load, h('dl', { class: 'load' }, figures));
     }

@@ -73,7 +73,8 @@ function objectLink({ objectKind: kind = '', object, details }) {
 export function verdict(answer, error) {
   if (error) {
     const isDenied = error.status === 403;
-    const remarks = [sentence(error.message), answer && 'Below is the last known state.'];
+    const runbook = !isDenied && h('a', { href: '#overview/cluster_down' }, 'Runbook');
+    const remarks = [[sentence(error.message), ' ', runbook], answer && 'Below is the last known state.'];
     return [isDenied ? 'warn' : 'bad', isDenied ? 'Sign in to see the problems' : 'No answer: the state of the cluster is unknown', remarks];
   }
   if (!answer) return ['', 'Checking…', []];
@@ -122,7 +123,7 @@ export function problemList() {
     refill(head, badge(severity ?? 'runbook', TONES[severity]), h('span', { class: 'mono' }, code), !isAbsent && objectLink(problem));
     const age = Math.max(1000, Math.round((now - new Date(problem.since)) / 1000) * 1000);
     refill(since, problem.since && ['since ', time(problem.since), ` · ${duration(age < 120_000 ? age : age - (age % 60_000))}`]);
-    refill(about, sentence(summary));
+    refill(about, sentence(summary), problem.details?.error && h('small', { class: 'muted' }, ` ${problem.details.error}`));
     const toggle = h('a', { class: 'button', href: isOpen ? '#overview' : addressOf(problem), 'aria-expanded': isOpen, 'data-action': 'runbook' }, 'Runbook');
     const hadFocus = document.activeElement.matches('[data-action=runbook]') && actions.contains(document.activeElement);
     refill(actions, toggle, !isAbsent && mends(problem));

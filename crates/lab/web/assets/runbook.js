@@ -61,7 +61,9 @@ export async function entry(anchor, variables) {
   const sections = (await load()).split(/^#{2,3} /m);
   const section = sections.find((one) => one.slice(0, one.indexOf('\n')).toLowerCase() === anchor);
   if (!section) throw new Error('The runbook of this version has no such entry.');
-  const parts = section.slice(section.indexOf('\n')).split(/^ *```.*$/m);
+  // The severity and the delay after "Meaning" are those of the alert.
+  const body = section.slice(section.indexOf('\n')).replace(/\*\*Meaning\*\* \([^)]*\)\./, '**Meaning.**');
+  const parts = body.split(/^ *```.*$/m);
   return parts.map((part, at) => {
     if (at % 2) return h('div', {}, command(substitute(part.trim(), variables)));
     const blocks = part.split(/\n{2,}/).map((one) => one.trim());

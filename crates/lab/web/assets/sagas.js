@@ -37,7 +37,7 @@ const at = (ms) => time(new Date(ms).toISOString());
 const stateBadge = (state) => badge(state, TONES[state]);
 
 function sagaRow(queue, { id, state, due, error, timeMs }) {
-  const progress = due ? [`${DUE[due.operation]} of `, h('b', {}, due.step), ` (${due.number}/${due.stepCount})`] : timeMs && at(timeMs);
+  const progress = due ? [`${DUE[due.operation]} of `, h('b', {}, due.step), ` (${due.number}/${due.stepCount})`] : timeMs && ['ended ', at(timeMs)];
   return { name: encode(`${queue}/${id}`), label: id, cells: [stateBadge(state), [progress, aside(error || due?.error || due?.cause)]] };
 }
 
@@ -74,7 +74,7 @@ const detail = {
         'Next attempt': isWaiting && due.retryMs ? at(due.retryMs) : null,
         'Compensates because': due?.cause && due.cause !== error ? due.cause : null,
       }),
-      error && h('p', { class: `notice ${TONES[state] === 'bad' ? 'bad' : 'warn'}` }, error),
+      error && h('p', { class: `notice ${TONES[state] === 'bad' ? 'bad' : 'warn'}` }, due?.error && h('b', {}, 'Last error: '), error),
       stepsOf(saga),
       buttons(queue, id, saga),
     ];

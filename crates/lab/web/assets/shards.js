@@ -110,9 +110,9 @@ function loadFailure(failure, excludedUntil) {
 function setRow({ name, service, shardCount }, status) {
   const { unownedCount, failedCount, loadingCount, failingMemberCount } = status ?? {};
   const badges = [
-    unownedCount && badge(`${unownedCount} without an owner`, 'bad'),
+    unownedCount && badge(`${unownedCount} unowned`, 'bad'),
     failedCount && badge(`${failedCount} not loaded`, 'bad'),
-    failingMemberCount && badge(`${count(failingMemberCount, 'member')} cannot load`, 'warn'),
+    failingMemberCount && badge(`${failingMemberCount} cannot load`, 'warn'),
     loadingCount && badge(`${loadingCount} loading`),
   ].filter(Boolean);
   // A node of release 0.1 sends no status.

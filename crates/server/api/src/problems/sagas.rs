@@ -246,7 +246,8 @@ impl Memory {
             if let Some(saga) = running.get_mut(&xxh3_64(id.as_bytes())) {
                 saga.seen = self.round;
             }
-            let cause = match Saga::from_json(&stored.value) {
+            let saga = Saga::from_json(&stored.value);
+            let cause = match &saga {
                 Ok(saga) if saga.state == State::Running => {
                     self.visit.running_count += 1;
                     continue;
@@ -269,7 +270,9 @@ impl Memory {
                 .and_then(|event| event.record_time);
             let cause = &cause[..cause.floor_char_boundary(1_024)];
             let summary = format!("saga {id:?} of queue {:?} is stuck {cause}", queue.name());
-            let stuck = finding(ProblemCode::SagaStuck, queue, &id, summary);
+            let operation = saga.map_or("", |saga| saga.operation.as_str());
+            let stuck =
+                finding(ProblemCode::SagaStuck, queue, &id, summary).with("operation", operation);
             page.report(stuck.since(since.map(LogTime::from_timestamp)));
         }
         self.visit.hash = (!response.more).then_some(0);
