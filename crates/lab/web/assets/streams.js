@@ -121,6 +121,7 @@ function tools(listing) {
     }
     shown = parameters;
     live.ariaPressed = Boolean(parameters.live);
+    element.elements.rows.hidden = Boolean(parameters.live);
     reset.href = changed({ ...NO_START, type: null, key: null, tag: null, streams: null });
     reset.hidden = !['type', 'key', 'tag', 'streams', 'from', 'time'].some((name) => parameters[name]);
     reset.onclick = () => element.reset();
