@@ -106,7 +106,7 @@ async fn commit_offset(case: &Case, offset: i64) {
 }
 
 pub(super) async fn a_kafka_consumer_stops() -> Mended {
-    let mut case = Case::start_with(1, |builder| builder.kafka()).await;
+    let mut case = Case::start_with(1, |builder| builder.kafka().lab()).await;
     case.run(APPEND).await;
     commit_offset(&case, 0).await;
     // The node waits less long for a commit once the record is five minutes old.

@@ -59,14 +59,14 @@ pub(super) struct Case {
 
 impl Case {
     pub(super) async fn start(nodes: u8) -> Self {
-        Self::start_with(nodes, |builder| builder).await
+        Self::start_with(nodes, ClusterBuilder::lab).await
     }
 
     pub(super) async fn start_with(
         nodes: u8,
         more: impl FnOnce(ClusterBuilder) -> ClusterBuilder,
     ) -> Self {
-        let builder = Cluster::builder(nodes).program(PROGRAM).lab().settings(TIMEOUTS);
+        let builder = Cluster::builder(nodes).program(PROGRAM).settings(TIMEOUTS);
         let cluster = more(builder).start().await;
         let mut case = Self {
             client: cluster.client().with_timeout(LIMIT),
@@ -280,11 +280,18 @@ impl Case {
         Ok((*problem).clone())
     }
 
+    /// A header with the administrator's token, if the cluster has one.
+    fn token_header(&self, start: &str) -> String {
+        let token = fs::read_to_string(self.cluster.token_file());
+        token.map(|token| format!("{start} {}\r\n", token.trim())).unwrap_or_default()
+    }
+
     /// The list from the page's server.
     async fn list(&self) -> Result<Value, String> {
+        let headers = self.token_header("Quorate-Token:") + "Content-Type: application/json\r\n";
         let request = Request {
             version: "HTTP/1.0",
-            headers: "Content-Type: application/json\r\n",
+            headers: &headers,
             body: "{}",
             ..Request::new("POST /api/rpc/quorate.cluster.v1.ClusterService/ListProblems")
         };
@@ -296,9 +303,7 @@ impl Case {
 
     /// Checks that each running node counts so many problems with these labels.
     async fn check_metrics(&self, labels: &[(&str, &str)], count: usize) -> Result<(), String> {
-        let token = fs::read_to_string(self.cluster.token_file());
-        let header = token.map(|token| format!("Authorization: Bearer {}\r\n", token.trim()));
-        let headers = header.unwrap_or_default();
+        let headers = self.token_header("Authorization: Bearer");
         let request = Request { headers: &headers, ..Request::new("GET /metrics") };
         for id in self.cluster.ids().into_iter().filter(|id| self.cluster.is_running(*id)) {
             let response = request.fetch(self.cluster.admin_address(id)).await;

@@ -10,6 +10,7 @@ use rustix::fs::statvfs;
 
 use super::case::{Case, FAILS, Mended, SUCCEEDS};
 use crate::{
+    PROGRAM,
     disk::{
         rot::make_unreadable,
         scrub::{EVENTS, alter},
@@ -155,7 +156,10 @@ pub(super) async fn one_clock_is_ahead() -> Mended {
 }
 
 pub(super) async fn log_time_has_followed_a_wrong_clock() -> Mended {
-    let mut case = Case::start(1).await;
+    // A laboratory repairs its log time by itself, so the node is one only for the fault.
+    let mut case = Case::start_with(1, |builder| builder).await;
+    case.cluster.restart_as(1, PROGRAM, &["--lab"]).await;
+    case.cluster.wait_until_ready().await;
     let log_time = async || {
         case.client.events().append(Append::to("ticks").event("T", "1")).await.expect("appended");
         let last = events(&case.client, "ticks").await.pop();
@@ -165,7 +169,7 @@ pub(super) async fn log_time_has_followed_a_wrong_clock() -> Mended {
     case.advance_clock(1, 280).await;
     eventually("log time to follow", async || (log_time().await > before + 270).then_some(()))
         .await;
-    case.correct_clock(1).await;
+    case.cluster.restart(1).await;
     let summary = case.appears(Code::ClockWrong, "1", FAILS).await;
     assert!(summary.contains("log time is ahead"), "{summary}");
     case.choose("repair-time").await;

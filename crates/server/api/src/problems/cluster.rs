@@ -239,11 +239,18 @@ fn links(up: &[&NodeStatus]) -> Vec<Problem> {
             let (from, peer) = (node.node_id, up.iter().find(|peer| peer.node_id == *to));
             let mut back = peer.iter().flat_map(|peer| &peer.failing_links);
             let is_mutual = !connected && back.any(|link| link.node_id == from && !link.connected);
+            // The answering node gets no status over its own broken link, but a third node has a link.
+            let reaches = |third: &NodeStatus| {
+                third.supported_feature_level >= REPORTING_LEVEL
+                    && third.failing_links.iter().all(|link| link.node_id != *to || link.connected)
+            };
+            let is_hidden = !connected && peer.is_none() && up.iter().any(|third| reaches(third));
+            let is_mutual = is_mutual || is_hidden;
             let summary = match (*connected, is_mutual) {
                 (true, _) => format!(
                     "node {from} is connected to node {to}, but cannot dial its address: {reason}"
                 ),
-                (_, true) if from < *to => {
+                (_, true) if from < *to || is_hidden => {
                     format!("nodes {from} and {to} cannot reach each other: {reason}")
                 }
                 (_, false) if peer.is_some() => {
@@ -345,8 +352,14 @@ mod tests {
         };
         assert_eq!(both(true), "notice link_failing(2-3)");
         assert_eq!(both(false), "warning link_failing(2-3)");
-        let down = shown(|all| (all[1].failing_links, all[2].reachable) = (link(3, false), false));
-        assert!(!down.contains("link"), "{down}");
+        let silent = |of_the_leader| {
+            shown(|all| {
+                (all[0].failing_links, all[1].failing_links) = (of_the_leader, link(3, false));
+                all[2].reachable = false;
+            })
+        };
+        assert!(!silent(link(3, false)).contains("link"), "the node is down");
+        assert!(silent(Vec::new()).contains("warning link_failing(2-3)"), "the leader reaches it");
     }
 
     #[test]
