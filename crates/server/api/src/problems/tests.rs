@@ -157,7 +157,7 @@ fn a_flood_hides_no_other_tenant_and_shows_in_none_of_its_counts() {
     let seen = |rights| {
         let Found { problems, omitted, unchecked } = node.scanner.list(Some(rights), node.now());
         assert_eq!(unchecked, []);
-        assert!(!format!("{problems:?}").contains("secret"), "nobody may read group and stream");
+        assert!(!format!("{problems:?}").contains("secret"), "it needs the group and the stream");
         (problems.len(), omitted.iter().map(|left| left.count as usize).sum::<usize>())
     };
     assert_eq!(seen(&bank), (LISTED_PER_CODE, flood - LISTED_PER_CODE));
