@@ -130,7 +130,7 @@ def test_a_member_that_cannot_load_is_excluded_with_its_error_until_it_restarts(
     with shards.member("loads", "a:1", working, instance_id="a", ttl=60) as a:
         eventually(lambda: len(a.shards) == 6)
         with shards.member("loads", "b:1", Broken(), instance_id="b", ttl=60):
-            failure = eventually(lambda: (b := shards.describe("loads").members.get("b")) and b.failure)
+            failure = eventually(lambda: shards.describe("loads").members["b"].failure)
             assert failure.error == "OSError: no disk " + "é" * 119
             assert {(shard.owner, shard.load) for shard in shards.describe("loads").shards} == {("a", "loaded")}
         with shards.member("loads", "b:1", working, instance_id="b", ttl=60):

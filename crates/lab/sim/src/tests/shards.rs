@@ -17,7 +17,7 @@ fn has_shards(seed: u64) -> bool {
 }
 
 /// The number of seeds for failing loads; two in 27 have them.
-const LOADS_SWEEP: u64 = 81;
+const LOADS_SWEEP: u64 = 108;
 
 fn has_failing_loads(seed: u64) -> bool {
     draw(seed).settings.failing_loads
@@ -98,6 +98,9 @@ fn shards_with_failing_loads_hold_if_nothing_is_planted_and_reach_each_case() {
         "shard loads timed out",
         "shard members excluded",
         "shard members rehabilitated",
+        "shard sets with a poisoned shard",
+        "shard sets with lasting defects",
+        "shard sets with mended defects",
         "shards moved on",
     ];
     hold(seeds.filter(|&seed| has_failing_loads(seed)), &reached);

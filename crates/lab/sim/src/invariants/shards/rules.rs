@@ -73,9 +73,13 @@ impl Model {
         self.table.is_steady() && self.table.is_balanced()
     }
 
-    /// Each shard with its last token.
+    /// Each shard with the token of its grant; 0 unless its owner should serve it.
     pub(crate) fn grants(&self) -> impl Iterator<Item = (u32, u64)> {
-        self.table.shards.iter().map(|slot| (slot.row.number, slot.row.fencing_token))
+        self.table.shards.iter().map(|Slot { row, .. }| {
+            let is_served =
+                row.state() != Step::Releasing && self.is_in_force(row, row.fencing_token);
+            (row.number, if is_served { row.fencing_token } else { 0 })
+        })
     }
 
     fn is_in_force(&self, shard: &Shard, token: u64) -> bool {

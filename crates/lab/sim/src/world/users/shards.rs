@@ -87,8 +87,15 @@ impl World {
             Defects::Unreported | Defects::Mended => ("shard-balance", model.is_settled()),
             Defects::Lasting | Defects::Poisoned(_) => ("shard-loads-served", model.exists()),
         };
-        let mut grants = model.grants().filter(|(shard, _)| defects != Defects::Poisoned(*shard));
-        let is_settled = is_at_rest && grants.all(is_loaded);
+        let is_loadable = |(shard, _): &(u32, u64)| defects != Defects::Poisoned(*shard);
+        let is_settled = is_at_rest && model.grants().filter(is_loadable).all(is_loaded);
+        if fleet.healed_for.is_zero() && defects != Defects::Unreported {
+            model.counts.count(match defects {
+                Defects::Poisoned(_) => "shard sets with a poisoned shard",
+                Defects::Lasting => "shard sets with lasting defects",
+                Defects::Mended | Defects::Unreported => "shard sets with mended defects",
+            });
+        }
         fleet.healed_for += TICK;
         fleet.settled_for = if is_settled { fleet.settled_for + TICK } else { Duration::ZERO };
         model.require(fleet.healed_for <= SETTLES, rule, || {
