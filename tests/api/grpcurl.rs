@@ -439,6 +439,8 @@ async fn transactions(grpcurl: &Grpcurl, cli: &Cli) {
     assert_eq!(cli.ok(&["kv", "get", "t"]).await, "1");
     let described = call("Describe", json!({"transactionId": id})).await;
     assert_eq!(described, cli.json(&["transactions", "describe", &id]).await);
+    // Without a report, the command warns that no resolver has looked.
+    call("Report", json!({"resource": resource})).await;
     let listed = call("List", json!({})).await;
     assert_eq!(listed["branches"][0]["branch"]["transactionId"], id);
     assert_eq!(form(&listed), form(&cli.json(&["transactions", "list"]).await));

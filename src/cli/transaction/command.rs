@@ -142,7 +142,14 @@ async fn list(context: &Context, resource: Option<String>, stale: bool) -> Resul
     let resource = resource.unwrap_or_default();
     let request = ListRequest { resource: resource.clone(), stale, ..Default::default() };
     let all = context.client.all_pages(request).await?;
-    let mut known = read_resources(context, resource.clone(), stale).await?;
+    let mut known = match read_resources(context, resource.clone(), stale).await {
+        Ok(known) => known,
+        // An overloaded node sheds that list before this one.
+        Err(error) => {
+            say(&format!("warning: cannot check whether each resource has a resolver: {error}"));
+            return context.show.answer(&all, branches);
+        }
+    };
     known.resources.retain(|status| resource.is_empty() || name_of(status) == resource);
     if matches!(context.show.format, OutputFormat::Json | OutputFormat::Jsonl) {
         let mut json: Value = serde_json::from_str(&plain::text(&all, false)?).expect("it is JSON");

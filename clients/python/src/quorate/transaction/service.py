@@ -8,9 +8,9 @@ from typing import Any, Literal, overload
 
 from .. import pb
 from .._flavor import Async, Blocking, Caller, F, Stream, operation
-from .._runner import Work
+from .._runner import Work, log
 from .._values import as_uuid
-from ..errors import ResourceNotFound, WrongResource
+from ..errors import QuorateError, ResourceNotFound, WrongResource
 from ..event import Event, Filter, RecordedEvent, _append
 from ..kv import TxnResult, _entry
 from ._coordinator import judged, warn_without_resolver
@@ -96,13 +96,18 @@ class Transactions(Caller[F]):
 
         It logs a warning for each resource without a resolver, whose branches it may omit.
         """
-        async for statuses in self._resources(resource):
-            for status in statuses:
-                if resource in ("", status.resource.name):
-                    warn_without_resolver(status.resource.name, status.resolver)
         request = pb.transaction.ListRequest(resource=resource)
         pages = self._core.pages(request, pb.transaction.ListResponse, lambda page: page.branches)
-        return await Stream(self, pages)._opened()
+        branches = await Stream(self, pages)._opened()
+        try:
+            async for statuses in self._resources(resource):
+                for status in statuses:
+                    if resource in ("", status.resource.name):
+                        warn_without_resolver(status.resource.name, status.resolver)
+        except QuorateError as error:
+            # An overloaded node sheds that list before this one.
+            log.warning("cannot check whether each resource has a resolver: %s", error)
+        return branches
 
     @operation
     async def resources(self, prefix: str = "") -> Stream[F, pb.transaction.ResourceStatus]:
