@@ -87,13 +87,14 @@ impl Queue {
     #[doc(hidden)]
     #[must_use]
     pub fn cancel(&self, id: &str, found: Found, reason: &str) -> Cancellation {
+        use Operation::{Action, Compensate, Confirm};
         let operation = found.saga.operation;
-        plant!(CancelAfterLastAction => let operation = if operation == Operation::Confirm { Operation::Action } else { operation });
+        plant!(CancelAfterLastAction if operation == Confirm => let operation = Action);
         match (operation, found.guard) {
-            (Operation::Confirm, _) => return Cancellation::TooLate,
-            (Operation::Compensate, Guard::Revision(_)) => return Cancellation::Needless,
-            (Operation::Compensate, _) => return Cancellation::Write(self.resume(id, found)),
-            (Operation::Action, _) => {}
+            (Confirm, _) => return Cancellation::TooLate,
+            (Compensate, Guard::Revision(_)) => return Cancellation::Needless,
+            (Compensate, _) => return Cancellation::Write(self.resume(id, found)),
+            (Action, _) => {}
         }
         let Found { mut saga, guard, has_wake_up } = found;
         let cause = explained("cancelled", reason);
@@ -106,7 +107,7 @@ impl Queue {
             events.push(entry(id, EventType::SagaRetried, &saga.due_step().name, ""));
         }
         let write = self.transition(id, guard, &saga, events);
-        plant!(CancelWithoutComparison => let write = WriteRequest { keys: write.keys.map(|mut keys| { keys.compare.clear(); keys }), ..write });
+        plant!(CancelWithoutComparison => let write = without_comparison(write));
         Cancellation::Write(write)
     }
 
@@ -121,5 +122,12 @@ fn explained(what: &str, reason: &str) -> String {
     match reason.trim() {
         "" => what.to_owned(),
         reason => fit(&format!("{what}: {reason}")),
+    }
+}
+
+quorate_types::planted_helper! {
+    fn without_comparison(mut write: WriteRequest) -> WriteRequest {
+        write.keys.as_mut().expect("each write has keys").compare.clear();
+        write
     }
 }
