@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(with(ProblemCode::ClockWrong), [true, true]);
         assert_eq!(with(ProblemCode::QuorumAtRisk), [false, false]);
         assert_eq!(with(ProblemCode::SagaStuck), [false, true]);
-        let unchecked = vec![Unchecked::new(ProblemScope::Application, "nobody has looked")];
+        let unchecked = vec![Unchecked::new(ProblemScope::Application, "the scan is unfinished")];
         assert_eq!(fails(ListProblemsResponse { unchecked, ..Default::default() }), [false, true]);
     }
 }

@@ -29,7 +29,7 @@ class Problem:
 
 @dataclass(frozen=True)
 class ProblemList:
-    """The problems, the numbers of those that were cut by code, and what nobody has looked at.
+    """The problems, the numbers of those that were cut by code, and what was not checked.
 
     All is well only if `problems` and `unchecked` are empty.
     """
