@@ -117,7 +117,7 @@ impl Network {
     }
 
     pub(crate) fn with_logs_and(logs: &[&[u64]], configure: impl Fn(&mut Config)) -> Self {
-        // Nobody led a term that a majority does not know of.
+        // No member led a term that a majority does not know of.
         let term = logs.iter().filter_map(|terms| terms.last()).max().copied().unwrap_or(0);
         let voters = Membership::of((1..=logs.len() as u64).map(n));
         let members = logs.iter().zip(1..).map(|(terms, id)| {
@@ -412,7 +412,7 @@ impl Network {
         }
     }
 
-    /// What a member has sent and nobody has received; it is taken off the network.
+    /// What a member has sent and no member has received; it is taken off the network.
     pub(crate) fn sent(&mut self, id: u64) -> Vec<(u64, Message)> {
         let (mine, rest) = self.packets.drain(..).partition(|packet| packet.from == n(id));
         self.packets = rest;
@@ -486,7 +486,7 @@ impl Network {
             self.settle();
             return;
         }
-        // Long enough that nobody feels bound to the leader before.
+        // Long enough that no member feels bound to the leader before.
         self.now = self.now.after(ms(300));
         self.time_out(id);
         self.settle();

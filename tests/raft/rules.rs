@@ -297,7 +297,7 @@ fn rule_08_a_leader_without_a_quorum_steps_down() {
 fn rule_08_a_member_with_a_later_term_comes_back_in() {
     let mut network = Network::new(3);
     network.elect(1);
-    // It was told to campaign while nobody heard it.
+    // It was told to campaign while no member heard it.
     network.isolate(3);
     network.transfer(1, Some(3));
     network.checks.forged = true;

@@ -227,7 +227,7 @@ impl Player {
         let next = membership("to-", all());
         let term_of = |word: &str| word.trim_end_matches('*').parse::<u64>().expect("a term");
         let latest = logs.iter().flat_map(|log| log.split(',')).filter(|word| *word != "-");
-        // Nobody led a term that a majority does not know of.
+        // No member led a term that a majority does not know of.
         let term = t(latest.map(term_of).max().unwrap_or(0));
         let members = (1..=size).map(|id| {
             let log = logs.get(id as usize - 1).copied().unwrap_or("-").split(',');
