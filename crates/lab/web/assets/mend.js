@@ -32,7 +32,7 @@ function steer(method, queue, id, { verb = method, effect, done, hasReason }) {
 export const retrySaga = (queue, id) =>
   steer('Retry', queue, id, {
     effect: 'A runner makes the call that is due again, with all attempts. Remove the cause first.',
-    done: () => 'The saga runs again.',
+    done: () => 'The saga runs again, if its queue has a runner.',
   });
 
 export const cancelSaga = (queue, id) =>
@@ -40,12 +40,15 @@ export const cancelSaga = (queue, id) =>
     verb: 'Compensate now',
     effect: 'No further action begins. A runner compensates each step that may have run, also one in flight.',
     hasReason: true,
-    done: ({ already }) => (already ? 'The saga was being compensated already.' : 'The saga is cancelled. Its history shows the compensations.'),
+    done: ({ already }) =>
+      already
+        ? 'The saga was being compensated already.'
+        : 'The saga is cancelled. The compensations need a runner of its queue: check that it ends as compensated.',
   });
 
 export const abandonSaga = (queue, id) =>
   steer('Abandon', queue, id, {
-    effect: 'The saga ends, and nothing is compensated: you must settle its steps by hand. This cannot be undone.',
+    effect: 'The saga ends and its key is deleted. Nothing is compensated: you must settle its steps by hand. This cannot be undone.',
     hasReason: true,
     done: () => 'The saga is abandoned.',
   });

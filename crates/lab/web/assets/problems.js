@@ -20,11 +20,10 @@ export const TONES = { critical: 'bad', warning: 'warn', notice: 'info' };
 const OLD_NODE = 'the node that answered runs release 0.1, which has no list of problems';
 
 const codeOf = (name) => words(name, 2).replaceAll(' ', '_');
-const rank = ({ severity }) => Object.keys(TONES).indexOf(severity);
 const escaped = (name) => toAddress(encode(name));
 const sentence = (part) => part.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()).replace(/\.?$/, '.');
 
-/** Reads the problems, the most urgent first. `call(method, request)` is as in listing.js; these methods have no field `stale`. */
+/** Reads the problems, in the nodes' order. `call(method, request)` is as in listing.js; these methods have no field `stale`. */
 export async function readProblems(call) {
   const answer = await call(`${SERVICE}/ListProblems`, { stale: undefined }).catch(async (error) => {
     if (error.status !== 501) throw error;
@@ -33,7 +32,7 @@ export async function readProblems(call) {
   const { problems = [], omitted = [], unchecked = [], status = {} } = answer;
   const read = (one) => ({ object: '', details: {}, summary: '', ...one, code: codeOf(one.code), severity: word(one.severity), scope: word(one.scope) });
   return {
-    problems: problems.map(read).sort((one, other) => rank(one) - rank(other)),
+    problems: problems.map(read),
     omitted: new Map(omitted.map((one) => [codeOf(one.code), Number(one.count)])),
     unchecked: unchecked.map(({ scope, reason }) => ({ scope: word(scope), reason })),
     status: { nodes: [], ...status },

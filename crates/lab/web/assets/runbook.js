@@ -37,7 +37,7 @@ function reference(label, target) {
 function inline(source, variables) {
   return source.split(/(\[[^\]]+\]\([^)]+\)|`[^`]+`|\*\*[^*]+\*\*|\*[^*\s][^*]*\*)/).map((part, at) => {
     if (at % 2 === 0) return part;
-    if (part[0] === '`') return h('code', {}, substitute(part.slice(1, -1), variables));
+    if (part[0] === '`') return h('code', {}, variables.get(part.slice(1, -1)) || substitute(part.slice(1, -1), variables));
     if (part[0] === '*') return h(part[1] === '*' ? 'b' : 'i', {}, inline(part.replace(/^\*+|\*+$/g, ''), variables));
     const [, label, target] = /^\[(.+)\]\((.+)\)$/s.exec(part);
     return reference(inline(label, variables), target);
@@ -63,9 +63,13 @@ export async function entry(anchor, variables) {
   if (!section) throw new Error('The runbook of this version has no such entry.');
   // The severity and the delay after "Meaning" are those of the alert.
   const body = section.slice(section.indexOf('\n')).replace(/\*\*Meaning\*\* \([^)]*\)\./, '**Meaning.**');
-  const parts = body.split(/^ *```.*$/m);
+  const parts = body.split(/^ *```/m);
   return parts.map((part, at) => {
-    if (at % 2) return h('div', {}, command(substitute(part.trim(), variables)));
+    if (at % 2) {
+      const [, language, lines] = /^(.*)\n([\s\S]*)$/.exec(part);
+      const string = (whole, name) => (variables.get(name) ? JSON.stringify(variables.get(name)) : whole);
+      return h('div', {}, command(language === 'toml' ? lines.trim().replace(/"\$([A-Z_]+)"/g, string) : substitute(lines.trim(), variables)));
+    }
     const blocks = part.split(/\n{2,}/).map((one) => one.trim());
     return blocks.filter(Boolean).map((one) => block(one, variables));
   });

@@ -11,6 +11,9 @@ import { badge, button, count, form, refill } from './widgets.js';
 
 const DEFAULT_QUEUE = 'sagas';
 
+/** How long the list of queues is kept, in milliseconds. */
+const QUEUES_MS = 5000;
+
 /** The events on a page of a history; most histories fit. */
 const HISTORY_PAGE = 100;
 
@@ -100,14 +103,19 @@ const detail = {
 };
 
 function sagasView() {
-  /** The queues that have a consumer group. They are read once for each visit, since that reads all groups. */
+  /** The queues that have a consumer group. Reading them reads all groups, so it is repeated less often. */
   let known;
+  let knownTime = 0;
   let [queue, state, page, opened, shown] = [];
   const to = (item, changes) => address('sagas', item, { queue: !item && queue, state: state !== 'open' && state, page, ...changes });
   const menu = h('select', { name: 'queue', 'aria-label': 'Queue', onchange: () => go(to('', { queue: menu.value, page: null })) });
   const tabs = h('nav', { class: 'saga-states', 'aria-label': 'States' });
-  const search = h('input', { type: 'search', name: 'id', placeholder: 'Find by id', 'aria-label': 'Find a saga by its id', spellcheck: 'false' });
-  const find = () => search.value.trim() && go(to(encode(`${queue ?? DEFAULT_QUEUE}/${search.value.trim()}`)));
+  const search = h('input', { type: 'search', name: 'id', placeholder: 'ID, QUEUE/ID or QUEUE/', 'aria-label': 'Find a saga or a queue', spellcheck: 'false' });
+  const find = () => {
+    const [named, id] = sagaOf(search.value.trim());
+    const name = named || queue || DEFAULT_QUEUE;
+    go(id ? to(encode(`${name}/${id}`), { page: null }) : to('', { queue: name, page: null }));
+  };
   const drawTools = (queues = []) => {
     refill(menu, ...[...new Set([...queues, queue ?? DEFAULT_QUEUE])].sort().map((name) => h('option', { selected: name === queue }, name)));
     menu.value = queue ?? DEFAULT_QUEUE;
@@ -119,6 +127,7 @@ function sagasView() {
     style: 'sagas',
     columns: ['Saga', 'State', 'Progress'],
     async read(call, _, pageToken) {
+      if (performance.now() - knownTime > QUEUES_MS) [known, knownTime] = [null, performance.now()];
       known ??= rpc('quorate.sagas/ListQueues').catch(() => void (known = null));
       const { queues = [] } = (await known) ?? {};
       const name = (queue ??= queues.includes(DEFAULT_QUEUE) ? DEFAULT_QUEUE : (queues[0] ?? DEFAULT_QUEUE));
@@ -147,7 +156,6 @@ function sagasView() {
     element: h('div', { class: 'data-split' }, set(items.element, { 'data-part': 'list' }), side),
     open(item, parameters) {
       const [itemQueue, id] = sagaOf(decode(item) ?? '');
-      if (!item && !Object.keys(parameters).length) known = null;
       queue = itemQueue || parameters.queue || undefined;
       if (queue && !/^[\w.:/-]+$/.test(queue)) queue = undefined;
       state = Object.hasOwn(SELECTIONS, parameters.state) ? parameters.state : 'open';
