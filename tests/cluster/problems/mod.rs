@@ -13,9 +13,20 @@ mod members;
 use std::{collections::BTreeSet, env, panic, sync::Mutex, thread};
 
 use futures_util::future::LocalBoxFuture;
-use quorate::pb::cluster::v1::ProblemCode::{self, *};
+use quorate::{
+    client::Client,
+    pb::{
+        cluster::v1::{
+            ListProblemsRequest, ListProblemsResponse,
+            ProblemCode::{self, *},
+        },
+        shard::v1::{DefineRequest, ShardSet},
+    },
+    testing::Cluster,
+};
 
 use self::{applications as app, case::Mended};
+use crate::{PROGRAM, eventually};
 
 /// How many rows run at once, beside those with a browser.
 const THREADS: usize = 7;
@@ -105,4 +116,27 @@ fn failure(row: &Row) -> Option<&'static str> {
         assert_eq!(codes, row.codes);
     };
     panic::catch_unwind(run).err().map(|_| row.name)
+}
+
+#[tokio::test]
+async fn a_leader_that_thaws_does_not_report_its_old_state_as_fine() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).start().await;
+    let leader = cluster.wait_for_leader().await;
+    let (frozen, other) = (cluster.client_at(leader), cluster.client_at(leader % 3 + 1));
+    let list = async |client: &Client| client.cluster().problems(ListProblemsRequest {}).await.ok();
+    let is_fine =
+        |list: ListProblemsResponse| list.problems.is_empty() && list.unchecked.is_empty();
+    eventually("an empty list", async || is_fine(list(&frozen).await?).then_some(())).await;
+    cluster.pause(leader);
+    let (name, service) = ("carts".to_owned(), "cart".to_owned());
+    let set = Some(ShardSet { name, service, shard_count: 1, ..ShardSet::default() });
+    let request = DefineRequest { set, ..DefineRequest::default() };
+    eventually("the set", async || other.shards().define(request.clone()).await.ok()).await;
+    let thaw = async {
+        tokio::task::yield_now().await;
+        cluster.resume(leader);
+    };
+    let (first, ()) = tokio::join!(eventually("a list", async || list(&frozen).await), thaw);
+    let is_listed = first.problems.iter().any(|problem| problem.code() == ShardUnserved);
+    assert!(is_listed || !first.unchecked.is_empty(), "{first:?}");
 }

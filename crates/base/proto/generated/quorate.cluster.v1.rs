@@ -112,6 +112,21 @@ pub struct NodeStatus {
     /// Its listeners besides those for clients and peers.
     #[prost(message, repeated, tag = "217")]
     pub listeners: ::prost::alloc::vec::Vec<Listener>,
+    /// Whether it is the leader, and too few voters store its entries.
+    #[prost(bool, tag = "220")]
+    pub cannot_commit: bool,
+    /// When the first of its certificates and CAs expires; unset without TLS.
+    #[prost(message, optional, tag = "221")]
+    pub certificate_expiry: ::core::option::Option<::prost_types::Timestamp>,
+    /// The path of the file with that certificate or CA.
+    #[prost(string, tag = "222")]
+    pub certificate_file: ::prost::alloc::string::String,
+    /// With ALARM_SETTINGS_INVALID: the mistake.
+    #[prost(string, tag = "223")]
+    pub settings_problem: ::prost::alloc::string::String,
+    /// The free space below which appends of events are rejected, in bytes; 0 disables the check.
+    #[prost(uint64, tag = "224")]
+    pub disk_events_min_free_bytes: u64,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -213,6 +228,129 @@ impl ::prost::Name for StatusResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.cluster.v1.StatusResponse".into()
+    }
+}
+/// Something that needs attention. Its code and its object identify it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Problem {
+    /// Its kind.
+    #[prost(enumeration = "ProblemCode", tag = "1")]
+    pub code: i32,
+    /// How urgent it is.
+    #[prost(enumeration = "Severity", tag = "2")]
+    pub severity: i32,
+    /// Whose problem it is.
+    #[prost(enumeration = "ProblemScope", tag = "3")]
+    pub scope: i32,
+    /// The kind of its object, such as `cluster`, `node`, `service` or `saga`.
+    #[prost(string, tag = "4")]
+    pub object_kind: ::prost::alloc::string::String,
+    /// The name of its object: a node's id, two ids for a link, or a full name. Empty for the cluster.
+    #[prost(string, tag = "5")]
+    pub object: ::prost::alloc::string::String,
+    /// When it began, if the state records that. Otherwise when the answering node first saw it.
+    #[prost(message, optional, tag = "6")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+    /// What is wrong, in one sentence that names the object.
+    #[prost(string, tag = "7")]
+    pub summary: ::prost::alloc::string::String,
+    /// Its entry in the runbook: a path in the documentation, with an anchor.
+    #[prost(string, tag = "8")]
+    pub runbook: ::prost::alloc::string::String,
+    /// What a program needs to act on it, such as the `queue` and the `id` of a saga.
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub details: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for Problem {
+    const NAME: &'static str = "Problem";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.Problem".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.Problem".into()
+    }
+}
+/// Problems that a list leaves out because it is too long.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OmittedProblems {
+    /// Their kind.
+    #[prost(enumeration = "ProblemCode", tag = "1")]
+    pub code: i32,
+    /// Their number.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+}
+impl ::prost::Name for OmittedProblems {
+    const NAME: &'static str = "OmittedProblems";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.OmittedProblems".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.OmittedProblems".into()
+    }
+}
+/// A part that nobody has looked at. It may have problems that the list lacks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unchecked {
+    /// Whose problems may be missing.
+    #[prost(enumeration = "ProblemScope", tag = "1")]
+    pub scope: i32,
+    /// What was not checked and why, as text.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Unchecked {
+    const NAME: &'static str = "Unchecked";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.Unchecked".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.Unchecked".into()
+    }
+}
+/// Requests the problems.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListProblemsRequest {}
+impl ::prost::Name for ListProblemsRequest {
+    const NAME: &'static str = "ListProblemsRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ListProblemsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ListProblemsRequest".into()
+    }
+}
+/// The response to a ListProblemsRequest. All is well only if `problems` and `unchecked` are empty.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListProblemsResponse {
+    /// Those of the cluster first; then the most severe first, by code and by object.
+    #[prost(message, repeated, tag = "1")]
+    pub problems: ::prost::alloc::vec::Vec<Problem>,
+    /// What was cut from `problems`, by code.
+    #[prost(message, repeated, tag = "2")]
+    pub omitted: ::prost::alloc::vec::Vec<OmittedProblems>,
+    /// What nobody has looked at.
+    #[prost(message, repeated, tag = "3")]
+    pub unchecked: ::prost::alloc::vec::Vec<Unchecked>,
+    /// The status from which the problems of the cluster were computed.
+    #[prost(message, optional, tag = "4")]
+    pub status: ::core::option::Option<StatusResponse>,
+}
+impl ::prost::Name for ListProblemsResponse {
+    const NAME: &'static str = "ListProblemsResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ListProblemsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ListProblemsResponse".into()
     }
 }
 /// A member of the cluster.
@@ -1179,6 +1317,236 @@ impl Alarm {
         }
     }
 }
+/// The kind of a problem. Its name in lower case and without the prefix, such as `node_down`, never changes.
+/// Numbers below 100 are problems of the cluster, and the others are problems of applications.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProblemCode {
+    /// Never used.
+    Unspecified = 0,
+    /// No node that answers is the leader.
+    NoLeader = 1,
+    /// A node leads, but too few voters store its entries.
+    NoCommits = 2,
+    /// A node has stopped at an entry that it cannot apply.
+    ApplyFailed = 3,
+    /// A member does not answer.
+    NodeDown = 4,
+    /// A member answers, but is behind or cannot serve or vote.
+    NodeNotReady = 5,
+    /// A member's state differs or is damaged. A notice while a repair needs no operator.
+    NodeDamaged = 6,
+    /// A member was outvoted, and has saved the rows that differed.
+    RowsSaved = 7,
+    /// A member has damaged rows of which no member has a copy.
+    DataLost = 8,
+    /// Two members cannot reach each other. A notice if only one direction fails.
+    LinkFailing = 9,
+    /// One more failure stops a cluster of several voters.
+    QuorumAtRisk = 10,
+    /// A member has too little disk space.
+    DiskFull = 11,
+    /// Appends are rejected because a member's disk is nearly full.
+    DiskRejectsEvents = 12,
+    /// A member's disk will soon be full, or too small for a successor to receive the state.
+    DiskFillingUp = 13,
+    /// A member's index of keys has reached its limit.
+    IndexFull = 14,
+    /// A member's next write or start would fail.
+    CannotStore = 15,
+    /// A member's settings file is invalid.
+    SettingsInvalid = 16,
+    /// A member's clock, or the log time of a leader, is wrong by more than 5 s.
+    ClockWrong = 17,
+    /// The clocks of a quorum have jumped ahead, and log time has not followed.
+    ClockJump = 18,
+    /// A member's certificate or CA expires within 14 days. Critical within 2 days.
+    CertificateExpiring = 19,
+    /// A service has no usable instance.
+    ServiceWithoutInstances = 101,
+    /// A consumer group is far behind.
+    GroupLagging = 102,
+    /// A group of Kafka's clients is far behind.
+    KafkaGroupLagging = 103,
+    /// A consumer group has parked events.
+    GroupParkedEvents = 104,
+    /// A persistent query is paused.
+    QueryPaused = 105,
+    /// An erasure does not finish.
+    ErasureStuck = 106,
+    /// A namespace has nearly used a quota. Critical once it rejects appends.
+    NamespaceNearQuota = 107,
+    /// A saga waits for an operator.
+    SagaStuck = 108,
+    /// The key of a saga was deleted while it ran.
+    SagaDeleted = 109,
+    /// A queue has sagas, and no runner serves it.
+    SagaRunnerMissing = 110,
+    /// No resolver has recently scanned a resource.
+    ResolverMissing = 111,
+    /// A branch of a transaction stays prepared in a resource.
+    BranchInDoubt = 112,
+    /// A set has shards that no member serves.
+    ShardUnserved = 113,
+    /// A member of a shard set cannot load shards.
+    ShardLoadFailing = 114,
+}
+impl ProblemCode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROBLEM_CODE_UNSPECIFIED",
+            Self::NoLeader => "PROBLEM_CODE_NO_LEADER",
+            Self::NoCommits => "PROBLEM_CODE_NO_COMMITS",
+            Self::ApplyFailed => "PROBLEM_CODE_APPLY_FAILED",
+            Self::NodeDown => "PROBLEM_CODE_NODE_DOWN",
+            Self::NodeNotReady => "PROBLEM_CODE_NODE_NOT_READY",
+            Self::NodeDamaged => "PROBLEM_CODE_NODE_DAMAGED",
+            Self::RowsSaved => "PROBLEM_CODE_ROWS_SAVED",
+            Self::DataLost => "PROBLEM_CODE_DATA_LOST",
+            Self::LinkFailing => "PROBLEM_CODE_LINK_FAILING",
+            Self::QuorumAtRisk => "PROBLEM_CODE_QUORUM_AT_RISK",
+            Self::DiskFull => "PROBLEM_CODE_DISK_FULL",
+            Self::DiskRejectsEvents => "PROBLEM_CODE_DISK_REJECTS_EVENTS",
+            Self::DiskFillingUp => "PROBLEM_CODE_DISK_FILLING_UP",
+            Self::IndexFull => "PROBLEM_CODE_INDEX_FULL",
+            Self::CannotStore => "PROBLEM_CODE_CANNOT_STORE",
+            Self::SettingsInvalid => "PROBLEM_CODE_SETTINGS_INVALID",
+            Self::ClockWrong => "PROBLEM_CODE_CLOCK_WRONG",
+            Self::ClockJump => "PROBLEM_CODE_CLOCK_JUMP",
+            Self::CertificateExpiring => "PROBLEM_CODE_CERTIFICATE_EXPIRING",
+            Self::ServiceWithoutInstances => "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES",
+            Self::GroupLagging => "PROBLEM_CODE_GROUP_LAGGING",
+            Self::KafkaGroupLagging => "PROBLEM_CODE_KAFKA_GROUP_LAGGING",
+            Self::GroupParkedEvents => "PROBLEM_CODE_GROUP_PARKED_EVENTS",
+            Self::QueryPaused => "PROBLEM_CODE_QUERY_PAUSED",
+            Self::ErasureStuck => "PROBLEM_CODE_ERASURE_STUCK",
+            Self::NamespaceNearQuota => "PROBLEM_CODE_NAMESPACE_NEAR_QUOTA",
+            Self::SagaStuck => "PROBLEM_CODE_SAGA_STUCK",
+            Self::SagaDeleted => "PROBLEM_CODE_SAGA_DELETED",
+            Self::SagaRunnerMissing => "PROBLEM_CODE_SAGA_RUNNER_MISSING",
+            Self::ResolverMissing => "PROBLEM_CODE_RESOLVER_MISSING",
+            Self::BranchInDoubt => "PROBLEM_CODE_BRANCH_IN_DOUBT",
+            Self::ShardUnserved => "PROBLEM_CODE_SHARD_UNSERVED",
+            Self::ShardLoadFailing => "PROBLEM_CODE_SHARD_LOAD_FAILING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROBLEM_CODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROBLEM_CODE_NO_LEADER" => Some(Self::NoLeader),
+            "PROBLEM_CODE_NO_COMMITS" => Some(Self::NoCommits),
+            "PROBLEM_CODE_APPLY_FAILED" => Some(Self::ApplyFailed),
+            "PROBLEM_CODE_NODE_DOWN" => Some(Self::NodeDown),
+            "PROBLEM_CODE_NODE_NOT_READY" => Some(Self::NodeNotReady),
+            "PROBLEM_CODE_NODE_DAMAGED" => Some(Self::NodeDamaged),
+            "PROBLEM_CODE_ROWS_SAVED" => Some(Self::RowsSaved),
+            "PROBLEM_CODE_DATA_LOST" => Some(Self::DataLost),
+            "PROBLEM_CODE_LINK_FAILING" => Some(Self::LinkFailing),
+            "PROBLEM_CODE_QUORUM_AT_RISK" => Some(Self::QuorumAtRisk),
+            "PROBLEM_CODE_DISK_FULL" => Some(Self::DiskFull),
+            "PROBLEM_CODE_DISK_REJECTS_EVENTS" => Some(Self::DiskRejectsEvents),
+            "PROBLEM_CODE_DISK_FILLING_UP" => Some(Self::DiskFillingUp),
+            "PROBLEM_CODE_INDEX_FULL" => Some(Self::IndexFull),
+            "PROBLEM_CODE_CANNOT_STORE" => Some(Self::CannotStore),
+            "PROBLEM_CODE_SETTINGS_INVALID" => Some(Self::SettingsInvalid),
+            "PROBLEM_CODE_CLOCK_WRONG" => Some(Self::ClockWrong),
+            "PROBLEM_CODE_CLOCK_JUMP" => Some(Self::ClockJump),
+            "PROBLEM_CODE_CERTIFICATE_EXPIRING" => Some(Self::CertificateExpiring),
+            "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES" => {
+                Some(Self::ServiceWithoutInstances)
+            }
+            "PROBLEM_CODE_GROUP_LAGGING" => Some(Self::GroupLagging),
+            "PROBLEM_CODE_KAFKA_GROUP_LAGGING" => Some(Self::KafkaGroupLagging),
+            "PROBLEM_CODE_GROUP_PARKED_EVENTS" => Some(Self::GroupParkedEvents),
+            "PROBLEM_CODE_QUERY_PAUSED" => Some(Self::QueryPaused),
+            "PROBLEM_CODE_ERASURE_STUCK" => Some(Self::ErasureStuck),
+            "PROBLEM_CODE_NAMESPACE_NEAR_QUOTA" => Some(Self::NamespaceNearQuota),
+            "PROBLEM_CODE_SAGA_STUCK" => Some(Self::SagaStuck),
+            "PROBLEM_CODE_SAGA_DELETED" => Some(Self::SagaDeleted),
+            "PROBLEM_CODE_SAGA_RUNNER_MISSING" => Some(Self::SagaRunnerMissing),
+            "PROBLEM_CODE_RESOLVER_MISSING" => Some(Self::ResolverMissing),
+            "PROBLEM_CODE_BRANCH_IN_DOUBT" => Some(Self::BranchInDoubt),
+            "PROBLEM_CODE_SHARD_UNSERVED" => Some(Self::ShardUnserved),
+            "PROBLEM_CODE_SHARD_LOAD_FAILING" => Some(Self::ShardLoadFailing),
+            _ => None,
+        }
+    }
+}
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    /// Never used.
+    Unspecified = 0,
+    /// A forecast, or something that ends by itself. It never changes the exit code of `quorate status`.
+    Notice = 1,
+    /// It needs an operator, and can wait for working hours.
+    Warning = 2,
+    /// It needs an operator now.
+    Critical = 3,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SEVERITY_UNSPECIFIED",
+            Self::Notice => "SEVERITY_NOTICE",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Critical => "SEVERITY_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SEVERITY_NOTICE" => Some(Self::Notice),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
+/// Whose problem it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProblemScope {
+    /// Never used.
+    Unspecified = 0,
+    /// The cluster or one of its members.
+    Cluster = 1,
+    /// An application that uses the cluster.
+    Application = 2,
+}
+impl ProblemScope {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROBLEM_SCOPE_UNSPECIFIED",
+            Self::Cluster => "PROBLEM_SCOPE_CLUSTER",
+            Self::Application => "PROBLEM_SCOPE_APPLICATION",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROBLEM_SCOPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROBLEM_SCOPE_CLUSTER" => Some(Self::Cluster),
+            "PROBLEM_SCOPE_APPLICATION" => Some(Self::Application),
+            _ => None,
+        }
+    }
+}
 /// Where a member is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1340,6 +1708,34 @@ pub mod cluster_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
+        /// caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
+        pub async fn list_problems(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListProblemsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListProblemsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ListProblems",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListProblems"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Describes what the answering node is doing, for the web page. Works without a quorum and under
@@ -1702,6 +2098,15 @@ pub mod cluster_service_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        /// Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
+        /// caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
+        async fn list_problems(
+            &self,
+            request: tonic::Request<super::ListProblemsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListProblemsResponse>,
+            tonic::Status,
+        >;
         /// Describes what the answering node is doing, for the web page. Works without a quorum and under
         /// overload. The node counts requests and messages only for 10 s after each such call, so use the
         /// differences between responses with the same `boot`. Contains names and keys, never values.
@@ -1926,6 +2331,51 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ListProblems" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListProblemsSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ListProblemsRequest>
+                    for ListProblemsSvc<T> {
+                        type Response = super::ListProblemsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListProblemsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::list_problems(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListProblemsSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -347,6 +347,10 @@ pub struct DeregisterRequest {
     /// Acts only on this registration; 0 acts on any.
     #[prost(uint64, tag = "4")]
     pub registration_id: u64,
+    /// Removes no instance, but the record that the service has lost its last one, which ends that problem.
+    /// `instance_id` must be empty. Succeeds also without such a record. From feature level 2 on.
+    #[prost(bool, tag = "5")]
+    pub forget_service: bool,
 }
 impl ::prost::Name for DeregisterRequest {
     const NAME: &'static str = "DeregisterRequest";

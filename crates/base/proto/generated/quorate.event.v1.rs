@@ -347,6 +347,14 @@ pub struct ReadRequest {
     /// at the events that were recorded with the wrong clocks.
     #[prost(message, optional, tag = "7")]
     pub from_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Returns only events with this key. Keys have no index, so the node reads all events that `filters`
+    /// select. A node of release 0.1 ignores this field: compare the keys too.
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Sets `through` in each response, and also responds while no event matches. A reader can then end
+    /// a long search, and continue it later. A node of release 0.1 ignores this field.
+    #[prost(bool, tag = "9")]
+    pub report_progress: bool,
 }
 impl ::prost::Name for ReadRequest {
     const NAME: &'static str = "ReadRequest";
@@ -361,9 +369,12 @@ impl ::prost::Name for ReadRequest {
 /// A batch of events.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadResponse {
-    /// The events in order.
+    /// The events in order; empty only with `report_progress`.
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<RecordedEvent>,
+    /// With `report_progress`: the last version or position that was returned or passed over.
+    #[prost(uint64, optional, tag = "2")]
+    pub through: ::core::option::Option<u64>,
 }
 impl ::prost::Name for ReadResponse {
     const NAME: &'static str = "ReadResponse";
@@ -1248,6 +1259,9 @@ pub struct ListTopicsRequest {
     /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
     #[prost(bool, tag = "4")]
     pub stale: bool,
+    /// Also returns the partitions of each topic.
+    #[prost(bool, tag = "5")]
+    pub with_partitions: bool,
 }
 impl ::prost::Name for ListTopicsRequest {
     const NAME: &'static str = "ListTopicsRequest";
@@ -1280,7 +1294,7 @@ impl ::prost::Name for ListTopicsResponse {
     }
 }
 /// A topic of Kafka's clients.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicSummary {
     /// Its name, with its namespace.
     #[prost(string, tag = "1")]
@@ -1297,6 +1311,9 @@ pub struct TopicSummary {
     /// The sum of `Stream.bytes` of the partitions that the caller may read.
     #[prost(uint64, tag = "5")]
     pub bytes: u64,
+    /// With `with_partitions`: the partitions that the caller may read, in order.
+    #[prost(message, repeated, tag = "6")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionSummary>,
 }
 impl ::prost::Name for TopicSummary {
     const NAME: &'static str = "TopicSummary";
@@ -1306,6 +1323,35 @@ impl ::prost::Name for TopicSummary {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.event.v1.TopicSummary".into()
+    }
+}
+/// A partition of a topic. The stream of partition P is `TOPIC:P`, except for the topic's `first_stream`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionSummary {
+    /// Its number, from 0.
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The first retained offset; `end_offset` if there is none.
+    #[prost(uint64, tag = "2")]
+    pub start_offset: u64,
+    /// The offset of the next record.
+    #[prost(uint64, tag = "3")]
+    pub end_offset: u64,
+    /// The version of its stream's event at offset 0.
+    #[prost(uint64, tag = "4")]
+    pub base_version: u64,
+    /// Its size, as `Stream.bytes`.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+}
+impl ::prost::Name for PartitionSummary {
+    const NAME: &'static str = "PartitionSummary";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.PartitionSummary".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.PartitionSummary".into()
     }
 }
 /// A required state of a stream, as an alternative to a version.

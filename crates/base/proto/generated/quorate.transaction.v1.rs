@@ -275,6 +275,12 @@ pub struct ResolveResponse {
     /// One verdict for each branch, in the same order.
     #[prost(enumeration = "Verdict", repeated, tag = "1")]
     pub verdicts: ::prost::alloc::vec::Vec<i32>,
+    /// When a resolver last reported; unset if none has, or if the request has branches.
+    #[prost(message, optional, tag = "2")]
+    pub scan_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the resource has a resolver, so that a client can warn; unset if the request has branches.
+    #[prost(enumeration = "ResolverState", tag = "3")]
+    pub resolver: i32,
 }
 impl ::prost::Name for ResolveResponse {
     const NAME: &'static str = "ResolveResponse";
@@ -622,6 +628,9 @@ pub struct ResourceStatus {
     /// When it was registered.
     #[prost(message, optional, tag = "6")]
     pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether it has a resolver at `read_time`. Unless it has, the counts can be too low.
+    #[prost(enumeration = "ResolverState", tag = "7")]
+    pub resolver: i32,
 }
 impl ::prost::Name for ResourceStatus {
     const NAME: &'static str = "ResourceStatus";
@@ -735,6 +744,44 @@ impl Verdict {
             "VERDICT_ROLLBACK" => Some(Self::Rollback),
             "VERDICT_WAIT" => Some(Self::Wait),
             "VERDICT_UNKNOWN" => Some(Self::Unknown),
+            _ => None,
+        }
+    }
+}
+/// Whether a resolver looks at a resource. Without one, the branches of a crashed client keep their locks,
+/// and List omits them unless they are committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ResolverState {
+    /// Not determined, as by a node of release 0.1.
+    Unspecified = 0,
+    /// A resolver has reported within the last 60 seconds. Each reports at least every 30 seconds.
+    Active = 1,
+    /// No resolver has ever reported.
+    Never = 2,
+    /// The last report is older than 60 seconds.
+    Overdue = 3,
+}
+impl ResolverState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RESOLVER_STATE_UNSPECIFIED",
+            Self::Active => "RESOLVER_STATE_ACTIVE",
+            Self::Never => "RESOLVER_STATE_NEVER",
+            Self::Overdue => "RESOLVER_STATE_OVERDUE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESOLVER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RESOLVER_STATE_ACTIVE" => Some(Self::Active),
+            "RESOLVER_STATE_NEVER" => Some(Self::Never),
+            "RESOLVER_STATE_OVERDUE" => Some(Self::Overdue),
             _ => None,
         }
     }

@@ -129,6 +129,11 @@ impl Unary for crate::cluster::v1::StatusRequest {
     const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "Status", path: "/quorate.cluster.v1.ClusterService/Status", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
+impl Unary for crate::cluster::v1::ListProblemsRequest {
+    type Response = crate::cluster::v1::ListProblemsResponse;
+    const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "ListProblems", path: "/quorate.cluster.v1.ClusterService/ListProblems", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
 impl Unary for crate::cluster::v1::ObserveRequest {
     type Response = crate::cluster::v1::ObserveResponse;
     const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "Observe", path: "/quorate.cluster.v1.ClusterService/Observe", effect: Effect::Read };

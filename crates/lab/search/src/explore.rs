@@ -38,10 +38,14 @@ use quorate_proto::{
     kv::v1::PutRequest,
     lock::v1::AcquireRequest,
     session::v1::OpenSessionRequest,
-    shard::v1::{DefineRequest, JoinRequest, ShardSet},
+    shard::v1::{
+        DefineRequest, DescribeRequest, FailedLoad, Grant, JoinRequest, ReportRequest, ShardSet,
+    },
     sql::v1::{Definition, ObjectKind},
 };
-use quorate_state_machine::{Applied, COMMAND_VERSION, FEATURE_LEVEL, Requirement, Requires as _};
+use quorate_state_machine::{
+    Applied, COMMAND_VERSION, FEATURE_LEVEL, Requirement, Requires as _, catch_refusal,
+};
 use quorate_types::Rng;
 
 /// The pauses of a jump of time, in milliseconds: beyond each kind of timer.
@@ -326,6 +330,35 @@ impl Explorer {
                 JoinRequest { name: name.clone(), instance_id, session_id, ..Default::default() };
             self.propose_own(Op::JoinShards(join))?;
             self.follow(Step { elapsed_ms: 1_000, ..Step::default() })?;
+        }
+        self.report_shards(&name)
+    }
+
+    /// Reports a step of one move and the failure of one load. Random reports seldom name a grant.
+    fn report_shards(&mut self, name: &str) -> Result<(), Failure> {
+        let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
+        let shards = self.checker.require("state-is-readable", |checker| {
+            let described = catch_refusal(checker.leader.view().describe_shards(&request))?;
+            Ok(described.unwrap_or_default().shards)
+        })?;
+        let report =
+            |session_id| ReportRequest { name: name.into(), session_id, ..Default::default() };
+        if let Some(moving) = shards.iter().find(|shard| shard.next_session_id > 0) {
+            let ready = vec![Grant { shard: moving.number, fencing_token: moving.fencing_token }];
+            self.propose_own(Op::ReportShards(ReportRequest {
+                ready,
+                ..report(moving.next_session_id)
+            }))?;
+        }
+        if let Some(last) =
+            shards.last().filter(|_| self.checker.leader.machine.feature_level() >= 2)
+        {
+            let (shard, fencing_token) = (last.number, last.fencing_token);
+            let failed = vec![FailedLoad { shard, fencing_token, error: "no disk".to_owned() }];
+            self.propose_own(Op::ReportShards(ReportRequest {
+                failed,
+                ..report(last.session_id)
+            }))?;
         }
         Ok(())
     }

@@ -130,6 +130,208 @@ ALARM_DATA_LOST: Alarm.ValueType  # 200
 """The node has damaged rows of which no member has a copy; `repair` names them."""
 global___Alarm = Alarm
 
+class _ProblemCode:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ProblemCode.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    PROBLEM_CODE_UNSPECIFIED: _ProblemCode.ValueType  # 0
+    """Never used."""
+    PROBLEM_CODE_NO_LEADER: _ProblemCode.ValueType  # 1
+    """No node that answers is the leader."""
+    PROBLEM_CODE_NO_COMMITS: _ProblemCode.ValueType  # 2
+    """A node leads, but too few voters store its entries."""
+    PROBLEM_CODE_APPLY_FAILED: _ProblemCode.ValueType  # 3
+    """A node has stopped at an entry that it cannot apply."""
+    PROBLEM_CODE_NODE_DOWN: _ProblemCode.ValueType  # 4
+    """A member does not answer."""
+    PROBLEM_CODE_NODE_NOT_READY: _ProblemCode.ValueType  # 5
+    """A member answers, but is behind or cannot serve or vote."""
+    PROBLEM_CODE_NODE_DAMAGED: _ProblemCode.ValueType  # 6
+    """A member's state differs or is damaged. A notice while a repair needs no operator."""
+    PROBLEM_CODE_ROWS_SAVED: _ProblemCode.ValueType  # 7
+    """A member was outvoted, and has saved the rows that differed."""
+    PROBLEM_CODE_DATA_LOST: _ProblemCode.ValueType  # 8
+    """A member has damaged rows of which no member has a copy."""
+    PROBLEM_CODE_LINK_FAILING: _ProblemCode.ValueType  # 9
+    """Two members cannot reach each other. A notice if only one direction fails."""
+    PROBLEM_CODE_QUORUM_AT_RISK: _ProblemCode.ValueType  # 10
+    """One more failure stops a cluster of several voters."""
+    PROBLEM_CODE_DISK_FULL: _ProblemCode.ValueType  # 11
+    """A member has too little disk space."""
+    PROBLEM_CODE_DISK_REJECTS_EVENTS: _ProblemCode.ValueType  # 12
+    """Appends are rejected because a member's disk is nearly full."""
+    PROBLEM_CODE_DISK_FILLING_UP: _ProblemCode.ValueType  # 13
+    """A member's disk will soon be full, or too small for a successor to receive the state."""
+    PROBLEM_CODE_INDEX_FULL: _ProblemCode.ValueType  # 14
+    """A member's index of keys has reached its limit."""
+    PROBLEM_CODE_CANNOT_STORE: _ProblemCode.ValueType  # 15
+    """A member's next write or start would fail."""
+    PROBLEM_CODE_SETTINGS_INVALID: _ProblemCode.ValueType  # 16
+    """A member's settings file is invalid."""
+    PROBLEM_CODE_CLOCK_WRONG: _ProblemCode.ValueType  # 17
+    """A member's clock, or the log time of a leader, is wrong by more than 5 s."""
+    PROBLEM_CODE_CLOCK_JUMP: _ProblemCode.ValueType  # 18
+    """The clocks of a quorum have jumped ahead, and log time has not followed."""
+    PROBLEM_CODE_CERTIFICATE_EXPIRING: _ProblemCode.ValueType  # 19
+    """A member's certificate or CA expires within 14 days. Critical within 2 days."""
+    PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES: _ProblemCode.ValueType  # 101
+    """A service has no usable instance."""
+    PROBLEM_CODE_GROUP_LAGGING: _ProblemCode.ValueType  # 102
+    """A consumer group is far behind."""
+    PROBLEM_CODE_KAFKA_GROUP_LAGGING: _ProblemCode.ValueType  # 103
+    """A group of Kafka's clients is far behind."""
+    PROBLEM_CODE_GROUP_PARKED_EVENTS: _ProblemCode.ValueType  # 104
+    """A consumer group has parked events."""
+    PROBLEM_CODE_QUERY_PAUSED: _ProblemCode.ValueType  # 105
+    """A persistent query is paused."""
+    PROBLEM_CODE_ERASURE_STUCK: _ProblemCode.ValueType  # 106
+    """An erasure does not finish."""
+    PROBLEM_CODE_NAMESPACE_NEAR_QUOTA: _ProblemCode.ValueType  # 107
+    """A namespace has nearly used a quota. Critical once it rejects appends."""
+    PROBLEM_CODE_SAGA_STUCK: _ProblemCode.ValueType  # 108
+    """A saga waits for an operator."""
+    PROBLEM_CODE_SAGA_DELETED: _ProblemCode.ValueType  # 109
+    """The key of a saga was deleted while it ran."""
+    PROBLEM_CODE_SAGA_RUNNER_MISSING: _ProblemCode.ValueType  # 110
+    """A queue has sagas, and no runner serves it."""
+    PROBLEM_CODE_RESOLVER_MISSING: _ProblemCode.ValueType  # 111
+    """No resolver has recently scanned a resource."""
+    PROBLEM_CODE_BRANCH_IN_DOUBT: _ProblemCode.ValueType  # 112
+    """A branch of a transaction stays prepared in a resource."""
+    PROBLEM_CODE_SHARD_UNSERVED: _ProblemCode.ValueType  # 113
+    """A set has shards that no member serves."""
+    PROBLEM_CODE_SHARD_LOAD_FAILING: _ProblemCode.ValueType  # 114
+    """A member of a shard set cannot load shards."""
+
+class ProblemCode(_ProblemCode, metaclass=_ProblemCodeEnumTypeWrapper):
+    """The kind of a problem. Its name in lower case and without the prefix, such as `node_down`, never changes.
+    Numbers below 100 are problems of the cluster, and the others are problems of applications.
+    """
+
+PROBLEM_CODE_UNSPECIFIED: ProblemCode.ValueType  # 0
+"""Never used."""
+PROBLEM_CODE_NO_LEADER: ProblemCode.ValueType  # 1
+"""No node that answers is the leader."""
+PROBLEM_CODE_NO_COMMITS: ProblemCode.ValueType  # 2
+"""A node leads, but too few voters store its entries."""
+PROBLEM_CODE_APPLY_FAILED: ProblemCode.ValueType  # 3
+"""A node has stopped at an entry that it cannot apply."""
+PROBLEM_CODE_NODE_DOWN: ProblemCode.ValueType  # 4
+"""A member does not answer."""
+PROBLEM_CODE_NODE_NOT_READY: ProblemCode.ValueType  # 5
+"""A member answers, but is behind or cannot serve or vote."""
+PROBLEM_CODE_NODE_DAMAGED: ProblemCode.ValueType  # 6
+"""A member's state differs or is damaged. A notice while a repair needs no operator."""
+PROBLEM_CODE_ROWS_SAVED: ProblemCode.ValueType  # 7
+"""A member was outvoted, and has saved the rows that differed."""
+PROBLEM_CODE_DATA_LOST: ProblemCode.ValueType  # 8
+"""A member has damaged rows of which no member has a copy."""
+PROBLEM_CODE_LINK_FAILING: ProblemCode.ValueType  # 9
+"""Two members cannot reach each other. A notice if only one direction fails."""
+PROBLEM_CODE_QUORUM_AT_RISK: ProblemCode.ValueType  # 10
+"""One more failure stops a cluster of several voters."""
+PROBLEM_CODE_DISK_FULL: ProblemCode.ValueType  # 11
+"""A member has too little disk space."""
+PROBLEM_CODE_DISK_REJECTS_EVENTS: ProblemCode.ValueType  # 12
+"""Appends are rejected because a member's disk is nearly full."""
+PROBLEM_CODE_DISK_FILLING_UP: ProblemCode.ValueType  # 13
+"""A member's disk will soon be full, or too small for a successor to receive the state."""
+PROBLEM_CODE_INDEX_FULL: ProblemCode.ValueType  # 14
+"""A member's index of keys has reached its limit."""
+PROBLEM_CODE_CANNOT_STORE: ProblemCode.ValueType  # 15
+"""A member's next write or start would fail."""
+PROBLEM_CODE_SETTINGS_INVALID: ProblemCode.ValueType  # 16
+"""A member's settings file is invalid."""
+PROBLEM_CODE_CLOCK_WRONG: ProblemCode.ValueType  # 17
+"""A member's clock, or the log time of a leader, is wrong by more than 5 s."""
+PROBLEM_CODE_CLOCK_JUMP: ProblemCode.ValueType  # 18
+"""The clocks of a quorum have jumped ahead, and log time has not followed."""
+PROBLEM_CODE_CERTIFICATE_EXPIRING: ProblemCode.ValueType  # 19
+"""A member's certificate or CA expires within 14 days. Critical within 2 days."""
+PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES: ProblemCode.ValueType  # 101
+"""A service has no usable instance."""
+PROBLEM_CODE_GROUP_LAGGING: ProblemCode.ValueType  # 102
+"""A consumer group is far behind."""
+PROBLEM_CODE_KAFKA_GROUP_LAGGING: ProblemCode.ValueType  # 103
+"""A group of Kafka's clients is far behind."""
+PROBLEM_CODE_GROUP_PARKED_EVENTS: ProblemCode.ValueType  # 104
+"""A consumer group has parked events."""
+PROBLEM_CODE_QUERY_PAUSED: ProblemCode.ValueType  # 105
+"""A persistent query is paused."""
+PROBLEM_CODE_ERASURE_STUCK: ProblemCode.ValueType  # 106
+"""An erasure does not finish."""
+PROBLEM_CODE_NAMESPACE_NEAR_QUOTA: ProblemCode.ValueType  # 107
+"""A namespace has nearly used a quota. Critical once it rejects appends."""
+PROBLEM_CODE_SAGA_STUCK: ProblemCode.ValueType  # 108
+"""A saga waits for an operator."""
+PROBLEM_CODE_SAGA_DELETED: ProblemCode.ValueType  # 109
+"""The key of a saga was deleted while it ran."""
+PROBLEM_CODE_SAGA_RUNNER_MISSING: ProblemCode.ValueType  # 110
+"""A queue has sagas, and no runner serves it."""
+PROBLEM_CODE_RESOLVER_MISSING: ProblemCode.ValueType  # 111
+"""No resolver has recently scanned a resource."""
+PROBLEM_CODE_BRANCH_IN_DOUBT: ProblemCode.ValueType  # 112
+"""A branch of a transaction stays prepared in a resource."""
+PROBLEM_CODE_SHARD_UNSERVED: ProblemCode.ValueType  # 113
+"""A set has shards that no member serves."""
+PROBLEM_CODE_SHARD_LOAD_FAILING: ProblemCode.ValueType  # 114
+"""A member of a shard set cannot load shards."""
+global___ProblemCode = ProblemCode
+
+class _Severity:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _SeverityEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Severity.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    SEVERITY_UNSPECIFIED: _Severity.ValueType  # 0
+    """Never used."""
+    SEVERITY_NOTICE: _Severity.ValueType  # 1
+    """A forecast, or something that ends by itself. It never changes the exit code of `quorate status`."""
+    SEVERITY_WARNING: _Severity.ValueType  # 2
+    """It needs an operator, and can wait for working hours."""
+    SEVERITY_CRITICAL: _Severity.ValueType  # 3
+    """It needs an operator now."""
+
+class Severity(_Severity, metaclass=_SeverityEnumTypeWrapper):
+    """How urgent a problem is."""
+
+SEVERITY_UNSPECIFIED: Severity.ValueType  # 0
+"""Never used."""
+SEVERITY_NOTICE: Severity.ValueType  # 1
+"""A forecast, or something that ends by itself. It never changes the exit code of `quorate status`."""
+SEVERITY_WARNING: Severity.ValueType  # 2
+"""It needs an operator, and can wait for working hours."""
+SEVERITY_CRITICAL: Severity.ValueType  # 3
+"""It needs an operator now."""
+global___Severity = Severity
+
+class _ProblemScope:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _ProblemScopeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ProblemScope.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    PROBLEM_SCOPE_UNSPECIFIED: _ProblemScope.ValueType  # 0
+    """Never used."""
+    PROBLEM_SCOPE_CLUSTER: _ProblemScope.ValueType  # 1
+    """The cluster or one of its members."""
+    PROBLEM_SCOPE_APPLICATION: _ProblemScope.ValueType  # 2
+    """An application that uses the cluster."""
+
+class ProblemScope(_ProblemScope, metaclass=_ProblemScopeEnumTypeWrapper):
+    """Whose problem it is."""
+
+PROBLEM_SCOPE_UNSPECIFIED: ProblemScope.ValueType  # 0
+"""Never used."""
+PROBLEM_SCOPE_CLUSTER: ProblemScope.ValueType  # 1
+"""The cluster or one of its members."""
+PROBLEM_SCOPE_APPLICATION: ProblemScope.ValueType  # 2
+"""An application that uses the cluster."""
+global___ProblemScope = ProblemScope
+
 class _MemberState:
     ValueType = typing.NewType("ValueType", builtins.int)
     V: typing_extensions.TypeAlias = ValueType
@@ -211,6 +413,11 @@ class NodeStatus(google.protobuf.message.Message):
     FAILING_LINKS_FIELD_NUMBER: builtins.int
     REPAIR_FIELD_NUMBER: builtins.int
     LISTENERS_FIELD_NUMBER: builtins.int
+    CANNOT_COMMIT_FIELD_NUMBER: builtins.int
+    CERTIFICATE_EXPIRY_FIELD_NUMBER: builtins.int
+    CERTIFICATE_FILE_FIELD_NUMBER: builtins.int
+    SETTINGS_PROBLEM_FIELD_NUMBER: builtins.int
+    DISK_EVENTS_MIN_FREE_BYTES_FIELD_NUMBER: builtins.int
     node_id: builtins.int
     """The node's id."""
     client_address: builtins.str
@@ -281,6 +488,14 @@ class NodeStatus(google.protobuf.message.Message):
     """What the node does to repair its state, or why it cannot; the text follows the node's name. Empty
     if nothing is damaged.
     """
+    cannot_commit: builtins.bool
+    """Whether it is the leader, and too few voters store its entries."""
+    certificate_file: builtins.str
+    """The path of the file with that certificate or CA."""
+    settings_problem: builtins.str
+    """With ALARM_SETTINGS_INVALID: the mistake."""
+    disk_events_min_free_bytes: builtins.int
+    """The free space below which appends of events are rejected, in bytes; 0 disables the check."""
     @property
     def alarms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Alarm.ValueType]:
         """Conditions that need an operator's attention."""
@@ -300,6 +515,10 @@ class NodeStatus(google.protobuf.message.Message):
     @property
     def listeners(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Listener]:
         """Its listeners besides those for clients and peers."""
+
+    @property
+    def certificate_expiry(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When the first of its certificates and CAs expires; unset without TLS."""
 
     def __init__(
         self,
@@ -339,9 +558,14 @@ class NodeStatus(google.protobuf.message.Message):
         failing_links: collections.abc.Iterable[global___FailingLink] | None = ...,
         repair: builtins.str = ...,
         listeners: collections.abc.Iterable[global___Listener] | None = ...,
+        cannot_commit: builtins.bool = ...,
+        certificate_expiry: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        certificate_file: builtins.str = ...,
+        settings_problem: builtins.str = ...,
+        disk_events_min_free_bytes: builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["clock", b"clock", "clock_jump", b"clock_jump"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "catch_up_needs_bytes", b"catch_up_needs_bytes", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
 
 global___NodeStatus = NodeStatus
 
@@ -450,6 +674,172 @@ class StatusResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "leader_id", b"leader_id", "namespaces_rejecting_events", b"namespaces_rejecting_events", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]) -> None: ...
 
 global___StatusResponse = StatusResponse
+
+@typing.final
+class Problem(google.protobuf.message.Message):
+    """Something that needs attention. Its code and its object identify it."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    @typing.final
+    class DetailsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.str
+        value: builtins.str
+        def __init__(
+            self,
+            *,
+            key: builtins.str = ...,
+            value: builtins.str = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
+    CODE_FIELD_NUMBER: builtins.int
+    SEVERITY_FIELD_NUMBER: builtins.int
+    SCOPE_FIELD_NUMBER: builtins.int
+    OBJECT_KIND_FIELD_NUMBER: builtins.int
+    OBJECT_FIELD_NUMBER: builtins.int
+    SINCE_FIELD_NUMBER: builtins.int
+    SUMMARY_FIELD_NUMBER: builtins.int
+    RUNBOOK_FIELD_NUMBER: builtins.int
+    DETAILS_FIELD_NUMBER: builtins.int
+    code: global___ProblemCode.ValueType
+    """Its kind."""
+    severity: global___Severity.ValueType
+    """How urgent it is."""
+    scope: global___ProblemScope.ValueType
+    """Whose problem it is."""
+    object_kind: builtins.str
+    """The kind of its object, such as `cluster`, `node`, `service` or `saga`."""
+    object: builtins.str
+    """The name of its object: a node's id, two ids for a link, or a full name. Empty for the cluster."""
+    summary: builtins.str
+    """What is wrong, in one sentence that names the object."""
+    runbook: builtins.str
+    """Its entry in the runbook: a path in the documentation, with an anchor."""
+    @property
+    def since(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When it began, if the state records that. Otherwise when the answering node first saw it."""
+
+    @property
+    def details(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
+        """What a program needs to act on it, such as the `queue` and the `id` of a saga."""
+
+    def __init__(
+        self,
+        *,
+        code: global___ProblemCode.ValueType = ...,
+        severity: global___Severity.ValueType = ...,
+        scope: global___ProblemScope.ValueType = ...,
+        object_kind: builtins.str = ...,
+        object: builtins.str = ...,
+        since: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        summary: builtins.str = ...,
+        runbook: builtins.str = ...,
+        details: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["since", b"since"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["code", b"code", "details", b"details", "object", b"object", "object_kind", b"object_kind", "runbook", b"runbook", "scope", b"scope", "severity", b"severity", "since", b"since", "summary", b"summary"]) -> None: ...
+
+global___Problem = Problem
+
+@typing.final
+class OmittedProblems(google.protobuf.message.Message):
+    """Problems that a list leaves out because it is too long."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CODE_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    code: global___ProblemCode.ValueType
+    """Their kind."""
+    count: builtins.int
+    """Their number."""
+    def __init__(
+        self,
+        *,
+        code: global___ProblemCode.ValueType = ...,
+        count: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["code", b"code", "count", b"count"]) -> None: ...
+
+global___OmittedProblems = OmittedProblems
+
+@typing.final
+class Unchecked(google.protobuf.message.Message):
+    """A part that nobody has looked at. It may have problems that the list lacks."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SCOPE_FIELD_NUMBER: builtins.int
+    REASON_FIELD_NUMBER: builtins.int
+    scope: global___ProblemScope.ValueType
+    """Whose problems may be missing."""
+    reason: builtins.str
+    """What was not checked and why, as text."""
+    def __init__(
+        self,
+        *,
+        scope: global___ProblemScope.ValueType = ...,
+        reason: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["reason", b"reason", "scope", b"scope"]) -> None: ...
+
+global___Unchecked = Unchecked
+
+@typing.final
+class ListProblemsRequest(google.protobuf.message.Message):
+    """Requests the problems."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ListProblemsRequest = ListProblemsRequest
+
+@typing.final
+class ListProblemsResponse(google.protobuf.message.Message):
+    """The response to a ListProblemsRequest. All is well only if `problems` and `unchecked` are empty."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PROBLEMS_FIELD_NUMBER: builtins.int
+    OMITTED_FIELD_NUMBER: builtins.int
+    UNCHECKED_FIELD_NUMBER: builtins.int
+    STATUS_FIELD_NUMBER: builtins.int
+    @property
+    def problems(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Problem]:
+        """Those of the cluster first; then the most severe first, by code and by object."""
+
+    @property
+    def omitted(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OmittedProblems]:
+        """What was cut from `problems`, by code."""
+
+    @property
+    def unchecked(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Unchecked]:
+        """What nobody has looked at."""
+
+    @property
+    def status(self) -> global___StatusResponse:
+        """The status from which the problems of the cluster were computed."""
+
+    def __init__(
+        self,
+        *,
+        problems: collections.abc.Iterable[global___Problem] | None = ...,
+        omitted: collections.abc.Iterable[global___OmittedProblems] | None = ...,
+        unchecked: collections.abc.Iterable[global___Unchecked] | None = ...,
+        status: global___StatusResponse | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["status", b"status"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["omitted", b"omitted", "problems", b"problems", "status", b"status", "unchecked", b"unchecked"]) -> None: ...
+
+global___ListProblemsResponse = ListProblemsResponse
 
 @typing.final
 class Member(google.protobuf.message.Message):

@@ -40,6 +40,11 @@ class ClusterServiceStub(object):
                 request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.StatusRequest.SerializeToString,
                 response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.StatusResponse.FromString,
                 _registered_method=True)
+        self.ListProblems = channel.unary_unary(
+                '/quorate.cluster.v1.ClusterService/ListProblems',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListProblemsRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListProblemsResponse.FromString,
+                _registered_method=True)
         self.Observe = channel.unary_unary(
                 '/quorate.cluster.v1.ClusterService/Observe',
                 request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ObserveRequest.SerializeToString,
@@ -108,6 +113,14 @@ class ClusterServiceServicer(object):
 
     def Status(self, request, context):
         """Describes all nodes, including those that do not respond. Works without a quorum.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListProblems(self, request, context):
+        """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
+        caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -225,6 +238,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.StatusRequest.FromString,
                     response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.StatusResponse.SerializeToString,
             ),
+            'ListProblems': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProblems,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListProblemsRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListProblemsResponse.SerializeToString,
+            ),
             'Observe': grpc.unary_unary_rpc_method_handler(
                     servicer.Observe,
                     request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ObserveRequest.FromString,
@@ -314,6 +332,33 @@ class ClusterService(object):
             '/quorate.cluster.v1.ClusterService/Status',
             quorate_dot_cluster_dot_v1_dot_cluster__pb2.StatusRequest.SerializeToString,
             quorate_dot_cluster_dot_v1_dot_cluster__pb2.StatusResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProblems(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/ListProblems',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListProblemsRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListProblemsResponse.FromString,
             options,
             channel_credentials,
             insecure,

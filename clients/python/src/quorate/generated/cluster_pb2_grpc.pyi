@@ -27,6 +27,14 @@ class ClusterServiceStub:
     ]
     """Describes all nodes, including those that do not respond. Works without a quorum."""
 
+    ListProblems: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ListProblemsRequest,
+        quorate.generated.cluster_pb2.ListProblemsResponse,
+    ]
+    """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
+    caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
+    """
+
     Observe: grpc.UnaryUnaryMultiCallable[
         quorate.generated.cluster_pb2.ObserveRequest,
         quorate.generated.cluster_pb2.ObserveResponse,
@@ -138,6 +146,14 @@ class ClusterServiceAsyncStub:
         quorate.generated.cluster_pb2.StatusResponse,
     ]
     """Describes all nodes, including those that do not respond. Works without a quorum."""
+
+    ListProblems: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ListProblemsRequest,
+        quorate.generated.cluster_pb2.ListProblemsResponse,
+    ]
+    """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
+    caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
+    """
 
     Observe: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.cluster_pb2.ObserveRequest,
@@ -252,6 +268,16 @@ class ClusterServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.cluster_pb2.StatusResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.StatusResponse]]:
         """Describes all nodes, including those that do not respond. Works without a quorum."""
+
+    @abc.abstractmethod
+    def ListProblems(
+        self,
+        request: quorate.generated.cluster_pb2.ListProblemsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.cluster_pb2.ListProblemsResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ListProblemsResponse]]:
+        """Lists what needs attention, in the cluster and in its applications. Works without a quorum. Any
+        caller gets the problems of the cluster, as in Status, and those of the objects that it may read.
+        """
 
     @abc.abstractmethod
     def Observe(

@@ -552,6 +552,7 @@ class DeregisterRequest(google.protobuf.message.Message):
     INSTANCE_ID_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
     REGISTRATION_ID_FIELD_NUMBER: builtins.int
+    FORGET_SERVICE_FIELD_NUMBER: builtins.int
     service: builtins.str
     """The service's name."""
     instance_id: builtins.str
@@ -560,6 +561,10 @@ class DeregisterRequest(google.protobuf.message.Message):
     """Makes retries safe; as in RegisterRequest."""
     registration_id: builtins.int
     """Acts only on this registration; 0 acts on any."""
+    forget_service: builtins.bool
+    """Removes no instance, but the record that the service has lost its last one, which ends that problem.
+    `instance_id` must be empty. Succeeds also without such a record. From feature level 2 on.
+    """
     def __init__(
         self,
         *,
@@ -567,8 +572,9 @@ class DeregisterRequest(google.protobuf.message.Message):
         instance_id: builtins.str = ...,
         request_id: builtins.str = ...,
         registration_id: builtins.int = ...,
+        forget_service: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["forget_service", b"forget_service", "instance_id", b"instance_id", "registration_id", b"registration_id", "request_id", b"request_id", "service", b"service"]) -> None: ...
 
 global___DeregisterRequest = DeregisterRequest
 

@@ -526,6 +526,8 @@ class ReadRequest(google.protobuf.message.Message):
     FILTERS_FIELD_NUMBER: builtins.int
     BACKWARDS_FIELD_NUMBER: builtins.int
     FROM_TIME_FIELD_NUMBER: builtins.int
+    KEY_FIELD_NUMBER: builtins.int
+    REPORT_PROGRESS_FIELD_NUMBER: builtins.int
     stream: builtins.str
     """The stream's name; empty reads all streams in the global order."""
     limit: builtins.int
@@ -534,6 +536,14 @@ class ReadRequest(google.protobuf.message.Message):
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
     backwards: builtins.bool
     """Reads from `from` down to the first retained event; with `from` 0, from the last one."""
+    key: builtins.bytes
+    """Returns only events with this key. Keys have no index, so the node reads all events that `filters`
+    select. A node of release 0.1 ignores this field: compare the keys too.
+    """
+    report_progress: builtins.bool
+    """Sets `through` in each response, and also responds while no event matches. A reader can then end
+    a long search, and continue it later. A node of release 0.1 ignores this field.
+    """
     @property
     def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
         """Returns only events that match one of these filters; at most 32. In all streams, types and tags
@@ -556,9 +566,12 @@ class ReadRequest(google.protobuf.message.Message):
         filters: collections.abc.Iterable[global___EventFilter] | None = ...,
         backwards: builtins.bool = ...,
         from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        key: builtins.bytes | None = ...,
+        report_progress: builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["from_time", b"from_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["backwards", b"backwards", "filters", b"filters", "from", b"from", "from_time", b"from_time", "limit", b"limit", "stale", b"stale", "stream", b"stream"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_key", b"_key", "from_time", b"from_time", "key", b"key"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_key", b"_key", "backwards", b"backwards", "filters", b"filters", "from", b"from", "from_time", b"from_time", "key", b"key", "limit", b"limit", "report_progress", b"report_progress", "stale", b"stale", "stream", b"stream"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
 
 global___ReadRequest = ReadRequest
 
@@ -569,16 +582,22 @@ class ReadResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     EVENTS_FIELD_NUMBER: builtins.int
+    THROUGH_FIELD_NUMBER: builtins.int
+    through: builtins.int
+    """With `report_progress`: the last version or position that was returned or passed over."""
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RecordedEvent]:
-        """The events in order."""
+        """The events in order; empty only with `report_progress`."""
 
     def __init__(
         self,
         *,
         events: collections.abc.Iterable[global___RecordedEvent] | None = ...,
+        through: builtins.int | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["events", b"events"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_through", b"_through", "through", b"through"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_through", b"_through", "events", b"events", "through", b"through"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_through", b"_through"]) -> typing.Literal["through"] | None: ...
 
 global___ReadResponse = ReadResponse
 
@@ -1646,6 +1665,7 @@ class ListTopicsRequest(google.protobuf.message.Message):
     PAGE_SIZE_FIELD_NUMBER: builtins.int
     PAGE_TOKEN_FIELD_NUMBER: builtins.int
     STALE_FIELD_NUMBER: builtins.int
+    WITH_PARTITIONS_FIELD_NUMBER: builtins.int
     prefix: builtins.str
     """Lists only topics whose names start with this prefix; empty lists all."""
     page_size: builtins.int
@@ -1654,6 +1674,8 @@ class ListTopicsRequest(google.protobuf.message.Message):
     """`next_page_token` of the previous page; empty starts at the beginning."""
     stale: builtins.bool
     """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    with_partitions: builtins.bool
+    """Also returns the partitions of each topic."""
     def __init__(
         self,
         *,
@@ -1661,8 +1683,9 @@ class ListTopicsRequest(google.protobuf.message.Message):
         page_size: builtins.int = ...,
         page_token: builtins.str = ...,
         stale: builtins.bool = ...,
+        with_partitions: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix", "stale", b"stale", "with_partitions", b"with_partitions"]) -> None: ...
 
 global___ListTopicsRequest = ListTopicsRequest
 
@@ -1701,6 +1724,7 @@ class TopicSummary(google.protobuf.message.Message):
     FIRST_STREAM_FIELD_NUMBER: builtins.int
     LAST_STREAM_FIELD_NUMBER: builtins.int
     BYTES_FIELD_NUMBER: builtins.int
+    PARTITIONS_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name, with its namespace."""
     partition_count: builtins.int
@@ -1711,6 +1735,10 @@ class TopicSummary(google.protobuf.message.Message):
     """The stream of its last partition."""
     bytes: builtins.int
     """The sum of `Stream.bytes` of the partitions that the caller may read."""
+    @property
+    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PartitionSummary]:
+        """With `with_partitions`: the partitions that the caller may read, in order."""
+
     def __init__(
         self,
         *,
@@ -1719,7 +1747,42 @@ class TopicSummary(google.protobuf.message.Message):
         first_stream: builtins.str = ...,
         last_stream: builtins.str = ...,
         bytes: builtins.int = ...,
+        partitions: collections.abc.Iterable[global___PartitionSummary] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "first_stream", b"first_stream", "last_stream", b"last_stream", "name", b"name", "partition_count", b"partition_count"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "first_stream", b"first_stream", "last_stream", b"last_stream", "name", b"name", "partition_count", b"partition_count", "partitions", b"partitions"]) -> None: ...
 
 global___TopicSummary = TopicSummary
+
+@typing.final
+class PartitionSummary(google.protobuf.message.Message):
+    """A partition of a topic. The stream of partition P is `TOPIC:P`, except for the topic's `first_stream`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: builtins.int
+    START_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    BASE_VERSION_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    partition: builtins.int
+    """Its number, from 0."""
+    start_offset: builtins.int
+    """The first retained offset; `end_offset` if there is none."""
+    end_offset: builtins.int
+    """The offset of the next record."""
+    base_version: builtins.int
+    """The version of its stream's event at offset 0."""
+    bytes: builtins.int
+    """Its size, as `Stream.bytes`."""
+    def __init__(
+        self,
+        *,
+        partition: builtins.int = ...,
+        start_offset: builtins.int = ...,
+        end_offset: builtins.int = ...,
+        base_version: builtins.int = ...,
+        bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["base_version", b"base_version", "bytes", b"bytes", "end_offset", b"end_offset", "partition", b"partition", "start_offset", b"start_offset"]) -> None: ...
+
+global___PartitionSummary = PartitionSummary

@@ -23,7 +23,9 @@ DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
 
 @typing.final
 class ShardSet(google.protobuf.message.Message):
-    """A set of shards and its settings. Responses have the defaults filled in."""
+    """A set of shards and its settings. Responses have the defaults filled in, except for the two
+    settings of loads, which need feature level 2.
+    """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -36,6 +38,8 @@ class ShardSet(google.protobuf.message.Message):
     CRITICAL_GRACE_FIELD_NUMBER: builtins.int
     LOCK_DELAY_FIELD_NUMBER: builtins.int
     ZONES_FIELD_NUMBER: builtins.int
+    LOAD_TIMEOUT_FIELD_NUMBER: builtins.int
+    LOAD_BACKOFF_FIELD_NUMBER: builtins.int
     name: builtins.str
     """Its name; 1 to 256 bytes."""
     service: builtins.str
@@ -70,6 +74,18 @@ class ShardSet(google.protobuf.message.Message):
         at most 256 bytes. Empty means all zones.
         """
 
+    @property
+    def load_timeout(self) -> google.protobuf.duration_pb2.Duration:
+        """A load counts as failed if its member has completed no load for this long; 1 s to 24 h, default
+        60 s.
+        """
+
+    @property
+    def load_backoff(self) -> google.protobuf.duration_pb2.Duration:
+        """How long a member gets no shards after another one has loaded a shard that it could not; 1 s to
+        1 h, default 30 s. It doubles with each repetition, up to 32 times as long.
+        """
+
     def __init__(
         self,
         *,
@@ -82,11 +98,50 @@ class ShardSet(google.protobuf.message.Message):
         critical_grace: google.protobuf.duration_pb2.Duration | None = ...,
         lock_delay: google.protobuf.duration_pb2.Duration | None = ...,
         zones: collections.abc.Iterable[builtins.str] | None = ...,
+        load_timeout: google.protobuf.duration_pb2.Duration | None = ...,
+        load_backoff: google.protobuf.duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "lock_delay", b"lock_delay", "restart_grace", b"restart_grace"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "lock_delay", b"lock_delay", "moves_max", b"moves_max", "name", b"name", "restart_grace", b"restart_grace", "service", b"service", "shard_count", b"shard_count", "zones", b"zones"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "load_backoff", b"load_backoff", "load_timeout", b"load_timeout", "lock_delay", b"lock_delay", "restart_grace", b"restart_grace"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["critical_grace", b"critical_grace", "hand_over_timeout", b"hand_over_timeout", "load_backoff", b"load_backoff", "load_timeout", b"load_timeout", "lock_delay", b"lock_delay", "moves_max", b"moves_max", "name", b"name", "restart_grace", b"restart_grace", "service", b"service", "shard_count", b"shard_count", "zones", b"zones"]) -> None: ...
 
 global___ShardSet = ShardSet
+
+@typing.final
+class LoadFailure(google.protobuf.message.Message):
+    """The last of a series of failed loads."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: builtins.int
+    INSTANCE_ID_FIELD_NUMBER: builtins.int
+    ERROR_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    FIRST_TIME_FIELD_NUMBER: builtins.int
+    shard: builtins.int
+    """The shard's number."""
+    instance_id: builtins.str
+    """The instance id of the member that could not load it."""
+    error: builtins.str
+    """That member's error; at most 256 bytes."""
+    count: builtins.int
+    """The length of the series: for a shard, its grants that have failed; for a member, its exclusions."""
+    @property
+    def first_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When the series began, according to the clocks of a quorum."""
+
+    def __init__(
+        self,
+        *,
+        shard: builtins.int = ...,
+        instance_id: builtins.str = ...,
+        error: builtins.str = ...,
+        count: builtins.int = ...,
+        first_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["first_time", b"first_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["count", b"count", "error", b"error", "first_time", b"first_time", "instance_id", b"instance_id", "shard", b"shard"]) -> None: ...
+
+global___LoadFailure = LoadFailure
 
 @typing.final
 class Member(google.protobuf.message.Message):
@@ -148,6 +203,9 @@ class Member(google.protobuf.message.Message):
     WEIGHT_FIELD_NUMBER: builtins.int
     STATE_FIELD_NUMBER: builtins.int
     STATE_TIME_FIELD_NUMBER: builtins.int
+    REPORTS_LOADS_FIELD_NUMBER: builtins.int
+    FAILURE_FIELD_NUMBER: builtins.int
+    EXCLUDED_UNTIL_FIELD_NUMBER: builtins.int
     instance_id: builtins.str
     """The instance's id."""
     session_id: builtins.int
@@ -160,9 +218,23 @@ class Member(google.protobuf.message.Message):
     """The instance's weight."""
     state: global___Member.State.ValueType
     """Its state."""
+    reports_loads: builtins.bool
+    """Whether it reports the results of its loads. Otherwise they count as successful."""
     @property
     def state_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When that state began, according to the clocks of a quorum."""
+
+    @property
+    def failure(self) -> global___LoadFailure:
+        """Set if another member has loaded a shard that this one could not. After `excluded_until` it gets
+        one shard at a time. This ends when it loads one, or needs none.
+        """
+
+    @property
+    def excluded_until(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """Set while it gets no shards because of `failure`, unless no other member can take them. It
+        keeps those that it serves.
+        """
 
     def __init__(
         self,
@@ -174,9 +246,12 @@ class Member(google.protobuf.message.Message):
         weight: builtins.int = ...,
         state: global___Member.State.ValueType = ...,
         state_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        reports_loads: builtins.bool = ...,
+        failure: global___LoadFailure | None = ...,
+        excluded_until: google.protobuf.timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["state_time", b"state_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "instance_id", b"instance_id", "session_id", b"session_id", "state", b"state", "state_time", b"state_time", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["excluded_until", b"excluded_until", "failure", b"failure", "state_time", b"state_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["address", b"address", "excluded_until", b"excluded_until", "failure", b"failure", "instance_id", b"instance_id", "reports_loads", b"reports_loads", "session_id", b"session_id", "state", b"state", "state_time", b"state_time", "weight", b"weight", "zone", b"zone"]) -> None: ...
 
 global___Member = Member
 
@@ -217,6 +292,33 @@ class Shard(google.protobuf.message.Message):
     STATE_RELEASING: Shard.State.ValueType  # 4
     """`owner` must stop serving it, flush it and release it. This step is never cancelled."""
 
+    class _Load:
+        ValueType = typing.NewType("ValueType", builtins.int)
+        V: typing_extensions.TypeAlias = ValueType
+
+    class _LoadEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[Shard._Load.ValueType], builtins.type):
+        DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+        LOAD_UNSPECIFIED: Shard._Load.ValueType  # 0
+        """It has no owner, or one that reports nothing, which counts as LOADED."""
+        LOAD_LOADING: Shard._Load.ValueType  # 1
+        """The owner has no result yet."""
+        LOAD_LOADED: Shard._Load.ValueType  # 2
+        """The owner has loaded it."""
+        LOAD_FAILED: Shard._Load.ValueType  # 3
+        """The load has failed or timed out. The owner tries again until the shard moves on."""
+
+    class Load(_Load, metaclass=_LoadEnumTypeWrapper):
+        """What the owner has reported of its load."""
+
+    LOAD_UNSPECIFIED: Shard.Load.ValueType  # 0
+    """It has no owner, or one that reports nothing, which counts as LOADED."""
+    LOAD_LOADING: Shard.Load.ValueType  # 1
+    """The owner has no result yet."""
+    LOAD_LOADED: Shard.Load.ValueType  # 2
+    """The owner has loaded it."""
+    LOAD_FAILED: Shard.Load.ValueType  # 3
+    """The load has failed or timed out. The owner tries again until the shard moves on."""
+
     NUMBER_FIELD_NUMBER: builtins.int
     STATE_FIELD_NUMBER: builtins.int
     OWNER_FIELD_NUMBER: builtins.int
@@ -226,6 +328,8 @@ class Shard(google.protobuf.message.Message):
     NEXT_SESSION_ID_FIELD_NUMBER: builtins.int
     PIN_FIELD_NUMBER: builtins.int
     STATE_TIME_FIELD_NUMBER: builtins.int
+    LOAD_FIELD_NUMBER: builtins.int
+    FAILURE_FIELD_NUMBER: builtins.int
     number: builtins.int
     """Its number, from 0."""
     state: global___Shard.State.ValueType
@@ -242,9 +346,15 @@ class Shard(google.protobuf.message.Message):
     """The session of `next` in a move; otherwise 0."""
     pin: builtins.str
     """The instance id that it is pinned to; may be empty."""
+    load: global___Shard.Load.ValueType
+    """The load under the present grant."""
     @property
     def state_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When its state began, according to the clocks of a quorum."""
+
+    @property
+    def failure(self) -> global___LoadFailure:
+        """Set from a failed load until a member has loaded it."""
 
     def __init__(
         self,
@@ -258,9 +368,11 @@ class Shard(google.protobuf.message.Message):
         next_session_id: builtins.int = ...,
         pin: builtins.str = ...,
         state_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        load: global___Shard.Load.ValueType = ...,
+        failure: global___LoadFailure | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["state_time", b"state_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["fencing_token", b"fencing_token", "next", b"next", "next_session_id", b"next_session_id", "number", b"number", "owner", b"owner", "pin", b"pin", "session_id", b"session_id", "state", b"state", "state_time", b"state_time"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["failure", b"failure", "state_time", b"state_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["failure", b"failure", "fencing_token", b"fencing_token", "load", b"load", "next", b"next", "next_session_id", b"next_session_id", "number", b"number", "owner", b"owner", "pin", b"pin", "session_id", b"session_id", "state", b"state", "state_time", b"state_time"]) -> None: ...
 
 global___Shard = Shard
 
@@ -362,6 +474,7 @@ class JoinRequest(google.protobuf.message.Message):
     INSTANCE_ID_FIELD_NUMBER: builtins.int
     SESSION_ID_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    REPORTS_LOADS_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The set's name."""
     instance_id: builtins.str
@@ -370,6 +483,10 @@ class JoinRequest(google.protobuf.message.Message):
     """The session that the instance was registered with. Required."""
     request_id: builtins.str
     """Makes retries safe; as in DefineRequest."""
+    reports_loads: builtins.bool
+    """Promises to report the result of each load. After FEATURE_LEVEL_TOO_LOW, join without it; the
+    first result that the cluster accepts has the same effect.
+    """
     def __init__(
         self,
         *,
@@ -377,8 +494,9 @@ class JoinRequest(google.protobuf.message.Message):
         instance_id: builtins.str = ...,
         session_id: builtins.int = ...,
         request_id: builtins.str = ...,
+        reports_loads: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "name", b"name", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["instance_id", b"instance_id", "name", b"name", "reports_loads", b"reports_loads", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
 
 global___JoinRequest = JoinRequest
 
@@ -426,8 +544,36 @@ class Grant(google.protobuf.message.Message):
 global___Grant = Grant
 
 @typing.final
+class FailedLoad(google.protobuf.message.Message):
+    """A grant whose load has failed."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: builtins.int
+    FENCING_TOKEN_FIELD_NUMBER: builtins.int
+    ERROR_FIELD_NUMBER: builtins.int
+    shard: builtins.int
+    """The shard's number."""
+    fencing_token: builtins.int
+    """The grant's token."""
+    error: builtins.str
+    """Why; at most 256 bytes, without a zero byte. Each reader of the set sees it."""
+    def __init__(
+        self,
+        *,
+        shard: builtins.int = ...,
+        fencing_token: builtins.int = ...,
+        error: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["error", b"error", "fencing_token", b"fencing_token", "shard", b"shard"]) -> None: ...
+
+global___FailedLoad = FailedLoad
+
+@typing.final
 class ReportRequest(google.protobuf.message.Message):
-    """Reports steps of moves; at most 256 in one request."""
+    """Reports steps of moves and results of loads; at most 256 in one request. Results need feature
+    level 2, so send them apart from steps, and drop them after FEATURE_LEVEL_TOO_LOW.
+    """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -436,6 +582,8 @@ class ReportRequest(google.protobuf.message.Message):
     READY_FIELD_NUMBER: builtins.int
     RELEASED_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    LOADED_FIELD_NUMBER: builtins.int
+    FAILED_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The set's name."""
     session_id: builtins.int
@@ -450,6 +598,14 @@ class ReportRequest(google.protobuf.message.Message):
     def released(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
         """Shards that it has stopped serving, each with its own token. They need not be RELEASING."""
 
+    @property
+    def loaded(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Grant]:
+        """Shards that it has loaded, each with its own token."""
+
+    @property
+    def failed(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailedLoad]:
+        """Shards that it could not load. It keeps their grants."""
+
     def __init__(
         self,
         *,
@@ -458,8 +614,10 @@ class ReportRequest(google.protobuf.message.Message):
         ready: collections.abc.Iterable[global___Grant] | None = ...,
         released: collections.abc.Iterable[global___Grant] | None = ...,
         request_id: builtins.str = ...,
+        loaded: collections.abc.Iterable[global___Grant] | None = ...,
+        failed: collections.abc.Iterable[global___FailedLoad] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "ready", b"ready", "released", b"released", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["failed", b"failed", "loaded", b"loaded", "name", b"name", "ready", b"ready", "released", b"released", "request_id", b"request_id", "session_id", b"session_id"]) -> None: ...
 
 global___ReportRequest = ReportRequest
 
@@ -630,21 +788,68 @@ class ListResponse(google.protobuf.message.Message):
 
     SETS_FIELD_NUMBER: builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    STATUSES_FIELD_NUMBER: builtins.int
     next_page_token: builtins.str
     """Requests the next page; empty on the last one."""
     @property
     def sets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ShardSet]:
         """The sets, ordered by name."""
 
+    @property
+    def statuses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SetStatus]:
+        """The status of each of `sets`, in the same order. Release 0.1 sends none."""
+
     def __init__(
         self,
         *,
         sets: collections.abc.Iterable[global___ShardSet] | None = ...,
         next_page_token: builtins.str = ...,
+        statuses: collections.abc.Iterable[global___SetStatus] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "sets", b"sets"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "sets", b"sets", "statuses", b"statuses"]) -> None: ...
 
 global___ListResponse = ListResponse
+
+@typing.final
+class SetStatus(google.protobuf.message.Message):
+    """What a set lacks, as of the cluster's last decision on it."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MEMBER_COUNT_FIELD_NUMBER: builtins.int
+    UNOWNED_COUNT_FIELD_NUMBER: builtins.int
+    LOADING_COUNT_FIELD_NUMBER: builtins.int
+    FAILED_COUNT_FIELD_NUMBER: builtins.int
+    FAILING_MEMBER_COUNT_FIELD_NUMBER: builtins.int
+    FAILURE_FIELD_NUMBER: builtins.int
+    member_count: builtins.int
+    """The number of its members, including absent ones."""
+    unowned_count: builtins.int
+    """The number of shards without an owner."""
+    loading_count: builtins.int
+    """The number of shards that are being loaded, and have no `failure`."""
+    failed_count: builtins.int
+    """The number of shards with a `failure`."""
+    failing_member_count: builtins.int
+    """The number of members with a `failure` that are neither absent nor draining."""
+    @property
+    def failure(self) -> global___LoadFailure:
+        """The failure of one of those shards, or else of one of those members."""
+
+    def __init__(
+        self,
+        *,
+        member_count: builtins.int = ...,
+        unowned_count: builtins.int = ...,
+        loading_count: builtins.int = ...,
+        failed_count: builtins.int = ...,
+        failing_member_count: builtins.int = ...,
+        failure: global___LoadFailure | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["failure", b"failure"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["failed_count", b"failed_count", "failing_member_count", b"failing_member_count", "failure", b"failure", "loading_count", b"loading_count", "member_count", b"member_count", "unowned_count", b"unowned_count"]) -> None: ...
+
+global___SetStatus = SetStatus
 
 @typing.final
 class WatchRequest(google.protobuf.message.Message):

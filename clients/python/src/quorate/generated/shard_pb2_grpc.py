@@ -41,6 +41,9 @@ class ShardServiceStub(object):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
+    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    grant and tries again, until the load succeeds or the shard is RELEASING for another member.
+
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
@@ -108,6 +111,9 @@ class ShardServiceServicer(object):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
+    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    grant and tries again, until the load succeeds or the shard is RELEASING for another member.
+
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
@@ -138,7 +144,8 @@ class ShardServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Report(self, request, context):
-        """Reports steps of moves. Steps that no longer apply have no effect, so a report can be repeated.
+        """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
+        report can be repeated.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -239,6 +246,9 @@ class ShardService(object):
     then RELEASING until the owner reports that it has released it. That report grants the lock to the
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
+
+    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """

@@ -33,6 +33,9 @@ class ShardServiceStub:
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
+    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    grant and tries again, until the load succeeds or the shard is RELEASING for another member.
+
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
@@ -67,7 +70,9 @@ class ShardServiceStub:
         quorate.generated.shard_pb2.ReportRequest,
         quorate.generated.shard_pb2.ReportResponse,
     ]
-    """Reports steps of moves. Steps that no longer apply have no effect, so a report can be repeated."""
+    """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
+    report can be repeated.
+    """
 
     Pin: grpc.UnaryUnaryMultiCallable[
         quorate.generated.shard_pb2.PinRequest,
@@ -111,6 +116,9 @@ class ShardServiceAsyncStub:
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
+    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    grant and tries again, until the load succeeds or the shard is RELEASING for another member.
+
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
@@ -144,7 +152,9 @@ class ShardServiceAsyncStub:
         quorate.generated.shard_pb2.ReportRequest,
         quorate.generated.shard_pb2.ReportResponse,
     ]
-    """Reports steps of moves. Steps that no longer apply have no effect, so a report can be repeated."""
+    """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
+    report can be repeated.
+    """
 
     Pin: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.shard_pb2.PinRequest,
@@ -188,6 +198,9 @@ class ShardServiceServicer(metaclass=abc.ABCMeta):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
+    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    grant and tries again, until the load succeeds or the shard is RELEASING for another member.
+
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
     """
 
@@ -229,7 +242,9 @@ class ShardServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.shard_pb2.ReportRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.shard_pb2.ReportResponse, collections.abc.Awaitable[quorate.generated.shard_pb2.ReportResponse]]:
-        """Reports steps of moves. Steps that no longer apply have no effect, so a report can be repeated."""
+        """Reports steps of moves and results of loads. Those that no longer apply have no effect, so a
+        report can be repeated.
+        """
 
     @abc.abstractmethod
     def Pin(

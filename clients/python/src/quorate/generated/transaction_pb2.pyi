@@ -90,6 +90,36 @@ VERDICT_UNKNOWN: Verdict.ValueType  # 4
 """Leave it to an operator; see STATE_UNKNOWN."""
 global___Verdict = Verdict
 
+class _ResolverState:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _ResolverStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ResolverState.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    RESOLVER_STATE_UNSPECIFIED: _ResolverState.ValueType  # 0
+    """Not determined, as by a node of release 0.1."""
+    RESOLVER_STATE_ACTIVE: _ResolverState.ValueType  # 1
+    """A resolver has reported within the last 60 seconds. Each reports at least every 30 seconds."""
+    RESOLVER_STATE_NEVER: _ResolverState.ValueType  # 2
+    """No resolver has ever reported."""
+    RESOLVER_STATE_OVERDUE: _ResolverState.ValueType  # 3
+    """The last report is older than 60 seconds."""
+
+class ResolverState(_ResolverState, metaclass=_ResolverStateEnumTypeWrapper):
+    """Whether a resolver looks at a resource. Without one, the branches of a crashed client keep their locks,
+    and List omits them unless they are committed.
+    """
+
+RESOLVER_STATE_UNSPECIFIED: ResolverState.ValueType  # 0
+"""Not determined, as by a node of release 0.1."""
+RESOLVER_STATE_ACTIVE: ResolverState.ValueType  # 1
+"""A resolver has reported within the last 60 seconds. Each reports at least every 30 seconds."""
+RESOLVER_STATE_NEVER: ResolverState.ValueType  # 2
+"""No resolver has ever reported."""
+RESOLVER_STATE_OVERDUE: ResolverState.ValueType  # 3
+"""The last report is older than 60 seconds."""
+global___ResolverState = ResolverState
+
 @typing.final
 class WriteRequest(google.protobuf.message.Message):
     """Writes keys and appends events."""
@@ -434,16 +464,27 @@ class ResolveResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     VERDICTS_FIELD_NUMBER: builtins.int
+    SCAN_TIME_FIELD_NUMBER: builtins.int
+    RESOLVER_FIELD_NUMBER: builtins.int
+    resolver: global___ResolverState.ValueType
+    """Whether the resource has a resolver, so that a client can warn; unset if the request has branches."""
     @property
     def verdicts(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Verdict.ValueType]:
         """One verdict for each branch, in the same order."""
+
+    @property
+    def scan_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When a resolver last reported; unset if none has, or if the request has branches."""
 
     def __init__(
         self,
         *,
         verdicts: collections.abc.Iterable[global___Verdict.ValueType] | None = ...,
+        scan_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        resolver: global___ResolverState.ValueType = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["verdicts", b"verdicts"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["scan_time", b"scan_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["resolver", b"resolver", "scan_time", b"scan_time", "verdicts", b"verdicts"]) -> None: ...
 
 global___ResolveResponse = ResolveResponse
 
@@ -837,10 +878,13 @@ class ResourceStatus(google.protobuf.message.Message):
     OLDEST_TIME_FIELD_NUMBER: builtins.int
     SCAN_TIME_FIELD_NUMBER: builtins.int
     CREATE_TIME_FIELD_NUMBER: builtins.int
+    RESOLVER_FIELD_NUMBER: builtins.int
     unfinished_count: builtins.int
     """The number of unfinished branches of committed transactions."""
     reported_count: builtins.int
     """The number of branches in the last report, with the omitted ones. It may include unfinished ones."""
+    resolver: global___ResolverState.ValueType
+    """Whether it has a resolver at `read_time`. Unless it has, the counts can be too low."""
     @property
     def resource(self) -> global___Resource:
         """The resource."""
@@ -866,9 +910,10 @@ class ResourceStatus(google.protobuf.message.Message):
         oldest_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         scan_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         create_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        resolver: global___ResolverState.ValueType = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "resource", b"resource", "scan_time", b"scan_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "reported_count", b"reported_count", "resource", b"resource", "scan_time", b"scan_time", "unfinished_count", b"unfinished_count"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["create_time", b"create_time", "oldest_time", b"oldest_time", "reported_count", b"reported_count", "resolver", b"resolver", "resource", b"resource", "scan_time", b"scan_time", "unfinished_count", b"unfinished_count"]) -> None: ...
 
 global___ResourceStatus = ResourceStatus
 

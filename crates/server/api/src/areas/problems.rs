@@ -17,7 +17,7 @@ use quorate_proto::{
     command::v1::Refusal,
 };
 use quorate_state_machine::Rights;
-use quorate_types::{Duration, LogTime};
+use quorate_types::{Duration, LogIndex, LogTime};
 
 /// An older survey does not count as a check.
 const SURVEY_AGE_MAX: Duration = Duration::from_secs(10);
@@ -33,14 +33,18 @@ impl Api {
         call: Call,
     ) -> Result<ListProblemsResponse, Refusal> {
         let rights = self.rights(&call)?;
-        let (survey, found) =
-            tokio::join!(self.surveys.fresh(call.deadline), self.problems.fresh(&rights));
+        let survey = self.surveys.fresh(call.deadline).await;
         let mut nodes =
             survey.as_ref().map_or_else(|| vec![self.node.status()], |last| last.nodes.clone());
         if rights.is_restricted() {
             nodes.iter_mut().for_each(hide_names);
         }
-        let list = self.list(survey.as_deref(), &nodes, found);
+        // Only the other members can show a node that was frozen what it has missed.
+        let committed = nodes.iter().map(|node| node.commit_index).max().unwrap_or(0);
+        self.problems.wait_for(LogIndex::new(committed), call.deadline).await;
+        let is_behind = self.node.status().applied_index < committed;
+        let found = self.problems.latest(Some(&rights));
+        let list = self.list((survey.as_deref(), &nodes), found, is_behind);
         Ok(ListProblemsResponse { status: Some(self.status_of(nodes, rights)), ..list })
     }
 
@@ -50,7 +54,7 @@ impl Api {
     pub fn last_problems(&self, rights: Option<&Arc<Rights>>) -> ListProblemsResponse {
         let survey = self.surveys.last();
         let nodes = survey.as_ref().map_or(&[][..], |last| &last.nodes);
-        self.list(survey.as_deref(), nodes, self.problems.latest(rights.map(Arc::as_ref)))
+        self.list((survey.as_deref(), nodes), self.problems.latest(rights.map(Arc::as_ref)), false)
     }
 
     /// Scans this node's state for the problems of applications, until the future is dropped.
@@ -73,9 +77,9 @@ impl Api {
 
     fn list(
         &self,
-        survey: Option<&Survey>,
-        nodes: &[NodeStatus],
+        (survey, nodes): (Option<&Survey>, &[NodeStatus]),
         found: Found,
+        is_behind: bool,
     ) -> ListProblemsResponse {
         let mut list = ListProblemsResponse::default();
         if let Some(survey) = survey {
@@ -89,7 +93,7 @@ impl Api {
             let reason = format!("node {} has no recent status of the other members", own.node_id);
             list.unchecked.push(Unchecked::new(ProblemScope::Cluster, reason));
         }
-        if !own.problem.is_empty() || own.leader_id == 0 {
+        if is_behind || !own.problem.is_empty() || own.leader_id == 0 {
             let reason = format!(
                 "node {} cannot confirm that its state is current, so the problems of applications \
                  may be out of date",

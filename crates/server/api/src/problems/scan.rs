@@ -18,7 +18,7 @@ const IDLE_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_FACTOR: u32 = 19;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// How long a call waits for a scan that includes what the node had applied before it.
+/// How long a call waits for a scan that includes what was committed before it.
 const FRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// The problems of applications, as one node sees them.
@@ -53,11 +53,13 @@ impl Scan {
         }
     }
 
-    /// What a caller may see. In a small state, that includes all that the node had applied before.
-    pub(crate) async fn fresh(&self, rights: &Rights) -> Found {
-        let (wanted, mut scanned) = (Some(self.node.feed().head().index), self.scanned.subscribe());
-        let _ = timeout(FRESH_WAIT, scanned.wait_for(|index| *index >= wanted)).await;
-        self.latest(Some(rights))
+    /// Waits for a scan that includes `index` and all that the node has applied, for at most half the time
+    /// until the deadline. A large state takes longer.
+    pub(crate) async fn wait_for(&self, index: LogIndex, deadline: Option<Instant>) {
+        let wanted = Some(index.max(self.node.feed().head().index));
+        let left = |end: Instant| end.saturating_duration_since(Instant::now()) / 2;
+        let (limit, mut scanned) = (deadline.map_or(FRESH_WAIT, left), self.scanned.subscribe());
+        let _ = timeout(limit.min(FRESH_WAIT), scanned.wait_for(|index| *index >= wanted)).await;
     }
 
     /// What a caller may see of the findings so far; `None` sees all.
