@@ -169,6 +169,7 @@ impl SagaArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         let Self { queue, command } = self;
         let sagas = Sagas::new(&context.client, queue.clone());
+        let failure = |error| failure(error, sagas.queue());
         let is_cancel = matches!(command, SagaCommand::Cancel { .. });
         let (id, done, Waiting { wait }) = match command {
             SagaCommand::Run(args) => return args.run(context, queue).await,
@@ -222,11 +223,14 @@ impl SagaArgs {
 }
 
 /// The error with the exit code of a refusal that means the same.
-fn failure(error: saga::Error) -> Error {
+fn failure(error: saga::Error, queue: &Queue) -> Error {
     let code = match error {
         saga::Error::Cluster(error) => return error.into(),
         saga::Error::Conflict(_) => Code::AlreadyExists,
-        saga::Error::NotFound(_) => Code::NotFound,
+        saga::Error::NotFound(_) => {
+            let message = format!("{error} in queue {:?}", queue.name());
+            return Error::failed(message).with_status(Code::NotFound);
+        }
         saga::Error::Ended(_) | saga::Error::TooLate(_) | saga::Error::Unrecoverable(_) => {
             Code::FailedPrecondition
         }
@@ -249,7 +253,7 @@ async fn await_end(
         Ok(ended) => ended,
         Err(_) => sagas.describe(id).await,
     };
-    let description = description.map_err(failure)?;
+    let description = description.map_err(|error| failure(error, sagas.queue()))?;
     describe(context, id, &description).or_else(Error::unless_closed)?;
     let Description { state, error, .. } = description;
     let what = format!("saga {id} is {state}: {}", printable(&error));
@@ -352,7 +356,7 @@ impl ListArgs {
         } else {
             list_open(sagas, state, self.page, self.limit.unwrap_or(u64::MAX)).await
         }
-        .map_err(failure)?;
+        .map_err(|error| failure(error, sagas.queue()))?;
         if context.show.is_json() {
             let mut all = json!({ "sagas": rows });
             if let Some(next) = next {
@@ -464,7 +468,7 @@ impl RunArgs {
             signals.next().await;
         };
         tokio::select! {
-            ended = runner.run(async { stopped.await.unwrap_or(()) }) => ended.map_err(failure),
+            ended = runner.run(async { stopped.await.unwrap_or(()) }) => ended.map_err(|error| failure(error, &queue)),
             () = interrupted => Err(Error::failed("stopped with calls in flight; they are repeated")),
         }
     }

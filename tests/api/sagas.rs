@@ -279,7 +279,7 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     expect("start good --id 1 -o jsonl", 0, r#""result":"existed""#).await;
     expect("start stuck --id 1", 70, "another definition").await;
     expect("start token", 2, "not the definition of a saga").await;
-    expect("describe 2", 69, "not found").await;
+    expect("describe 2", 69, r#"saga "2" not found in queue "shop/sagas""#).await;
     expect("start stuck --id 2 --wait", 73, "`quorate saga retry 2 --queue shop/sagas`").await;
     expect("list --stuck -o csv", 0, "2,stuck,a,compensate,1,HTTP 502: sold out").await;
 
@@ -398,6 +398,8 @@ async fn a_deleted_saga_is_a_problem_until_it_is_mended_but_a_given_up_one_is_no
     has_problems(&[]).await;
     let abandoned = sagas.list_ended(Some(State::Abandoned), None, 10).await.unwrap().sagas;
     assert_eq!(Vec::from_iter(abandoned.iter().map(|saga| &saga.id)), ["4", "3"]);
+    shell.expect("quorate kv put sagas/url x; quorate saga abandon url", 2, "holds no saga").await;
+    shell.ok("quorate kv get sagas/url").await;
 }
 
 #[tokio::test]
@@ -424,7 +426,10 @@ async fn credentials_rotate_reach_only_their_target_and_are_not_stored() {
     assert_eq!(run(&sagas, "1", steps.into()).await.0, State::Completed);
     write("token", "second-secret");
     let (_, error) = run(&sagas, "2", vec![Step::new("a", url("http", "echo"))]).await;
-    assert_eq!(error, "step a: refused: HTTP 409: Bearer ***");
+    assert_eq!(
+        error,
+        "step a: refused: HTTP 409: the text is withheld because the call had credentials; see the participant's log"
+    );
     let seen = participant.secrets.lock().unwrap().clone();
     assert_eq!(seen, ["Bearer first-secret", "other-secret", "", "Bearer second-secret"]);
     shell.expect("rm token; quorate saga run --targets targets.toml", 2, "cannot read token").await;

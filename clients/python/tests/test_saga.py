@@ -151,6 +151,13 @@ def test_a_url_that_a_runner_cannot_parse_is_refused_at_the_start(client: quorat
         client.sagas().start("malformed", [SagaStep("pay", url)])
 
 
+def test_abandon_leaves_a_key_that_holds_no_saga(client: quorate.Client) -> None:
+    client.kv.put("ordinary/url", "x")
+    with pytest.raises(quorate.FailedPrecondition, match="holds no saga"):
+        client.sagas("ordinary").abandon("url")
+    assert client.kv.get("ordinary/url")
+
+
 def test_a_second_start_distinguishes_true_from_1(client: quorate.Client) -> None:
     sagas = client.sagas("flags")
     assert sagas.start("s", [SagaStep("a", "http://p", payload={"a": 1, "b": 2})])

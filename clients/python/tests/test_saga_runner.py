@@ -241,11 +241,12 @@ def test_credentials_reach_only_their_target_and_never_the_log(client: quorate.C
         secure = SagaTarget(https, token_file=token, tls_ca=pem, tls_cert=pem, tls_key=pem)
         allow = [secure, SagaTarget(http, token_file=token), SagaTarget(f"{http}/422")]
         sagas = client.sagas("credentials")
+        withheld = "the text is withheld because the call had credentials; see the participant's log"
         with running(sagas.runner(allow, targets=tmp_path / "targets.toml")):
             for id, action, cause in [
-                ("https", f"{https}/409", "HTTP 409: sorry, Bearer ***"),
+                ("https", f"{https}/409", f"HTTP 409: {withheld}"),
                 ("longer-url", f"{http}/422", "HTTP 422: sorry, None"),
-                ("grpcs", f"{grpcs}/bank.Bank/Pay", "gRPC Aborted: pay ***"),
+                ("grpcs", f"{grpcs}/bank.Bank/Pay", f"gRPC Aborted: {withheld}"),
             ]:
                 sagas.start(id, [SagaStep("pay", action)])
                 assert sagas.wait(id, 60).cause == f"step pay: refused: {cause}"

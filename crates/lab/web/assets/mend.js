@@ -131,7 +131,9 @@ export const sagaOf = (name) => [name.slice(0, Math.max(0, name.lastIndexOf('/')
 
 const MENDS = {
   __proto__: null,
-  saga_stuck: ({ object, details }) => [retrySaga, details.operation === 'action' ? cancelSaga : abandonSaga].map((mend) => mend(...sagaOf(object))),
+  // A key that holds no saga has no operation, and none of these mends it.
+  saga_stuck: ({ object, details }) =>
+    (details.operation ? [retrySaga, details.operation === 'action' ? cancelSaga : abandonSaga] : []).map((mend) => mend(...sagaOf(object))),
   saga_deleted: ({ object }) => [cancelSaga, retrySaga, abandonSaga].map((mend) => mend(...sagaOf(object))),
   query_paused: ({ object, summary }) => resumeQuery(object, summary),
   group_parked_events: ({ object }) => [

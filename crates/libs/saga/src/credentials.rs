@@ -1,7 +1,7 @@
 //! The credentials that a runner presents to the URLs below one allowed URL.
 //!
 //! They are read from files for each call, so that they can rotate. No error quotes such a file, and
-//! a secret that a participant repeats is removed from its response before a saga stores that.
+//! a saga stores only the status of the response to a call with a token or headers.
 
 use std::{
     fs::File,
@@ -28,15 +28,12 @@ use crate::{
 /// The largest file of a token or of headers, and the largest of certificates, in bytes.
 const HEADERS_BYTES_MAX: u64 = 64 << 10;
 const PEM_BYTES_MAX: u64 = 4 << 20;
-/// So many successive bytes of a secret are removed from a response, so that a part of one is too.
-const FRAGMENT_BYTES: usize = 6;
-/// The part of a response that is searched and kept, in bytes; more than a saga stores.
-const TEXT_BYTES_MAX: usize = 1_024;
 /// The beginnings of the headers that the runner or the protocol sets.
 const RESERVED: [&str; 3] = ["quorate-saga-", "grpc-", "content-"];
 const RESERVED_NAMES: [&str; 5] = ["host", "te", "connection", "transfer-encoding", "upgrade"];
-/// The beginnings of the outcomes whose text is about the credentials, in whichever encoding.
-const DENIALS: [&str; 4] = ["HTTP 401", "HTTP 403", "gRPC Unauthenticated", "gRPC PermissionDenied"];
+/// The statuses that are about the credentials.
+const DENIALS: [&str; 4] =
+    ["HTTP 401", "HTTP 403", "gRPC Unauthenticated", "gRPC PermissionDenied"];
 
 /// The files with what a runner presents to a participant; see
 /// [`Runner::allow_with`](crate::Runner::allow_with). Each call uses their current contents. While one
@@ -94,7 +91,9 @@ impl Credentials {
                 {
                     return Err(wrong("has a header that the runner sets"));
                 }
-                headers.try_append(name, value).map_err(|_| wrong("exceeds the limit of headers"))?;
+                headers
+                    .try_append(name, value)
+                    .map_err(|_| wrong("exceeds the limit of headers"))?;
             }
         }
         if let Some(path) = &self.token {
@@ -124,10 +123,13 @@ impl Credentials {
                 .map(Arc::unwrap_or_clone)
                 .map_err(|error| error.to_string())?,
         };
-        if let Some(((cert, key), (cert_path, key_path))) = own.as_ref().zip(self.certificate.as_ref()) {
+        if let Some(((cert, key), (cert_path, key_path))) =
+            own.as_ref().zip(self.certificate.as_ref())
+        {
             let (cert_path, key_path) = (cert_path.display(), key_path.display());
             let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert).collect();
-            let chain = chain.map_err(|_| format!("{cert_path} has no valid certificate in PEM"))?;
+            let chain =
+                chain.map_err(|_| format!("{cert_path} has no valid certificate in PEM"))?;
             let key = PrivateKeyDer::from_pem_slice(key)
                 .map_err(|_| format!("{key_path} has no valid key in PEM"))?;
             let own = CertifiedKey::from_der(chain, key, config.crypto_provider())
@@ -165,35 +167,23 @@ fn sensitive(bytes: &[u8]) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// The text of an outcome without the values of these headers.
-fn redacted(text: &str, secrets: &HeaderMap) -> String {
+/// What a saga stores of a response, which is its status and perhaps `: ` and a text.
+///
+/// The text may repeat both a secret and the payload. Removing only the secret would tell the author
+/// of a payload whether it has guessed a part of it, so the result never depends on a secret's value.
+fn stored(response: String, secrets: &HeaderMap) -> String {
+    let status = response.split(':').next().unwrap_or_default();
     if secrets.is_empty() {
-        return text.to_owned();
+        response
+    } else if DENIALS.iter().any(|denial| status.starts_with(denial)) {
+        format!("{status}: the runner's credentials were not accepted")
+    } else if status == response {
+        response
+    } else {
+        format!(
+            "{status}: the text is withheld because the call had credentials; see the participant's log"
+        )
     }
-    if let Some(denial) = DENIALS.iter().find(|denial| text.starts_with(**denial)) {
-        return format!("{denial}: the runner's credentials were not accepted");
-    }
-    let kept = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
-    let mut is_secret = vec![false; text.len()];
-    for secret in secrets.values().map(HeaderValue::as_bytes) {
-        let secret = secret.strip_prefix(b"Bearer ").unwrap_or(secret);
-        let size = secret.len().clamp(1, FRAGMENT_BYTES);
-        let fragments = std::collections::BTreeSet::from_iter(secret.windows(size));
-        for (at, window) in text.as_bytes().windows(size).take(kept.len()).enumerate() {
-            if fragments.contains(window) {
-                is_secret[at..at + size].fill(true);
-            }
-        }
-    }
-    let mut clean = String::new();
-    for (at, letter) in kept.char_indices() {
-        if !is_secret[at] {
-            clean.push(letter);
-        } else if !clean.ends_with("***") {
-            clean.push_str("***");
-        }
-    }
-    clean
 }
 
 /// A participant in the network, with connections that no other allowed URL uses.
@@ -230,10 +220,10 @@ impl Authenticated {
             let loaded = tokio::task::spawn_blocking(move || connections.load()).await;
             loaded.map_err(|error| error.to_string())??
         };
-        Ok(match remote.exchange(request, headers.clone()).await {
-            Ok(Outcome::Succeeded) => Outcome::Succeeded,
-            Ok(Outcome::Refused(why)) => Outcome::Refused(redacted(&why, &headers)),
-            Ok(Outcome::Unknown(why)) | Err(why) => Outcome::Unknown(redacted(&why, &headers)),
+        Ok(match remote.exchange(request, headers.clone()).await? {
+            Outcome::Succeeded => Outcome::Succeeded,
+            Outcome::Refused(why) => Outcome::Refused(stored(why, &headers)),
+            Outcome::Unknown(why) => Outcome::Unknown(stored(why, &headers)),
         })
     }
 }
@@ -252,7 +242,8 @@ impl Connections {
         if let Some((_, remote)) = current.as_ref().filter(|(used, _)| *used == pem) {
             return Ok((remote.clone(), headers));
         }
-        let tls = self.scheme.has_tls().then(|| self.credentials.tls(&pem, self.usual_tls.as_deref()));
+        let tls =
+            self.scheme.has_tls().then(|| self.credentials.tls(&pem, self.usual_tls.as_deref()));
         let remote = Remote::new(self.scheme, tls.transpose()?.as_ref());
         *current = Some((pem, remote.clone()));
         Ok((remote, headers))
@@ -264,16 +255,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_removed_from_a_response_also_in_parts() {
-        let lines = ["Authorization: Bearer s3cr3t-abc/defghijk", "X-Pin: 4711"];
-        let secrets = HeaderMap::from_iter(lines.map(|line| header(line.as_bytes()).unwrap()));
-        for (text, clean) in [
-            ("HTTP 409: sold out", "HTTP 409: sold out"),
-            ("HTTP 500: é Bearer s3cr3t-abc/defghijk, 4711", "HTTP 500: é Bearer ***, ***"),
-            (r"HTTP 500: s3cr3t-abc\/defghi...", r"HTTP 500: ***\***..."),
-            ("HTTP 401: czNjcjN0", "HTTP 401: the runner's credentials were not accepted"),
-        ] {
-            assert_eq!(redacted(text, &secrets), clean);
+    fn what_is_stored_of_a_response_tells_nothing_about_a_secret() {
+        let secrets = HeaderMap::from_iter(header(b"Authorization: Bearer sk_live_abcdef"));
+        let of = |text: &str| stored(text.to_owned(), &secrets);
+        for guess in ["sk_live_a", "sk_live_abcdef", "c2tfbGl2ZV9hYmNkZWY"] {
+            assert_eq!(of(&format!("HTTP 422: no item {guess}")), of("HTTP 422: sold out"));
         }
+        assert!(of("gRPC Aborted: x").starts_with("gRPC Aborted: the text is withheld"));
+        assert_eq!(of("HTTP 503"), "HTTP 503");
+        assert_eq!(of("HTTP 401: x"), "HTTP 401: the runner's credentials were not accepted");
+        assert_eq!(stored("HTTP 409: gone".to_owned(), &HeaderMap::new()), "HTTP 409: gone");
     }
 }

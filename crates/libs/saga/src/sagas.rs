@@ -8,7 +8,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     error::Error,
-    protocol::{Cancellation, Definition, Entry, EventType, Found, Guard, Queue, Saga, State},
+    protocol::{
+        Cancellation, Definition, Entry, EventType, Found, Guard, Invalid, Queue, Saga, State,
+    },
 };
 
 /// How often a wait reads the saga's key, whose deletion has no event.
@@ -74,7 +76,8 @@ impl Reading {
             (None, Some(stored)) => {
                 let mut found = Found::stored(stored)?;
                 let wake_ups = [EventType::SagaStarted, EventType::SagaRetried];
-                found.has_wake_up &= self.history.iter().any(|entry| wake_ups.contains(&entry.kind));
+                found.has_wake_up &=
+                    self.history.iter().any(|entry| wake_ups.contains(&entry.kind));
                 Ok(found)
             }
             (Some(State::Deleted), _) => {
@@ -181,14 +184,19 @@ impl Sagas {
             history.extend(own.filter_map(Entry::of));
             let last: Option<&Entry> = history.last();
             if let Some(last) = last
-                && let state @ (State::Completed | State::Compensated) = last.kind.state_without_key()
+                && let state @ (State::Completed | State::Compensated) =
+                    last.kind.state_without_key()
             {
                 return Ok(Description { state, error: last.error.clone(), open: None, history });
             }
             // Only the key shows whether it is deleted, still stuck, or open without any events.
             let may_have_stopped =
                 last.is_some_and(|last| last.kind.state_without_key() == State::Abandoned);
-            let is_due = if is_current { may_have_stopped && !batch.events.is_empty() } else { batch.caught_up };
+            let is_due = if is_current {
+                may_have_stopped && !batch.events.is_empty()
+            } else {
+                batch.caught_up
+            };
             is_current |= batch.caught_up;
             if is_due && let Some(description) = self.unless_running(id).await? {
                 return Ok(description);
@@ -252,11 +260,20 @@ impl Sagas {
     /// Not cancel-safe: if dropped, it may or may not take effect. It is safe to call it again.
     ///
     /// # Errors
-    /// [`Error::Ended`] if it is completed or compensated; [`Error::NotFound`]; those of the cluster.
+    /// [`Error::Ended`] if it is completed or compensated; [`Error::NotFound`]; if its key holds
+    /// something else, which stays; those of the cluster.
     pub async fn abandon(&self, id: &str, reason: &str) -> Result<(), Error> {
         loop {
             let reading = self.read(id).await?;
             let guard = match (reading.state_by_history(), &reading.stored) {
+                // Anyone who may append can give an ordinary key a history.
+                (None, Some(stored)) if Saga::from_json(&stored.value).is_err() => {
+                    let key = self.queue.key(id);
+                    let why = format!(
+                        "the key {key:?} holds no saga; if nothing else uses it, delete it with `quorate kv delete`"
+                    );
+                    return Err(Invalid(why).into());
+                }
                 (None, Some(stored)) => Guard::Revision(stored.mod_revision),
                 (Some(State::Deleted), _) => Guard::Deleted { after: reading.position() },
                 (Some(State::Abandoned), _) => return Ok(()),
@@ -290,7 +307,8 @@ impl Sagas {
             }
             let reading = Reading { stored, events, history };
             // It may also have started between them, so a missing key counts only between equal histories.
-            let is_certain = !matches!(reading.state_by_history(), Some(State::Deleted | State::Abandoned));
+            let is_certain =
+                !matches!(reading.state_by_history(), Some(State::Deleted | State::Abandoned));
             if is_certain || earlier == Some(reading.position()) {
                 return Ok(reading);
             }

@@ -28,12 +28,9 @@ _BODY_BYTES_MAX = 64 << 10
 _HEADERS_BYTES_MAX = 64 << 10
 _PEM_BYTES_MAX = 4 << 20
 _CONNECT_SECONDS = 10
-# So many successive characters of a secret are removed from a response, so that a part of one is too.
-_FRAGMENT_CHARACTERS = 6
-# The part of a response that is searched and kept; more than a saga stores.
-_TEXT_CHARACTERS_MAX = 1024
 _RESERVED = re.compile("(quorate-saga-|grpc-|content-).*|host|te|connection|transfer-encoding|upgrade")
 _DENIAL = re.compile("HTTP 40[13]|gRPC Unauthenticated|gRPC PermissionDenied")
+_UNREACHABLE = re.compile("failed to connect|DNS resolution failed|errors resolving")
 _FILES = ("token-file", "headers-file", "tls-ca", "tls-cert", "tls-key")
 _GRPC_OPTIONS = [
     ("grpc.enable_http_proxy", 0),
@@ -109,19 +106,21 @@ def _headers(target: SagaTarget) -> Headers:
     return headers
 
 
-def redacted(text: str, secrets: Headers) -> str:
-    """The text of an outcome without the values of these headers."""
-    if secrets and (denial := _DENIAL.match(text)):
-        return f"{denial[0]}: the runner's credentials were not accepted"
-    kept, hidden = text[:_TEXT_CHARACTERS_MAX], set[int]()
-    for _, value in secrets:
-        secret = value.removeprefix("Bearer ")
-        size = max(min(len(secret), _FRAGMENT_CHARACTERS), 1)
-        fragments = {secret[at : at + size] for at in range(len(secret) - size + 1)}
-        for at in range(len(kept)):
-            if text[at : at + size] in fragments:
-                hidden.update(range(at, at + size))
-    return "".join("***" * (at - 1 not in hidden) if at in hidden else letter for at, letter in enumerate(kept))
+def _stored(response: str, secrets: Headers) -> str:
+    """What a saga stores of a response, which is its status and perhaps `: ` and a text.
+
+    The text may repeat both a secret and the payload. Removing only the secret would tell the author of a payload
+    whether it has guessed a part of it, so the result never depends on a secret's value.
+    """
+    status, _, text = response.partition(": ")
+    if secrets and _DENIAL.match(status):
+        return f"{status}: the runner's credentials were not accepted"
+    if not secrets or not text:
+        return response
+    # gRPC reports its own failures like those of the participant.
+    if status == "gRPC Unavailable" and _UNREACHABLE.match(text):
+        return f"{status}: cannot connect; check the address and TLS"
+    return f"{status}: the text is withheld because the call had credentials; see the participant's log"
 
 
 def _explained(status: str, text: str) -> str:
@@ -179,9 +178,12 @@ class Participant:
         exchange = self._grpc if self.prefix.scheme.startswith("grpc") else self._http
         try:
             kind, why = await exchange(path, request, timeout, headers, tls)
-        except (OSError, ValueError, http.client.HTTPException) as error:
+        except OSError as error:
+            return Outcome("unknown", _explained(type(error).__name__, str(error)))
+        except (ValueError, http.client.HTTPException) as error:
+            # These may quote the response.
             kind, why = "unknown", _explained(type(error).__name__, str(error))
-        return Outcome(kind, redacted(why, headers))
+        return Outcome(kind, _stored(why, headers))
 
     async def _http(self, path: str, call: pb.saga.StepRequest, timeout: float, headers: Headers, tls: Any) -> Outcome:
         _, host, port, _ = self.prefix

@@ -279,12 +279,16 @@ class Sagas(Handle[F]):
     async def abandon(self, id: str, reason: str = "") -> None:
         """Gives a saga up and leaves its steps as they are, because you have settled them by hand.
 
-        A call in flight may still take effect. Raises `SagaEnded` if it is completed or compensated.
+        A call in flight may still take effect. Raises `SagaEnded` if it is completed or compensated, and
+        `FailedPrecondition` if its key holds something else, which stays.
         """
         note = Note("SagaAbandoned", "", _explained("abandoned", reason))
         while (reading := await self._read(id)).state != "abandoned":
             if reading.state in ("completed", "compensated"):
                 raise SagaEnded(f"saga {id!r} is {reading.state}", code=Code.FAILED_PRECONDITION)
+            if reading.state is None:
+                # Anyone who may append can give an ordinary key a history.
+                reading.open()
             if await self._write(reading.guard.write(None, [note])):
                 return
 
