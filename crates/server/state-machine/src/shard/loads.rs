@@ -17,7 +17,7 @@ use quorate_proto::shard::v1::{
     shard::{Load, State},
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, plant};
+use quorate_types::{Duration, LogTime, plant};
 
 /// The longest error of a load, in bytes.
 pub(super) const ERROR_BYTES_MAX: usize = 256;
@@ -37,6 +37,12 @@ const EXCLUSIONS_KEPT_BACKOFFS: u64 = 64;
 /// The back-off for the `count`th time, from 1.
 fn doubled(first_ms: u64, count: u32, doublings_max: u32) -> u64 {
     first_ms << count.saturating_sub(1).min(doublings_max)
+}
+
+/// Whether a failure began after another, or at most the set's back-off before it.
+fn is_recent(failure: &LoadFailure, other: &LoadFailure, set: &ShardSet) -> bool {
+    let began = |of: &LoadFailure| of.first_time.map_or(LogTime::ZERO, LogTime::from_timestamp);
+    began(failure).after(Duration::from_millis(load_backoff(set))) >= began(other)
 }
 
 /// Records the results in a report. Returns the shards whose results no longer apply.
@@ -183,6 +189,8 @@ struct Tally {
     /// Those that it has loaded, and when it loaded the last of them.
     loaded: usize,
     loaded_ms: u64,
+    /// When it loaded the first of them.
+    serves_since_ms: Option<u64>,
     /// Those that it loads or that move to it: without a failure, and with one.
     arriving: usize,
     retried: usize,
@@ -226,8 +234,9 @@ impl Loads<'_> {
             if row.is_loaded()
                 && let Some(owner) = find(self.members, &shard.owner)
             {
-                tallies[owner].loaded += 1;
-                tallies[owner].loaded_ms = tallies[owner].loaded_ms.max(row.load_ms);
+                let Tally { loaded, loaded_ms, serves_since_ms: since, .. } = &mut tallies[owner];
+                (*loaded, *loaded_ms) = (*loaded + 1, row.load_ms.max(*loaded_ms));
+                *since = Some(row.load_ms.min(since.unwrap_or(u64::MAX)));
             }
             let receiver = if row.is_moving() { &shard.next } else { &shard.owner };
             if (row.is_moving() || !row.is_loaded())
@@ -281,14 +290,22 @@ impl Loads<'_> {
                 let limit = Duration::from_millis(load_timeout(self.set));
                 let error = format!("no result within the set's load_timeout of {limit:?}");
                 self.members[owner].last_failure = Some(row.fail(buffer, error));
-            } else if row.is_loaded() && row.shard.failure.take().is_some() {
+            } else if row.is_loaded()
+                && let Some(failure) = row.shard.failure.take()
+            {
+                let owner = find(self.members, &row.shard.owner);
+                let own = owner.and_then(|at| self.members[at].last_failure.as_ref());
                 // If the owner has failed too, the cause was probably the shard or a dependency.
-                let is_common = row.failed_sessions.contains(&row.shard.session_id);
+                let is_common = row.failed_sessions.contains(&row.shard.session_id)
+                    || own.is_some_and(|own| is_recent(own, &failure, self.set));
+                // Serving nothing is no fault while the owner served nothing either.
+                let since_ms = owner.and_then(|at| tallies[at].serves_since_ms);
+                let was_serving = since_ms.is_some_and(|since_ms| since_ms < row.failed_ms);
                 let others = row.failed_sessions.iter().filter(|id| **id != row.shard.session_id);
                 for &other in others.filter_map(|id| sessions.get(id)) {
                     let member = &mut self.members[other];
                     if member.member.excluded_until.is_none()
-                        && (!is_common || tallies[other].loaded == 0)
+                        && (!is_common || was_serving && tallies[other].loaded == 0)
                     {
                         member.exclude(buffer, self.set);
                         has_excluded = true;

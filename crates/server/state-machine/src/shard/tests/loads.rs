@@ -119,6 +119,19 @@ fn a_shard_that_no_member_can_load_moves_ever_more_slowly_and_excludes_none() {
 }
 
 #[test]
+fn an_outage_of_a_common_dependency_excludes_no_member() {
+    let ids = ["a", "b", "c", "d"];
+    for outage in [3, 4, 6, 8, 12] {
+        let mut f = Fleet::new(settings(24), &[]);
+        ids.into_iter().for_each(|id| f.start_reporting(instance(id, 0)));
+        f.play(outage, |_, _| Some(false));
+        f.play(15, ALL_CAN);
+        assert!(f.describe().members.iter().all(|member| member.failure.is_none()), "{outage}");
+        assert_eq!(ids.map(|id| f.owned_by(id)), [6; 4], "{outage}");
+    }
+}
+
+#[test]
 fn a_pin_yields_to_a_failed_load_and_an_excluded_member_keeps_what_it_serves() {
     let mut f = Fleet::loaded(settings(4));
     f.start_reporting(instance("b", 0));
