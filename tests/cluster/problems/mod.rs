@@ -14,14 +14,12 @@ use std::{collections::BTreeSet, env, panic, sync::Mutex, thread};
 
 use futures_util::future::LocalBoxFuture;
 use quorate::{
-    client::Client,
-    pb::{
-        cluster::v1::{
-            ListProblemsRequest, ListProblemsResponse,
-            ProblemCode::{self, *},
-        },
-        shard::v1::{DefineRequest, ShardSet},
+    client::{Client, Delete},
+    pb::cluster::v1::{
+        ListProblemsRequest, ListProblemsResponse,
+        ProblemCode::{self, *},
     },
+    saga::{Definition, Queue, Sagas, Step},
     testing::Cluster,
 };
 
@@ -128,15 +126,16 @@ async fn a_leader_that_thaws_does_not_report_its_old_state_as_fine() {
         |list: ListProblemsResponse| list.problems.is_empty() && list.unchecked.is_empty();
     eventually("an empty list", async || is_fine(list(&frozen).await?).then_some(())).await;
     cluster.pause(leader);
-    let (name, service) = ("carts".to_owned(), "cart".to_owned());
-    let set = Some(ShardSet { name, service, shard_count: 1, ..ShardSet::default() });
-    let request = DefineRequest { set, ..DefineRequest::default() };
-    eventually("the set", async || other.shards().define(request.clone()).await.ok()).await;
+    let sagas = Sagas::new(&other, Queue::default());
+    let definition = Definition::new([Step::new("a", "http://bank/a")]);
+    eventually("the saga", async || sagas.start("1", &definition).await.ok()).await;
+    eventually("its deletion", async || other.kv().delete_range(Delete::key("sagas/1")).await.ok())
+        .await;
     let thaw = async {
         tokio::task::yield_now().await;
         cluster.resume(leader);
     };
     let (first, ()) = tokio::join!(eventually("a list", async || list(&frozen).await), thaw);
-    let is_listed = first.problems.iter().any(|problem| problem.code() == ShardUnserved);
+    let is_listed = first.problems.iter().any(|problem| problem.code() == SagaDeleted);
     assert!(is_listed || !first.unchecked.is_empty(), "{first:?}");
 }

@@ -10,8 +10,9 @@ use quorate_types::Duration;
 
 /// The node watches a group once an event has waited this long, and then for as long again.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long it watches a Kafka group that may have consumers, which commit only now and then.
-const COMMIT_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// How long it watches a Kafka group that may have consumers, which commit only now and then:
+/// those of Kafka Connect every minute.
+const COMMIT_INTERVAL_MAX: Duration = Duration::from_secs(120);
 /// A group whose oldest waiting event is older lags although it makes progress.
 const AGE_MAX: Duration = Duration::from_secs(300);
 

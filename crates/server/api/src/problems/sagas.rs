@@ -2,15 +2,16 @@
 //!
 //! Sagas are only keys and events, which any client of any release may have written. A deletion leaves no
 //! event. So this source follows the events that start and stop sagas, each once, and remembers a few bytes
-//! for each saga that they show as running. A round reads the keys of each queue, and reports the
-//! remembered sagas that have none.
+//! for each saga that they show as open. A round reads the keys of each queue, and reports the
+//! running sagas that have none.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::source::{Delay, Finding, Next, OBJECTS_PER_PAGE, Page};
+use super::source::{Delay, Finding, Gap, Next, OBJECTS_PER_PAGE, Page};
 use quorate_proto::{
     auth::v1::Kind,
     cluster::v1::ProblemCode,
@@ -29,7 +30,7 @@ const FOLLOWED_MAX: usize = 8 * OBJECTS_PER_PAGE;
 const FOLLOWED_BYTES_MAX: usize = 1 << 20;
 /// After so many pages of events, a round continues with the keys although more events follow.
 const FOLLOWED_PAGES_MAX: u32 = 64;
-/// The most running sagas that a node remembers, in about 50 bytes each, and those of one namespace.
+/// The most open sagas that a node remembers, in about 80 bytes each, and those of one namespace.
 const REMEMBERED_MAX: usize = 1_000_000;
 const NAMESPACE_REMEMBERED_MAX: usize = REMEMBERED_MAX / 4;
 /// A queue counts as so many sagas.
@@ -62,14 +63,16 @@ pub(super) struct Memory {
 
 #[derive(Debug, Default)]
 struct Followed {
-    /// The sagas that are running according to their events, by the hash of their ids.
-    running: BTreeMap<u64, Running>,
+    /// The sagas that are open according to their events, by the hash of their ids.
+    open: BTreeMap<u64, Open>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Running {
-    /// The position of its last wake-up.
+struct Open {
+    /// The position of its last wake-up or `SagaStuck`.
     position: u64,
+    /// The time of that event, if it is `SagaStuck`.
+    stuck_since: Option<LogTime>,
     /// The last round that has seen its key.
     seen: u64,
 }
@@ -80,7 +83,7 @@ struct Visit {
     key: Bytes,
     /// Once all keys are read, the hash at which the search for deleted sagas continues.
     hash: Option<u64>,
-    key_count: u64,
+    saga_count: u64,
     running_count: u64,
 }
 
@@ -90,8 +93,9 @@ struct Usage {
     total: usize,
     /// By the first segment of the queue's name.
     shares: BTreeMap<String, usize>,
-    /// The position and the queue of the first event for which there was no space.
-    overflow: Option<(u64, String)>,
+    /// For each full share, or `None` for the whole memory: the position and the queue of the first
+    /// event for which there was no space.
+    overflows: BTreeMap<Option<String>, (u64, String)>,
 }
 
 fn share_of(queue: &str) -> &str {
@@ -106,7 +110,8 @@ impl Usage {
 
     fn take(&mut self, queue: &str, weight: usize, position: u64) -> bool {
         if !self.has_space(queue, weight) {
-            self.overflow.get_or_insert_with(|| (position, queue.to_owned()));
+            let share = (self.total + weight <= REMEMBERED_MAX).then(|| share_of(queue).to_owned());
+            self.overflows.entry(share).or_insert_with(|| (position, queue.to_owned()));
             return false;
         }
         self.total += weight;
@@ -142,11 +147,21 @@ pub(super) fn scan(
         return Ok(cursor(&current));
     }
     if !is_current {
-        page.incomplete = Some("this node is still reading the history of sagas for deleted ones");
+        let reason = "this node is still reading the history of sagas for deleted ones".to_owned();
+        page.gaps.insert(Gap { reason, namespace: None });
         // This asks for another round.
         page.is_older(page.now(), Duration::from_millis(1));
-    } else if memory.usage.overflow.is_some() {
-        page.incomplete = Some("too many sagas are open for this node to check all");
+    }
+    for share in memory.usage.overflows.keys() {
+        let (place, namespace) = match share {
+            None => (String::new(), None),
+            Some(name) if view.namespace_number(&format!("{name}/"))?.is_some() => {
+                (format!(" in namespace {name:?}"), Some(name.clone()))
+            }
+            Some(_) => (" outside of namespaces".to_owned(), Some(String::new())),
+        };
+        let reason = format!("too many sagas or queues are open{place} for this node to check all");
+        page.gaps.insert(Gap { reason, namespace });
     }
     let mut work = 0;
     while let Some(name) =
@@ -182,10 +197,12 @@ impl Memory {
                 self.add_queue(&group.name, self.next);
             }
         }
-        if let Some((position, queue)) = &self.usage.overflow
-            && self.usage.has_space(queue, NAMESPACE_REMEMBERED_MAX / 2)
-        {
-            (self.next, self.usage.overflow) = (self.next.min(*position), None);
+        for (share, (position, queue)) in core::mem::take(&mut self.usage.overflows) {
+            if self.usage.has_space(&queue, NAMESPACE_REMEMBERED_MAX / 2) {
+                self.next = self.next.min(position);
+            } else {
+                self.usage.overflows.insert(share, (position, queue));
+            }
         }
         (self.round, self.followed_pages) = (self.round + 1, 0);
         Ok(())
@@ -210,15 +227,18 @@ impl Memory {
         for event in &found.events {
             let Some((kind, id)) = parse(event) else { continue };
             let (name, hash, position) = (&event.stream, xxh3_64(id.as_bytes()), event.position);
-            if WAKE_UPS.contains(&kind) || kind == EventType::SagaStuck {
+            let time = event.record_time.map_or(LogTime::ZERO, LogTime::from_timestamp);
+            let stuck_since = (kind == EventType::SagaStuck).then_some(time);
+            let is_open = WAKE_UPS.contains(&kind) || stuck_since.is_some();
+            if is_open {
                 self.add_queue(name, position);
             }
-            let Some(Followed { running }) = self.queues.get_mut(name) else { continue };
-            if running.remove(&hash).is_some() {
+            let Some(Followed { open }) = self.queues.get_mut(name) else { continue };
+            if open.remove(&hash).is_some() {
                 self.usage.release(name, 1);
             }
-            if WAKE_UPS.contains(&kind) && self.usage.take(name, 1, position) {
-                running.insert(hash, Running { position, seen: 0 });
+            if is_open && self.usage.take(name, 1, position) {
+                open.insert(hash, Open { position, stuck_since, seen: 0 });
             }
         }
         self.next = if found.more { found.through } else { last } + 1;
@@ -235,18 +255,31 @@ impl Memory {
             limit: OBJECTS_PER_PAGE as u64,
             ..RangeRequest::default()
         })?;
-        let running = &mut self.queues.get_mut(queue.name()).expect("it is visited").running;
-        let mut work = 0;
+        let open = &mut self.queues.get_mut(queue.name()).expect("it is visited").open;
+        let (mut work, mut has_group) = (0, None);
         for stored in &response.kvs {
             work += 1 + stored.value.len() / 4_096;
             let id = String::from_utf8_lossy(&stored.key[prefix.len()..]);
             // A key whose rest is no id belongs to a queue with a longer name, or to no saga.
-            let Ok(filter) = queue.filter(&id) else { continue };
-            self.visit.key_count += 1;
-            if let Some(saga) = running.get_mut(&xxh3_64(id.as_bytes())) {
-                saga.seen = self.round;
+            if queue.filter(&id).is_err() {
+                continue;
             }
+            let known = open.get_mut(&xxh3_64(id.as_bytes())).map(|known| {
+                known.seen = self.round;
+                *known
+            });
             let saga = Saga::from_json(&stored.value);
+            // One who may only append must not make ordinary keys look like damaged sagas.
+            if saga.is_err() {
+                if known.is_some() && has_group.is_none() {
+                    has_group = Some(group_of(view, queue.name())?.is_some());
+                    work += 8;
+                }
+                if known.is_none() || has_group != Some(true) {
+                    continue;
+                }
+            }
+            self.visit.saga_count += 1;
             let cause = match &saga {
                 Ok(saga) if saga.state == State::Running => {
                     self.visit.running_count += 1;
@@ -262,18 +295,12 @@ impl Memory {
                 }
                 Err(_) => "because its key holds no saga".to_owned(),
             };
-            let filters = [filter.kind(EventType::SagaStuck.as_str()).into()];
-            let of = Selection { filters: &filters, backwards: true, ..Selection::default() };
-            let event = view.event_page(&of, 0, 1, 0)?.events.pop();
-            let since = event
-                .filter(|event| event.stream == queue.name())
-                .and_then(|event| event.record_time);
             let cause = &cause[..cause.floor_char_boundary(1_024)];
             let summary = format!("saga {id:?} of queue {:?} is stuck {cause}", queue.name());
             let operation = saga.map_or("", |saga| saga.operation.as_str());
             let stuck =
                 finding(ProblemCode::SagaStuck, queue, &id, summary).with("operation", operation);
-            page.report(stuck.since(since.map(LogTime::from_timestamp)));
+            page.report(stuck.since(known.and_then(|known| known.stuck_since)));
         }
         self.visit.hash = (!response.more).then_some(0);
         self.visit.key = response.next_key;
@@ -289,26 +316,36 @@ impl Memory {
         page: &mut Page,
         work: &mut usize,
     ) -> Result<Option<u64>, Error> {
-        let running = &mut self.queues.get_mut(queue.name()).expect("it is visited").running;
-        let unseen = running.range(from..).filter(|(_, saga)| saga.seen != self.round);
-        let unseen = unseen.map(|(hash, saga)| (*hash, saga.position));
-        for (hash, position) in Vec::from_iter(unseen.take(OBJECTS_PER_PAGE + 1)) {
+        let open = &mut self.queues.get_mut(queue.name()).expect("it is visited").open;
+        let unseen = open.range(from..).filter(|(_, saga)| saga.seen != self.round);
+        let unseen = unseen.map(|(hash, saga)| (*hash, *saga));
+        let is_behind = self.next <= view.head()?.position.value();
+        // With a filter, a read ends at its last event and does not load the next.
+        let filters = [EventFilter::default()];
+        let any = Selection { filters: &filters, ..Selection::default() };
+        for (hash, saga) in Vec::from_iter(unseen.take(OBJECTS_PER_PAGE + 1)) {
             if *work >= OBJECTS_PER_PAGE {
                 return Ok(Some(hash));
             }
-            let event = view.events("", position, 1, 0)?.pop();
-            *work += 1 + event.as_ref().map_or(0, |event| event.data().len() / 4_096);
-            let Some((_, id)) =
-                event.filter(|event| event.position == position).as_ref().and_then(parse)
-            else {
-                // The stream no longer retains the saga.
-                running.remove(&hash);
+            let event = view.event_page(&any, saga.position, 1, 0)?.events.pop();
+            *work += 1 + event.as_ref().map_or(0, |event| event.encoded_len() / 4_096);
+            let id = event.filter(|event| event.position == saga.position).as_ref().and_then(parse);
+            if let Some((_, id)) = &id {
+                let key = queue.key(id).into();
+                let key = RangeRequest { key, keys_only: true, ..Default::default() };
+                if !view.range(&key)?.kvs.is_empty() {
+                    continue;
+                }
+            }
+            let Some((_, id)) = id.filter(|_| saga.stuck_since.is_none()) else {
+                // The stream no longer retains the saga, or it was given up while it was stuck.
+                open.remove(&hash);
                 self.usage.release(queue.name(), 1);
                 continue;
             };
-            let key =
-                RangeRequest { key: queue.key(&id).into(), keys_only: true, ..Default::default() };
-            if view.range(&key)?.kvs.is_empty() && !may_have_stopped(view, queue, &id, self.next)? {
+            // That search may read megabytes.
+            *work += usize::from(is_behind) * OBJECTS_PER_PAGE / 4;
+            if !is_behind || !may_have_stopped(view, queue, &id, self.next)? {
                 let summary = format!(
                     "the key of saga {id:?} of queue {:?} was deleted while it was running, so its steps may be partly done",
                     queue.name()
@@ -322,7 +359,7 @@ impl Memory {
     /// Ends the visit of a queue: reports it if no runner serves it, or forgets it. Returns the work.
     fn leave(&mut self, view: &View, queue: &Queue, page: &mut Page) -> Result<usize, Error> {
         let (name, count) = (queue.name(), self.visit.running_count);
-        if self.visit.key_count == 0 && self.queues[name].running.is_empty() {
+        if self.visit.saga_count == 0 && self.queues[name].open.is_empty() {
             self.queues.remove(name);
             self.usage.release(name, QUEUE_WEIGHT);
         }

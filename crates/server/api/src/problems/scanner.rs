@@ -4,12 +4,12 @@
 //! the state has changed, or a finding depends on a time that has come: an idle cluster reads nothing.
 //! This file has no clock and no task.
 
-use std::sync::Mutex;
+use std::{collections::BTreeSet, sync::Mutex};
 
 use super::{
     board::{Board, Found},
     groups, sagas, shards,
-    source::{Audience, Next, Page, Source},
+    source::{Audience, Gap, Next, Page, Source},
     sources,
 };
 use quorate_state_machine::{Error, Rights, View, namespace_of};
@@ -49,7 +49,7 @@ struct Round {
     ended: Option<LogIndex>,
     has_failed: bool,
     /// Why the last round has not examined everything.
-    incomplete: Option<&'static str>,
+    gaps: BTreeSet<Gap>,
 }
 
 impl Round {
@@ -113,7 +113,7 @@ impl Scanner {
                     }
                     round.next = next;
                     if round.next.is_none() {
-                        round.incomplete = page.incomplete;
+                        round.gaps = page.gaps;
                     }
                     round.expires = round.expires.into_iter().chain(page.expires).min();
                     if round.next.is_some() {
@@ -147,8 +147,10 @@ impl Scanner {
                 found.add_unchecked(format!("this node cannot read its {what}"));
             } else if round.ended.is_none() || is_late {
                 unfinished.push(*what);
-            } else if let Some(reason) = round.incomplete {
-                found.add_unchecked(reason.to_owned());
+            } else {
+                let seen =
+                    round.gaps.iter().filter(|gap| rights.is_none_or(|own| gap.concerns(own)));
+                seen.for_each(|gap| found.add_unchecked(gap.reason.clone()));
             }
         }
         if !unfinished.is_empty() {

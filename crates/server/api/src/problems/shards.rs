@@ -64,12 +64,12 @@ fn report_unserved(trouble: &ShardTrouble, page: &mut Page) {
         cause(trouble, example)
     );
     let readers = (Kind::Shards, name.clone());
-    page.report(
-        Finding::new(ProblemCode::ShardUnserved, name.clone(), readers, summary)
-            .since(overdue.iter().filter_map(|(_, since)| *since).min())
-            .with("set", name)
-            .with("service", &set.service),
-    );
+    let since = overdue.iter().filter_map(|(_, since)| *since).min();
+    let finding = Finding::new(ProblemCode::ShardUnserved, name.clone(), readers, summary)
+        .with("set", name)
+        .with("service", &set.service);
+    // The members of a new set need time to join.
+    page.report(if since.is_some() { finding.since(since) } else { finding.after(FAULT_MAX) });
 }
 
 fn cause(trouble: &ShardTrouble, shard: &Shard) -> String {

@@ -3,6 +3,8 @@
 //! A source is a function, usually without state. It examines one page of objects in a view, and returns
 //! where the next page starts.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::{
     auth::v1::{Access, Kind},
     cluster::v1::{Problem, ProblemCode, Severity},
@@ -117,6 +119,27 @@ impl Finding {
     }
 }
 
+/// Why a round has not examined everything.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Gap {
+    pub(super) reason: String,
+    /// The only namespace that it affects; empty for the names outside of namespaces.
+    pub(super) namespace: Option<String>,
+}
+
+impl Gap {
+    /// Whether a restricted caller learns of it.
+    pub(super) fn concerns(&self, rights: &Rights) -> bool {
+        self.namespace.as_ref().is_none_or(|name| match name.as_str() {
+            "" => rights.home().is_none(),
+            _ => {
+                Audience::Namespace(name.clone()).includes(rights)
+                    || rights.may_read(Kind::Key, format!("{name}/"))
+            }
+        })
+    }
+}
+
 /// The findings of one page.
 #[derive(Debug)]
 pub(super) struct Page {
@@ -124,13 +147,13 @@ pub(super) struct Page {
     pub(super) findings: Vec<Finding>,
     /// When the findings may differ although the state is the same.
     pub(super) expires: Option<LogTime>,
-    /// Set in the last page of a round that has not examined everything: why.
-    pub(super) incomplete: Option<&'static str>,
+    /// Set in the last page of a round that has not examined everything.
+    pub(super) gaps: BTreeSet<Gap>,
 }
 
 impl Page {
     pub(super) const fn new(now: LogTime) -> Self {
-        Self { now, findings: Vec::new(), expires: None, incomplete: None }
+        Self { now, findings: Vec::new(), expires: None, gaps: BTreeSet::new() }
     }
 
     /// The time of day.

@@ -15,7 +15,10 @@ use quorate_proto::{
     event::v1::{AppendRequest, Event},
     group::v1::{self as group, Action},
     kafka::v1 as kafka,
+    kv::v1::PutRequest,
+    shard::v1::{DefineRequest, ShardSet},
 };
+use quorate_saga::{Definition, Queue, Step};
 use quorate_state_machine::{Rights, View, testing::Harness};
 use quorate_types::LogTime;
 
@@ -85,6 +88,23 @@ impl Node {
         self.run(Op::AdvanceTime(command::AdvanceTime {}));
     }
 
+    /// Appends what anyone who may write to the stream can.
+    fn forge(&mut self, stream: &str, kind: &str, id: &str) {
+        let (key, tags) = (Some(id.to_owned().into()), vec![format!("saga:{id}")]);
+        let events = vec![with!(Event { r#type: kind.into(), key, tags })];
+        self.run(Op::Append(with!(AppendRequest { stream: stream.into(), events })));
+    }
+
+    fn put(&mut self, key: &str, value: &str) {
+        let (key, value) = (key.to_owned().into(), value.to_owned().into());
+        self.run(Op::Put(with!(PutRequest { key, value })));
+    }
+
+    fn enforce(&mut self) {
+        let (secret, mode) = (Some(secret("admin")), Mode::Enforce.into());
+        self.run(Op::InitAuth(auth::InitRequest { secret, ttl: None, mode }));
+    }
+
     fn create_group(&mut self, name: &str, stream: &str) {
         let group = Some(with!(group::Group { name: name.into(), stream: stream.into() }));
         self.run(Op::CreateGroup(with!(group::CreateRequest { group })));
@@ -139,8 +159,7 @@ fn a_step_reads_a_bounded_part_and_an_idle_scan_reads_nothing() {
 #[test]
 fn a_flood_hides_no_other_tenant_and_shows_in_none_of_its_counts() {
     let mut node = Node::new();
-    let (secret, mode) = (Some(secret("admin")), Mode::Enforce.into());
-    node.run(Op::InitAuth(auth::InitRequest { secret, ttl: None, mode }));
+    node.enforce();
     let [bank, shop, idle] = ["bank", "shop", "idle"].map(|name| node.tenant(name));
     let flood = KEPT_PER_SHARE + 5;
     for number in 0..flood {
@@ -165,6 +184,56 @@ fn a_flood_hides_no_other_tenant_and_shows_in_none_of_its_counts() {
 }
 
 #[test]
+fn a_tenant_sees_only_its_own_problems_of_sagas_and_its_own_overflow() {
+    let mut node = Node::new();
+    node.enforce();
+    let [bank, shop, idle] = ["bank", "shop", "idle"].map(|name| node.tenant(name));
+    (0..2_480).for_each(|number| node.forge(&format!("bank/{number}"), "SagaRetried", "x"));
+    let definition = Definition::new([Step::new("a", "http://shop/a")]);
+    let definition = serde_json::to_string(&definition).unwrap();
+    node.put("shop/q/stuck", &format!(r#"{{"state":"stuck","definition":{definition}}}"#));
+    node.put("shop/q/waits", &format!(r#"{{"definition":{definition}}}"#));
+    node.forge("shop/q", "SagaRetried", "deleted");
+    node.forge("shop/q", "SagaStuck", "given-up");
+    node.forge("shop/q", "SagaStuck", "stuck");
+    let stuck_since = node.now().to_timestamp();
+    node.after(5_000);
+
+    let all = node.after(10_000);
+    assert!(all.unchecked[0].reason.contains(r#"in namespace "bank""#), "{:?}", all.unchecked);
+    let [bank, shop, idle] =
+        [bank, shop, idle].map(|own| node.scanner.list(Some(&own), node.now()));
+    assert_eq!(bank.unchecked, all.unchecked);
+    assert!(bank.problems.iter().all(|problem| problem.object.starts_with("bank/")));
+    let seen = Vec::from_iter(shop.problems.iter().map(|problem| problem.object.as_str()));
+    assert_eq!(seen, ["shop/q/stuck", "shop/q/deleted", "shop/q"]);
+    assert_eq!(shop.problems[0].since, Some(stuck_since));
+    assert_eq!((shop.unchecked, shop.omitted), (vec![], vec![]));
+    assert_eq!((idle.problems, idle.unchecked, idle.omitted), (vec![], vec![], vec![]));
+}
+
+#[test]
+fn a_key_without_a_saga_is_a_problem_only_with_its_own_event_and_a_group() {
+    let mut node = Node::new();
+    (0..200).for_each(|number| node.put(&format!("config/{number}"), "ordinary"));
+    node.forge("config", "SagaStuck", "7");
+    assert_eq!(node.codes_after(0), []);
+    let group = Some(Queue::new("config").unwrap().group());
+    node.run(Op::CreateGroup(with!(group::CreateRequest { group })));
+    let found = node.after(500).problems;
+    assert_eq!(Vec::from_iter(found.iter().map(|problem| &problem.object)), ["config/7"]);
+}
+
+#[test]
+fn a_new_shard_set_has_some_seconds_to_get_members() {
+    let mut node = Node::new();
+    let set = Some(with!(ShardSet { name: "s".into(), service: "s".into(), shard_count: 2 }));
+    node.run(Op::DefineShards(with!(DefineRequest { set })));
+    assert_eq!([node.codes_after(0), node.codes_after(4_000)], [[], []]);
+    assert_eq!(node.codes_after(1_000), [ProblemCode::ShardUnserved]);
+}
+
+#[test]
 fn a_group_lags_only_without_progress_or_when_it_is_minutes_behind() {
     let mut node = Node::new();
     node.create_group("g", "in");
@@ -184,6 +253,26 @@ fn a_group_lags_only_without_progress_or_when_it_is_minutes_behind() {
 }
 
 #[test]
+fn a_kafka_group_lags_only_in_the_topics_that_its_members_consume() {
+    for (topic, expected) in [("old", 1), ("new", 0)] {
+        let mut node = Node::new();
+        ["old", "new"].into_iter().for_each(|stream| node.append(stream));
+        let offsets = vec![with!(kafka::Offset { topic: "old".into(), offset: 0 })];
+        let commit = with!(kafka::CommitOffsetsRequest { group: "g".into(), offsets });
+        node.run(Op::CommitOffsets(commit));
+        // Version 0, one topic, and its partition 0.
+        let assignment = format!("\0\0\0\0\0\x01\0\x03{topic}\0\0\0\x01\0\0\0\0").into();
+        let members = vec![with!(kafka::Member { member_id: "m".into(), assignment })];
+        let (name, protocol_type) = ("g".into(), "consumer".into());
+        let group = Some(with!(kafka::Group { name, protocol_type, members, assigned: true }));
+        let expected_revision = node.h.index().value();
+        node.run(Op::SaveKafkaGroup(with!(kafka::SaveGroupRequest { group, expected_revision })));
+        node.after(5_000);
+        assert_eq!(node.codes_after(120_000).len(), expected);
+    }
+}
+
+#[test]
 fn a_kafka_group_lags_while_its_offset_does_not_advance() {
     let mut node = Node::new();
     (0..2).for_each(|_| node.append("in"));
@@ -193,7 +282,7 @@ fn a_kafka_group_lags_while_its_offset_does_not_advance() {
             group: "g".into(),
             offsets
         })));
-        assert_eq!([node.codes_after(5_000), node.codes_after(20_000)], [[], []]);
+        assert_eq!([node.codes_after(5_000), node.codes_after(110_000)], [[], []]);
         let expected = Vec::from_iter((offset < 2).then_some(ProblemCode::KafkaGroupLagging));
         assert_eq!(node.codes_after(10_000), expected);
     }

@@ -3,7 +3,7 @@
 //! A viewer sees the groups that it may read, and of their partitions those that it may read. A page
 //! ends early once it has examined [`PARTITIONS_SHOWN`] partitions. No command depends on this file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf as _, Bytes};
 
@@ -144,6 +144,7 @@ impl View {
     }
 
     /// Those of at most `count_max` groups from a name on that have records after a committed offset.
+    /// A topic that a settled group's members no longer consume does not count.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -159,7 +160,11 @@ impl View {
             let (group, partitions) =
                 self.progress(&decode::<GroupRow>(value)?.group, &mut work)?;
             let mut oldest = None;
-            for lagging in partitions.iter().filter(|partition| partition.lag > 0) {
+            let assigned = partitions.iter().filter(|partition| partition.member_index.is_some());
+            let consumed = BTreeSet::from_iter(assigned.map(|partition| &partition.topic));
+            let counts =
+                |topic| group.rebalancing || consumed.is_empty() || consumed.contains(topic);
+            for lagging in partitions.iter().filter(|own| own.lag > 0 && counts(&own.topic)) {
                 let partition = self.partition(&lagging.topic, lagging.partition)?;
                 let version = partition.base + partition.end - lagging.lag + 1;
                 let stream = load_stream(reader, &partition.stream)?;
