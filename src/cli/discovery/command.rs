@@ -8,7 +8,10 @@ use crate::cli::{
     discovery::{
         bootstrap::{BootstrapArgs, bootstrap},
         describe::{DescribeArgs, describe},
-        instance::{DeregisterArgs, ForgetArgs, ReportArgs, StateArgs, deregister, forget, report, set_state},
+        instance::{
+            DeregisterArgs, ForgetArgs, ReportArgs, StateArgs, deregister, forget, report,
+            set_state,
+        },
         read::{ListArgs, ResolveArgs, WatchArgs, list, resolve, watch},
         register::{RegisterArgs, register},
         values::State,

@@ -70,7 +70,10 @@ pub struct ForgetArgs {
     name: String,
 }
 
-pub(super) async fn forget(context: &Context, ForgetArgs { name }: ForgetArgs) -> Result<(), Error> {
+pub(super) async fn forget(
+    context: &Context,
+    ForgetArgs { name }: ForgetArgs,
+) -> Result<(), Error> {
     let request =
         DeregisterRequest { service: name.clone(), forget_service: true, ..Default::default() };
     let answer = context.client.discovery().deregister(request).await?;

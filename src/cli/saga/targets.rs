@@ -1,6 +1,9 @@
 //! Reads the file of `quorate saga run --targets`: allowed URLs, with the paths of their credentials.
 
-use std::{fs, path::{Path, PathBuf}};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use serde::Deserialize;
 
@@ -39,8 +42,10 @@ pub(super) fn read(path: &Path) -> Result<Vec<(Target, Credentials)>, String> {
     let parse = |entry: TargetEntry| {
         let prefix = entry.url.parse::<Target>().map_err(|why| why.to_string())?;
         let mut credentials = Credentials::default();
-        credentials = entry.token_file.map(beside).into_iter().fold(credentials, Credentials::token_file);
-        credentials = entry.headers_file.map(beside).into_iter().fold(credentials, Credentials::headers_file);
+        credentials =
+            entry.token_file.map(beside).into_iter().fold(credentials, Credentials::token_file);
+        credentials =
+            entry.headers_file.map(beside).into_iter().fold(credentials, Credentials::headers_file);
         credentials = entry.tls_ca.map(beside).into_iter().fold(credentials, Credentials::tls_ca);
         match (entry.tls_cert.map(beside), entry.tls_key.map(beside)) {
             (Some(cert), Some(key)) => Ok((prefix, credentials.tls_certificate(cert, key))),

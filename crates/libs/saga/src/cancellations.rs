@@ -124,7 +124,8 @@ impl Cancellations {
     pub(crate) fn begin_early(&self, id: &str) -> bool {
         let mut sagas = self.lock();
         let until = sagas.waiting.remove(id);
-        until.is_some_and(|until| until > Instant::now() + SOON) && sagas.early.insert(id.to_owned())
+        until.is_some_and(|until| until > Instant::now() + SOON)
+            && sagas.early.insert(id.to_owned())
     }
 
     pub(crate) fn finish_early(&self, id: &str) {

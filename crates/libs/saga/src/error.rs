@@ -22,7 +22,9 @@ pub enum Error {
     #[error("saga {0:?} cannot be cancelled: all its actions have succeeded")]
     TooLate(String),
     /// The key of the saga with this id was deleted, and events that it needs were removed or redacted.
-    #[error("saga {0:?} was deleted, and its history is incomplete; settle it by hand and abandon it")]
+    #[error(
+        "saga {0:?} was deleted, and its history is incomplete; settle it by hand and abandon it"
+    )]
     Unrecoverable(String),
     /// The cluster refused a call or did not answer.
     #[error(transparent)]

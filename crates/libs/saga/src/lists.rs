@@ -91,7 +91,8 @@ impl Sagas {
     /// Those of the cluster.
     pub async fn list_at_most(&self, page: Option<Bytes>, limit: u64) -> Result<Page, Error> {
         let prefix = self.queue().key("");
-        let mut request = RangeRequest::from(Range::prefix(&prefix).limit(limit.clamp(1, PAGE_MAX)));
+        let mut request =
+            RangeRequest::from(Range::prefix(&prefix).limit(limit.clamp(1, PAGE_MAX)));
         if let Some(key) = page {
             request.key = key.max(request.key);
         }
@@ -159,7 +160,9 @@ impl Sagas {
     /// Whether a saga has no key, and the `SagaStuck` at this position is its last event.
     async fn was_given_up(&self, id: &str, position: u64) -> Result<bool, Error> {
         match self.read(id).await {
-            Ok(reading) => Ok(reading.position() == position && reading.state_by_history().is_some()),
+            Ok(reading) => {
+                Ok(reading.position() == position && reading.state_by_history().is_some())
+            }
             Err(Error::NotFound(_)) => Ok(false),
             Err(error) => Err(error),
         }

@@ -454,10 +454,12 @@ impl Shared {
                 Output::Call(_) if self.is_stopping.load(Relaxed) => {
                     return Ok(Some(Duration::ZERO));
                 }
-                Output::Call(request) => match self.call(request, machine.revision(), notices).await {
-                    Some(input) => input,
-                    None => return Ok(Some(BUSY_PAUSE)),
-                },
+                Output::Call(request) => {
+                    match self.call(request, machine.revision(), notices).await {
+                        Some(input) => input,
+                        None => return Ok(Some(BUSY_PAUSE)),
+                    }
+                }
                 Output::Write(write) => match self.client.transactions().write(write).await {
                     Ok(response) => match response.keys {
                         Some(keys) if response.succeeded => Input::Written(keys.revision),

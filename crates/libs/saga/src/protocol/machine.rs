@@ -129,7 +129,8 @@ impl Machine {
         let steps = &saga.definition.steps;
         // A saga that is stuck on the URL of a later step can still be cancelled.
         let url = if saga.operation == Operation::Compensate {
-            let mut urls = steps[..=saga.step].iter().filter_map(|step| step.compensation.as_deref());
+            let mut urls =
+                steps[..=saga.step].iter().filter_map(|step| step.compensation.as_deref());
             urls.find(|url| !is_allowed(url))?
         } else {
             steps.iter().flat_map(Step::urls).map(String::as_str).find(|url| !is_allowed(url))?

@@ -83,9 +83,8 @@ impl Queue {
     /// Whether this is the consumer group of a queue.
     #[must_use]
     pub fn owns(group: &Group) -> bool {
-        Self::new(&group.name).is_ok_and(|queue| {
-            group.stream == group.name && group.filters == queue.group().filters
-        })
+        Self::new(&group.name)
+            .is_ok_and(|queue| group.stream == group.name && group.filters == queue.group().filters)
     }
 
     /// The id of the saga that an event is about.

@@ -48,7 +48,8 @@ impl Found {
     /// The saga whose key was deleted, from its events: each change of its step has one. `None` if
     /// some were removed or redacted, or if it has ended.
     pub(crate) fn replayed(events: &[RecordedEvent]) -> Option<Self> {
-        let start = events.first().filter(|first| first.r#type == EventType::SagaStarted.as_str())?;
+        let start =
+            events.first().filter(|first| first.r#type == EventType::SagaStarted.as_str())?;
         let mut saga = Saga::new(Definition::from_json(start.data()).ok()?);
         for Entry { kind, step, error, .. } in events[1..].iter().filter_map(Entry::of) {
             let is_due = step == saga.due_step().name;

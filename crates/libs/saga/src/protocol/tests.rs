@@ -8,8 +8,8 @@ use quorate_proto::{
 use quorate_types::{Duration, LogTime};
 
 use super::{
-    Cancellation, Decision, Definition, Found, Input, Machine, Mark, Operation, Outcome, Output, Queue, Saga, State,
-    Step, Target, decide,
+    Cancellation, Decision, Definition, Found, Input, Machine, Mark, Operation, Outcome, Output,
+    Queue, Saga, State, Step, Target, decide,
 };
 
 /// One saga's key and stream, and the calls that its runners have made.
@@ -160,10 +160,12 @@ fn a_cancellation_compensates_the_due_step_and_the_earlier_ones_until_the_last_a
     let mut whole = World::start(&three_steps());
     whole.run(&[]);
     let only_a = ["compensate a"].as_slice();
-    let expected = [Some(only_a), Some(only_a), Some(&["compensate c", "compensate a"]), None, None];
+    let expected =
+        [Some(only_a), Some(only_a), Some(&["compensate c", "compensate a"]), None, None];
     assert_eq!(whole.versions.len(), expected.len());
     for ((stored, _), calls) in whole.versions.into_iter().zip(expected) {
-        let cancel = |stored: &KeyValue| Queue::default().cancel("s", Found::stored(stored).unwrap(), "why");
+        let cancel =
+            |stored: &KeyValue| Queue::default().cancel("s", Found::stored(stored).unwrap(), "why");
         let (Cancellation::Write(write), Some(calls)) = (cancel(&stored), calls) else {
             assert!(matches!((cancel(&stored), calls), (Cancellation::TooLate, None)));
             continue;
@@ -182,7 +184,8 @@ fn the_events_of_a_saga_restore_its_progress_at_every_point() {
     for failing in [&[][..], &stuck[..]] {
         let mut world = World::start(&three_steps());
         world.run(failing);
-        let progress = |Found { saga, .. }| (saga.operation, saga.step, saga.cause, saga.definition);
+        let progress =
+            |Found { saga, .. }| (saga.operation, saga.step, saga.cause, saga.definition);
         for (stored, count) in &world.versions {
             let replayed = Found::replayed(&world.recorded[..*count]).unwrap();
             assert_eq!(progress(replayed), progress(Found::stored(stored).unwrap()));

@@ -358,7 +358,9 @@ impl Command for DeregisterRequest {
             return check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX);
         }
         if !self.instance_id.is_empty() || self.registration_id != 0 {
-            return Err(invalid("`forget_service` takes no `instance_id` and no `registration_id`"));
+            return Err(invalid(
+                "`forget_service` takes no `instance_id` and no `registration_id`",
+            ));
         }
         Ok(())
     }

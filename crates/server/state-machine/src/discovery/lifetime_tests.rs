@@ -3,7 +3,10 @@
 use super::{lost::KEPT_FOR, maintenance::IDS_MAX};
 use crate::{Table, testing::Harness};
 use quorate_proto::{
-    command::v1::{AdvanceTime, ExpireSessions, ExpiredSession, RaiseStateFormat, Reason, ReportProbe, command::Op, outcome::Result as Answer},
+    command::v1::{
+        AdvanceTime, ExpireSessions, ExpiredSession, RaiseStateFormat, Reason, ReportProbe,
+        command::Op, outcome::Result as Answer,
+    },
     discovery::v1::{
         DeregisterRequest, Health, Instance,
         InstanceState::{self, Draining, Maintenance, Serving},

@@ -61,10 +61,16 @@ impl Saga {
     /// Checks that a cancellation precedes the success of the last action, and that only compensations
     /// follow it (rule G3).
     fn follow(&mut self, id: &str, kind: EventType) -> Result<(), Broken> {
-        use EventType::{SagaCancelled, SagaCompensated, SagaCompleted, StepConfirmed, StepFailed, StepSucceeded};
+        use EventType::{
+            SagaCancelled, SagaCompensated, SagaCompleted, StepConfirmed, StepFailed, StepSucceeded,
+        };
         let (holds, rule) = match kind {
-            SagaCancelled => (self.succeeded < self.steps.len() && !self.is_undoing, "cancel-is-in-time"),
-            StepSucceeded | StepFailed | StepConfirmed | SagaCompleted => (!self.is_cancelled, "cancel-is-final"),
+            SagaCancelled => {
+                (self.succeeded < self.steps.len() && !self.is_undoing, "cancel-is-in-time")
+            }
+            StepSucceeded | StepFailed | StepConfirmed | SagaCompleted => {
+                (!self.is_cancelled, "cancel-is-final")
+            }
             _ => (true, ""),
         };
         require(holds, rule, || format!("saga {id} has the event {kind} after {self:?}"))?;
