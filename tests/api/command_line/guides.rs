@@ -75,6 +75,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "needs Kubernetes; tests/conformance/operator does the same steps",
     ),
     ("docs/operations/runbook.md", "needs the faults that its alerts report"),
+    ("docs/operations/page.md", "serves the page; tests/cluster/problems does the same"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];

@@ -176,7 +176,9 @@ async fn dns(address: SocketAddr) -> Vec<u8> {
 /// Three nodes with all listeners, and all objects in their files.
 async fn prepare() -> (Cluster, Caller) {
     let builder = Cluster::builder(3).program(PROGRAM).etcd().kafka().xds().flagd().http();
-    let mut cluster = builder.settings(CALM).flags(["--dns-listen", "127.0.0.1:0"]).start().await;
+    // The scan would load offsets and instances into the cache, and no read would meet their damage.
+    let flags = ["--dns-listen", "127.0.0.1:0", "--no-problem-scan"];
+    let mut cluster = builder.settings(CALM).flags(flags).start().await;
     write_keys_and_events(&cluster).await;
     let client = cluster.client().with_timeout(LIMIT);
     let flag = format!(

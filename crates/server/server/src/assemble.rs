@@ -97,6 +97,7 @@ struct Limits {
     calls: quorate_api::Limits,
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
+    scans_for_problems: bool,
     pool: Pool,
     passwords: quorate_api::PasswordOptions,
     etcd_watches: quorate_etcd::WatchOptions,
@@ -189,6 +190,7 @@ impl Server {
             calls: config.limits,
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
+            scans_for_problems: !config.given.no_problem_scan,
             pool,
             passwords: quorate_api::PasswordOptions {
                 iterations: config.given.etcd_password_iterations,
@@ -314,7 +316,9 @@ impl Server {
         leaving.spawn("probes", share);
         let queries = PersistentQueries::new(handle.clone(), limits.pool, Arc::clone(&api));
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
-        leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
+        if limits.scans_for_problems {
+            leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
+        }
         let guard = auth::secure(
             health.clone(),
             first_secret,
