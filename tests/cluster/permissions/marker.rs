@@ -202,10 +202,12 @@ async fn state(vault: &Caller) -> Vec<Value> {
             fields.retain(|name, _| {
                 !["revision", "last_position", "read_time"].contains(&name.as_str())
             });
-            for query in
-                fields.get_mut("queries").and_then(Value::as_array_mut).into_iter().flatten()
-            {
-                query["node_id"].take();
+            // A query may move to another node, and `resolver` follows from `scan_time` and the clock.
+            for (list, field) in [("queries", "node_id"), ("resources", "resolver")] {
+                for item in fields.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
+                {
+                    item[field].take();
+                }
             }
             state.push(message);
         }

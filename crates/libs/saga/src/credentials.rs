@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_stored_of_a_response_tells_nothing_about_a_secret() {
+    fn what_is_stored_of_a_response_reveals_nothing_about_a_secret() {
         let secrets = HeaderMap::from_iter(header(b"Authorization: Bearer sk_live_abcdef"));
         let of = |text: &str| stored(text.to_owned(), &secrets);
         for guess in ["sk_live_a", "sk_live_abcdef", "c2tfbGl2ZV9hYmNkZWY"] {
