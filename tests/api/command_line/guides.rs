@@ -76,6 +76,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ),
     ("docs/operations/runbook.md", "needs the faults that its alerts report"),
     ("docs/operations/page.md", "serves the page; tests/cluster/problems does the same"),
+    ("docs/reference/page-api.md", "starts a laboratory"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];
