@@ -68,6 +68,6 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           skopeo login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}" <<<"$REGISTRY_PASSWORD"
-          for name in quorate quorate-operator; do
+          for name in quorate quorate-db quorate-operator; do
             skopeo copy "oci-archive:$name-$version-amd64.oci.tar" "docker://$REGISTRY/$name:$version"
           done

@@ -1,18 +1,19 @@
 //! `transactions init`, `check`, `resolve` and `settle`.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use quorate_client::Client;
-use quorate_transaction::{Database, Error, Finding, Resolver, Settlement};
+use quorate_transaction::{Database, Error, Finding, Resolver, Settlement, Step};
 use quorate_types::TransactionId;
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::{
+    admin::{Admin, Shared},
     args::{Databases, Transactions},
     failure::{Failure, printable},
+    health::ResolverHealth,
     output::show,
-    service::serve,
+    service::Tasks,
     settings::{Settings, Target},
 };
 
@@ -33,12 +34,14 @@ pub(crate) async fn run(command: Transactions, settings: &Settings) -> Result<()
         Transactions::Check(databases) => {
             check(settings, &client, &named(settings, &databases)?).await
         }
-        Transactions::Resolve { databases, interval, abort_after } => {
-            let mut tasks = JoinSet::new();
+        Transactions::Resolve { databases, interval, abort_after, service } => {
+            let (mut tasks, mut admin) = (Tasks::default(), Admin::default());
             for database in named(settings, &databases)? {
-                tasks.spawn(resolve(client.clone(), database, interval, abort_after));
+                let health = admin.add(database.name());
+                tasks.spawn(resolve(client.clone(), database, interval, abort_after, health));
             }
-            serve(tasks).await
+            admin.listen(service.admin_listen, &mut tasks)?;
+            tasks.serve().await
         }
         Transactions::Settle { id, databases, commit, rollback } => {
             let settlement = match (commit, rollback) {
@@ -100,6 +103,7 @@ async fn resolve(
     database: Database,
     interval: Duration,
     abort_after: Duration,
+    health: Arc<Shared<ResolverHealth>>,
 ) -> Result<Infallible, Failure> {
     match database.open(&client).await {
         Ok(_) => tracing::info!(resource = database.name(), "resolving"),
@@ -109,8 +113,15 @@ async fn resolve(
         Err(_) => {}
     }
     loop {
-        let resolver = Resolver::new(&client, database.clone());
-        let Err(error) = resolver.interval(interval).abort_after(abort_after).run().await;
+        let counts = Arc::clone(&health);
+        let resolver = Resolver::new(&client, database.clone())
+            .interval(interval)
+            .abort_after(abort_after)
+            .on_step(move |step, _| {
+                counts.with(|health| health.settled += u64::from(step == Step::BranchSettled));
+            });
+        let Err(error) =
+            resolver.run_reporting(|round| health.with(|health| health.note(round))).await;
         tracing::error!(resource = database.name(), %error, "cannot resolve");
         tokio::time::sleep(RECHECK_INTERVAL).await;
     }

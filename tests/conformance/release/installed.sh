@@ -75,9 +75,9 @@ has_programs_and_documents() {
     grep -q '^#compdef quorate' "$1"/share/zsh/*/_quorate
     grep -q '^complete -c quorate' "$1/share/fish/vendor_completions.d/quorate.fish"
     has_licences "$1"
-    (cd "$1/share/doc/quorate" && ls docs/operations/deploy.md deploy/prometheus/alerts.yml examples/sql/cafe.jsonl proto/quorate)
-    # It also checks that the unit's programs exist.
-    systemd-analyze verify --recursive-errors=no quorate.service
+    (cd "$1/share/doc/quorate" && ls docs/operations/deploy.md deploy/prometheus/{,db-}alerts.yml examples/sql/cafe.jsonl proto/quorate)
+    # It also checks that the units' programs exist.
+    systemd-analyze verify --recursive-errors=no quorate{,-relay,-resolver}.service
 }
 
 has_licences() {
@@ -99,13 +99,14 @@ test_the_archive_runs_the_quick_start() {
 
 install_again() { dpkg --install "$DIST"/quorate_*.deb; }
 
-# Replaces the shell with the unit's command, as the unit's user.
+# Replaces the shell with the unit's command, as the unit's user. Usage: service [UNIT]
 service() {
-    local unit=/usr/lib/systemd/system/quorate.service user command
+    local unit=/usr/lib/systemd/system/${1:-quorate}.service user command variables
     user=$(sed -n 's/^User=//p' $unit)
     read -ra command < <(sed -n 's/^ExecStart=//p' $unit)
+    mapfile -t variables < <(sed -n 's/^Environment=//p' $unit)
     cd /
-    exec setpriv --reuid "$user" --regid "$user" --init-groups --no-new-privs "${command[@]}"
+    exec env "${variables[@]}" setpriv --reuid "$user" --regid "$user" --init-groups --no-new-privs "${command[@]}"
 }
 
 test_the_package_founds_a_cluster_only_on_request_and_a_purge_keeps_the_data() {
@@ -138,6 +139,24 @@ test_the_package_founds_a_cluster_only_on_request_and_a_purge_keeps_the_data() {
     service >service.out 2>&1 &
     await quorate status
     [[ $(quorate kv get kept) == before ]]
+}
+
+# No database listens there, so the programs keep trying.
+NO_DATABASE=postgres://shop@127.0.0.1:1/shop
+
+# Usage: serves PORT PATH TEXT
+serves() { curl --silent --noproxy '*' "http://127.0.0.1:$1$2" | grep -F "$3"; }
+
+test_the_units_of_the_relay_and_the_resolver_serve_metrics_and_the_node_cannot_read_their_files() {
+    follow_guide 'apt install'
+    local name
+    for name in relay resolver; do
+        printf '[[database]]\nname = "shop"\nurl = "%s"\n' $NO_DATABASE >/etc/quorate-db/$name.toml
+        service quorate-$name >$name.out 2>&1 &
+    done
+    await serves 7491 /metrics 'quorate_outbox_relay_active{database="shop"} 0'
+    await serves 7492 /metrics 'quorate_resolver_ready{database="shop"} 0'
+    fails setpriv --reuid quorate --regid quorate --init-groups cat /etc/quorate-db/relay.toml
 }
 
 # This isolation needs no control group, which would outlive a killed test.
@@ -179,6 +198,13 @@ test_the_image_starts_a_node_that_writes_as_its_user() {
     entry_point backup save - >backup.qrb
     "$files/usr/local/bin/quorate" backup verify backup.qrb
     [[ $(stat -c '%g %a' "$files/var/lib/quorate") == '0 770' ]]
+}
+
+test_the_image_of_quorate_db_starts_a_relay_that_is_not_ready_without_its_database() {
+    create quorate-db
+    buildah config --env QUORATE_DATABASE=$NO_DATABASE --env QUORATE_DB_ADMIN_LISTEN=127.0.0.1:7491 "$container"
+    entry_point >relay.out 2>&1 &
+    await serves 7491 /readyz failing
 }
 
 test_the_image_of_the_operator_has_the_resource_of_the_chart() {

@@ -35,7 +35,7 @@ pub use error::Error;
 pub use mysql::{MySql, MySqlBranch};
 #[cfg(feature = "postgres")]
 pub use postgres::Postgres;
-pub use resolver::Resolver;
+pub use resolver::{Resolver, Round};
 pub use step::Step;
 pub use transaction::Transaction;
 

@@ -79,7 +79,7 @@ impl Transaction {
     pub async fn postgres(&mut self, resource: &Postgres) -> Result<&mut PgConnection, Error> {
         let connection: &mut dyn Any = self.branch(&resource.0).await?;
         let connection = connection.downcast_mut::<PostgresConnection>();
-        Ok(connection.expect("the resource has this driver").0.get())
+        Ok(connection.expect("the resource has this driver").pooled.get())
     }
 }
 
@@ -89,17 +89,21 @@ struct Source(PgPool);
 #[async_trait]
 impl Driver for Source {
     async fn connect(&self) -> Result<Box<dyn Connection>, DatabaseError> {
-        Ok(Box::new(PostgresConnection(Pooled::acquire(&self.0).await?)))
+        Ok(Box::new(PostgresConnection { pooled: Pooled::acquire(&self.0).await?, origin: None }))
     }
 }
 
-struct PostgresConnection(Pooled<sqlx::Postgres>);
+struct PostgresConnection {
+    pooled: Pooled<sqlx::Postgres>,
+    /// The origin that the last inspection found.
+    origin: Option<String>,
+}
 
 impl PostgresConnection {
     /// The rows of a query as text; NULL is empty.
     async fn rows<const N: usize>(&mut self, sql: &str) -> Result<Vec<[String; N]>, sqlx::Error> {
         let mut rows = Vec::new();
-        for row in self.0.get().fetch_all(sql).await? {
+        for row in self.pooled.get().fetch_all(sql).await? {
             let mut cells = [const { String::new() }; N];
             for (at, cell) in cells.iter_mut().enumerate() {
                 *cell = row.try_get_unchecked::<Option<String>, _>(at)?.unwrap_or_default();
@@ -118,7 +122,7 @@ impl PostgresConnection {
 #[async_trait]
 impl Connection for PostgresConnection {
     async fn begin(&mut self, _: &Xid) -> Result<(), DatabaseError> {
-        self.0.get().execute(BEGIN).await.map(drop).map_err(failed)
+        self.pooled.get().execute(BEGIN).await.map(drop).map_err(failed)
     }
 
     async fn execute(&mut self, operation: Operation, xid: &Xid) -> Result<(), DatabaseError> {
@@ -129,7 +133,7 @@ impl Connection for PostgresConnection {
             Operation::Rollback => format!("ROLLBACK PREPARED {gid}"),
             Operation::Discard => "ROLLBACK".to_owned(),
         };
-        let Err(error) = self.0.get().execute(sql.as_str()).await else { return Ok(()) };
+        let Err(error) = self.pooled.get().execute(sql.as_str()).await else { return Ok(()) };
         let refused = |why: &str| DatabaseError::Refused(why.to_owned());
         Err(match (operation, code(&error).as_str()) {
             (Operation::Prepare, "25P02") => refused("a statement of the branch has failed"),
@@ -148,9 +152,20 @@ impl Connection for PostgresConnection {
     }
 
     async fn scan(&mut self) -> Result<Vec<Xid>, DatabaseError> {
-        let sql = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
-        let rows = self.rows::<1>(sql).await.map_err(failed)?;
-        let xids = rows.iter().filter_map(|[gid]| {
+        // A pooler may send each statement to another server, so this one identifies its own.
+        let sql = format!(
+            "SELECT gid, {ORIGIN}, pg_is_in_recovery() FROM (SELECT) always \
+             LEFT JOIN pg_prepared_xacts ON database = current_database()"
+        );
+        let rows = self.rows::<3>(&sql).await.map_err(failed)?;
+        if let (Some([_, origin, is_standby]), Some(inspected)) = (rows.first(), &self.origin)
+            && (origin != inspected || is_standby == "t")
+        {
+            let why =
+                "the scan reached a standby or another server; let the pooler use only the primary";
+            return Err(DatabaseError::Refused(why.to_owned()));
+        }
+        let xids = rows.iter().filter_map(|[gid, ..]| {
             let (transaction, qualifier) = gid.strip_prefix("quorate:")?.split_once(':')?;
             Xid::parse(transaction, qualifier)
         });
@@ -185,6 +200,7 @@ impl Connection for PostgresConnection {
                 rows => rows.map_err(failed)?,
             };
         }
+        self.origin = Some(origin.clone());
         Ok(Inspection { origin, rows, problems })
     }
 
@@ -240,11 +256,11 @@ impl Connection for PostgresConnection {
              singleton boolean PRIMARY KEY DEFAULT true CHECK (singleton), \
              resource_id uuid NOT NULL, name text NOT NULL, origin text NOT NULL); {change}"
         );
-        self.0.get().execute(sql.as_str()).await.map(drop).map_err(failed)
+        self.pooled.get().execute(sql.as_str()).await.map(drop).map_err(failed)
     }
 
     fn release(self: Box<Self>) {
-        self.0.release();
+        self.pooled.release();
     }
 }
 

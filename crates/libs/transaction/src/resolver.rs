@@ -11,7 +11,7 @@ use crate::{
     database::{Database, Resource},
     driver::{Connection, DatabaseError, Operation, STATEMENT_TIMEOUT, within},
     error::Error,
-    protocol::resolve::{Action, Input, Resolve, Timing},
+    protocol::resolve::{Action, Backlog, Input, Resolve, Timing},
     step::{Observer, Step},
 };
 use quorate_client::Client;
@@ -35,6 +35,16 @@ pub struct Resolver {
     opened: Option<(Resource, Resolve)>,
     /// Unset while a statement is in flight, so that a cancelled round closes it.
     connection: Option<Box<dyn Connection>>,
+}
+
+/// How a round of a [`Resolver`] has ended.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Round<'a> {
+    /// What remains prepared of the last scan that succeeded.
+    pub backlog: Backlog,
+    /// The round's first failure.
+    pub failure: Option<&'a Error>,
 }
 
 impl Resolver {
@@ -92,10 +102,23 @@ impl Resolver {
     ///
     /// # Errors
     /// Only if the first check finds a wrong set-up ([`Error::Setup`]) or the cluster denies it.
-    pub async fn run(mut self) -> Result<Infallible, Error> {
+    pub async fn run(self) -> Result<Infallible, Error> {
+        self.run_reporting(|_| ()).await
+    }
+
+    /// As [`Resolver::run`], and calls `report` after each round. Use it for metrics.
+    ///
+    /// # Errors
+    /// As [`Resolver::run`].
+    pub async fn run_reporting(
+        mut self,
+        mut report: impl FnMut(Round<'_>),
+    ) -> Result<Infallible, Error> {
         let mut logged = None;
         loop {
             let failure = self.round().await.err();
+            let backlog = self.opened.as_ref().map(|(_, state)| state.backlog(self.clock.now()));
+            report(Round { backlog: backlog.unwrap_or_default(), failure: failure.as_ref() });
             let is_wrong = |error: &&Error| match error {
                 Error::Cluster(error) => error.is_denied(),
                 error => matches!(error, Error::Setup { .. }),

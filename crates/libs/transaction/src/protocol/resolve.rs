@@ -88,6 +88,18 @@ pub enum Action {
     Pause,
 }
 
+/// The branches that a resolver has seen prepared, and has not settled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// How many are in doubt: prepared for [`Timing::report_after`], or without a known decision.
+    pub in_doubt: usize,
+    /// How many have no known decision, and need an operator.
+    pub unknown: usize,
+    /// The time since the first scan that listed the oldest one in doubt; zero if there is none.
+    pub oldest: Duration,
+}
+
 /// A branch that the last scan listed.
 #[derive(Clone, Copy, Debug)]
 struct Prepared {
@@ -176,6 +188,24 @@ impl Resolve {
         }
         self.current = self.queue.pop_front().or_else(|| self.report(now)).unwrap_or(Action::Pause);
         self.current.clone()
+    }
+
+    /// What remains of the last scan.
+    #[must_use]
+    pub fn backlog(&self, now: Instant) -> Backlog {
+        let branches = || self.in_doubt(now).map(|(_, branch)| branch);
+        Backlog {
+            in_doubt: branches().count(),
+            unknown: branches().filter(|branch| branch.is_unknown).count(),
+            oldest: branches().map(|branch| now.since(branch.since)).max().unwrap_or_default(),
+        }
+    }
+
+    fn in_doubt(&self, now: Instant) -> impl Iterator<Item = (&(String, u32), &Prepared)> {
+        self.prepared.iter().filter(move |(_, branch)| {
+            !branch.is_settled
+                && (branch.is_unknown || now.since(branch.since) >= self.timing.report_after)
+        })
     }
 
     fn end_round(&mut self) {
@@ -275,11 +305,8 @@ impl Resolve {
         if !std::mem::take(&mut self.may_report) {
             return None;
         }
-        let in_doubt = self.prepared.iter().filter(|(_, branch)| {
-            !branch.is_settled
-                && (branch.is_unknown || now.since(branch.since) >= self.timing.report_after)
-        });
-        let mut in_doubt: Vec<_> = in_doubt.map(|(key, branch)| (branch.since, key)).collect();
+        let mut in_doubt: Vec<_> =
+            self.in_doubt(now).map(|(key, branch)| (branch.since, key)).collect();
         in_doubt.sort_unstable();
         let omitted = in_doubt.len().saturating_sub(REPORT_BRANCHES_MAX);
         let oldest = in_doubt.into_iter().take(REPORT_BRANCHES_MAX);
