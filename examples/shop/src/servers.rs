@@ -92,6 +92,11 @@ impl Server {
 
     /// Starts MariaDB, or the program that `MYSQLD` names.
     pub async fn mysql() -> io::Result<Self> {
+        Self::mysql_with(&[]).await
+    }
+
+    /// Starts it with further options, such as `--ssl-cert=FILE`.
+    pub async fn mysql_with(options: &[&str]) -> io::Result<Self> {
         // Only root has this folder in its search path.
         let debian = Some("/usr/sbin/mariadbd").filter(|path| Path::new(path).exists());
         let path = env::var_os("MYSQLD").unwrap_or_else(|| debian.unwrap_or("mariadbd").into());
@@ -117,7 +122,9 @@ impl Server {
         // This also shuts down cleanly once; a directory that never has may not survive a kill.
         let mut create = program();
         create.arg(if is_mariadb { "--bootstrap" } else { "--initialize-insecure" });
-        Self::start(Kind::MySql, folder, create, program()).await
+        let mut command = program();
+        command.args(options);
+        Self::start(Kind::MySql, folder, create, command).await
     }
 
     async fn start(
@@ -236,7 +243,7 @@ impl Drop for Server {
 }
 
 /// A program of the newest PostgreSQL. Debian has them outside of the search path.
-fn postgres_program(name: &str) -> PathBuf {
+pub fn postgres_program(name: &str) -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let folders = versions.map(|version| version.path().join("bin"));
     folders.filter(|folder| folder.join("initdb").exists()).max().unwrap_or_default().join(name)

@@ -43,9 +43,11 @@ impl From<Error> for Failure {
 
 /// An error as one line. It hides URLs, which get there if one is given in place of another value.
 pub(crate) fn printable(error: &dyn Display) -> String {
-    // A pool retries a refused connection, and then reports only its own time limit.
+    // A pool reports only its own time limit if a login gets no response.
     let refused = "no server answers; check the host and the port in its URL";
     let text = error.to_string().replace(&sqlx::Error::PoolTimedOut.to_string(), refused);
+    // A tunnel can report its failures only as errors of the server.
+    let text = text.replace("error returned from database: ", "").replace("2002 (08001): ", "");
     let words =
         text.split_whitespace().map(|word| if word.contains("://") { "<URL>" } else { word });
     Vec::from_iter(words).join(" ")

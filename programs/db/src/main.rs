@@ -3,10 +3,13 @@
 //! It is a program of its own, so that `quorate` builds without drivers and a node never holds a
 //! database's password. The work is in `quorate-transaction`; README.md describes the commands.
 
+mod admin;
 mod args;
 mod failure;
+mod health;
 mod outbox;
 mod output;
+mod pool;
 mod service;
 mod settings;
 mod transactions;

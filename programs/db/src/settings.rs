@@ -3,7 +3,6 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use clap::ValueEnum as _;
@@ -11,15 +10,13 @@ use quorate_client::Client;
 use quorate_connect as connect;
 use quorate_transaction::{Database, outbox::Outbox};
 use serde::{Deserialize, de::IgnoredAny};
-use sqlx::{MySqlPool, PgPool, pool::PoolOptions};
+use sqlx::{MySqlPool, PgPool};
 
 use crate::{
     args::{Databases, Format, Globals, duration},
     failure::Failure,
+    pool,
 };
-
-/// The time limit of connecting to a database.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The `--config` file. The same one may configure nodes and the other commands.
 #[derive(Default, Deserialize)]
@@ -56,8 +53,8 @@ enum Pool {
 impl Target {
     fn new(name: &str, url: &str, stream: Option<String>) -> Result<Self, Failure> {
         let pool = match url.split_once("://").map(|(scheme, _)| scheme) {
-            Some("postgres" | "postgresql") => lazy(url).map(Pool::Postgres),
-            Some("mysql" | "mariadb") => lazy(url).map(Pool::MySql),
+            Some("postgres" | "postgresql") => pool::postgres(url).map(Pool::Postgres),
+            Some("mysql" | "mariadb") => pool::mysql(url).map(Pool::MySql),
             _ => Err("its scheme must be postgres or mysql".to_owned()),
         };
         let wrong = |why| Failure::usage(format!("the URL of database {name:?} is wrong: {why}"));
@@ -77,11 +74,6 @@ impl Target {
             Pool::MySql(pool) => pool.clone().into(),
         }
     }
-}
-
-fn lazy<DB: sqlx::Database>(url: &str) -> Result<sqlx::Pool<DB>, String> {
-    let options = PoolOptions::<DB>::new().acquire_timeout(CONNECT_TIMEOUT);
-    options.connect_lazy(url).map_err(|error| error.to_string())
 }
 
 pub(crate) struct Settings {
