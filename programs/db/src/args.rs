@@ -1,6 +1,6 @@
 //! The command line. `quorate transactions ...` and `quorate outbox ...` pass theirs on unchanged.
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 
@@ -51,6 +51,8 @@ pub(crate) enum Transactions {
         /// Abort an undecided transaction whose branch has been prepared for this long
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
         abort_after: Duration,
+        #[command(flatten)]
+        service: Service,
     },
     /// Commit or roll back the prepared branches of a transaction whose state is unknown
     #[command(group = ArgGroup::new("decision").required(true))]
@@ -73,7 +75,7 @@ pub(crate) enum Transactions {
 
 #[derive(Subcommand)]
 pub(crate) enum Outbox {
-    /// Create the table quorate_outbox in each database, unless it exists
+    /// Create the table quorate_outbox in each database, or upgrade it
     #[command(after_help = "Example: quorate outbox init --database postgres://db/shop")]
     Init(Databases),
     /// Append the rows to their streams and delete them, until SIGTERM
@@ -89,10 +91,30 @@ pub(crate) enum Outbox {
         /// The pause before an empty table is read again; at most 30s
         #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = duration)]
         interval: Duration,
+        #[command(flatten)]
+        service: Service,
     },
-    /// Show how many rows wait, the oldest one, and whether a relay runs
+    /// Show how many rows wait, the oldest one, whether a relay runs, and which row blocks it
     #[command(after_help = "Example: quorate outbox status --config databases.toml -o json")]
     Status(Databases),
+    /// Move a row into the table quorate_outbox_parked, so that later rows pass it
+    #[command(after_help = "Example: quorate outbox park 1042 --database postgres://db/shop")]
+    Park(Row),
+    /// List the parked rows, and why they blocked
+    #[command(after_help = "Example: quorate outbox parked --database postgres://db/shop")]
+    Parked(Databases),
+    /// Move a parked row to the end of the outbox
+    #[command(after_help = "Example: quorate outbox unpark 1042 --database postgres://db/shop")]
+    Unpark(Row),
+}
+
+/// A row of one outbox.
+#[derive(Args)]
+pub(crate) struct Row {
+    /// The row's id, as in `quorate outbox status` or `quorate outbox parked`
+    pub(crate) id: i64,
+    #[command(flatten)]
+    pub(crate) databases: Databases,
 }
 
 /// The databases that a command works on.
@@ -103,6 +125,14 @@ pub(crate) struct Databases {
     /// The URL of one database, in place of those in --config: postgres://... or mysql://...
     #[arg(long, env = "QUORATE_DATABASE", hide_env_values = true, value_name = "URL")]
     pub(crate) database: Option<String>,
+}
+
+/// The flags of a relay and of a resolver.
+#[derive(Args)]
+pub(crate) struct Service {
+    /// Address to serve /metrics, /livez and /readyz on, over HTTP [default: off]
+    #[arg(long, env = "QUORATE_DB_ADMIN_LISTEN", value_name = "IP:PORT", value_parser = address)]
+    pub(crate) admin_listen: Option<SocketAddr>,
 }
 
 /// Flags that are accepted before or after the command, as in `quorate`.
@@ -158,6 +188,16 @@ pub(crate) enum Format {
     Table,
     Json,
     Jsonl,
+}
+
+/// Parses IP:PORT. IPv6 needs no brackets, because Kubernetes puts none around a pod's address.
+fn address(text: &str) -> Result<SocketAddr, String> {
+    let split = || {
+        let (ip, port) = text.rsplit_once(':')?;
+        Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
+    };
+    let wrong = || format!("`{text}` is not IP:PORT, such as 127.0.0.1:7491");
+    text.parse().ok().or_else(split).ok_or_else(wrong)
 }
 
 /// Parses a duration above zero and up to a year, such as `250ms` or `1.5s`.

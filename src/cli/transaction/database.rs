@@ -15,7 +15,8 @@ use crate::cli::{Error, Globals};
 pub(crate) const OUTBOX_HELP: &str = "Examples:
   quorate outbox init --database postgres://db/shop
   quorate outbox relay --database postgres://db/shop --stream orders
-  quorate outbox status --database postgres://db/shop";
+  quorate outbox status --database postgres://db/shop
+  quorate outbox park 1042 --database postgres://db/shop";
 
 const NAME: &str = "quorate-db";
 

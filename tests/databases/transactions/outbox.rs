@@ -5,16 +5,19 @@ use std::time::Duration;
 use quorate_client::Client;
 use quorate_transaction::outbox::{Error, Message, Relay};
 
-use crate::rig::{Db, client, events, eventually, run};
+use crate::{
+    outbox_table::create_old,
+    rig::{Db, client, events, eventually, run},
+};
 
 /// Creates the table. The relay's stream has the database's name.
-async fn relay(client: &Client, db: &Db) -> Relay {
+pub async fn relay(client: &Client, db: &Db) -> Relay {
     db.outbox().create().await.expect("it is created");
     Relay::new(client.clone(), db.outbox()).stream(&db.name).interval(Duration::from_millis(5))
 }
 
 /// Drains as soon as the server has noticed the end of the previous relay.
-async fn drain(relay: &Relay) -> Result<usize, Error> {
+pub async fn drain(relay: &Relay) -> Result<usize, Error> {
     let mut result = Err(Error::Busy);
     eventually("the lock", async || {
         result = relay.drain().await;
@@ -24,11 +27,11 @@ async fn drain(relay: &Relay) -> Result<usize, Error> {
     result
 }
 
-fn insert(event_type: &str) -> String {
+pub fn insert(event_type: &str) -> String {
     format!("INSERT INTO quorate_outbox (event_type) VALUES ('{event_type}')")
 }
 
-async fn types(client: &Client, db: &Db) -> Vec<String> {
+pub async fn types(client: &Client, db: &Db) -> Vec<String> {
     events(client, &db.name).await.into_iter().map(|event| event.r#type).collect()
 }
 
@@ -103,7 +106,8 @@ async fn a_relay_that_fails_between_its_append_and_its_delete_causes_no_duplicat
 async fn a_wrong_row_is_named_and_holds_back_later_rows_until_it_is_corrected() {
     let client = client().await;
     for db in Db::both("poison").await {
-        let relay = relay(&client, &db).await;
+        create_old(&db, true).await;
+        let relay = Relay::new(client.clone(), db.outbox()).stream(&db.name);
         db.run(&["a", "b", "c", "d", "e"].map(insert).join("; ")).await;
         // The cluster refuses the first, and the relay the second.
         db.run("UPDATE quorate_outbox SET stream = '$audit' WHERE id = 2").await;

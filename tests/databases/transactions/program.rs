@@ -130,6 +130,13 @@ async fn an_operator_creates_inspects_and_relays_outboxes() {
         let status = shell.json(&format!("outbox status --database {}", db.url), 0).await;
         assert!(status[0]["rows"] == 1 && status[0]["relay"] == false, "{status}");
     }
+    let name = &shell.dbs[1].name;
+    shell.expect("outbox park 1 --config db.toml", 2, "name one").await;
+    shell.expect(&format!("outbox park 1 {name} --config db.toml"), 0, "_parked").await;
+    shell.expect(&format!("outbox park 1 {name} --config db.toml"), 1, "no row 1").await;
+    shell.expect("outbox parked --config db.toml", 0, "Placed").await;
+    shell.expect(&format!("outbox unpark 1 {name} --config db.toml"), 0, name).await;
+    shell.expect("outbox relay --config db.toml --stream $x", 2, "--stream").await;
     let relay = shell.start("outbox relay --config more.toml --stream relayed-rest");
     for stream in ["relayed-own", "relayed-rest"] {
         eventually(stream, async || events(&client, stream).await.len() == 1).await;

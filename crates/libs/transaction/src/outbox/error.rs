@@ -13,7 +13,9 @@ pub enum Error {
     #[error("the database did not respond within {0:?}")]
     Timeout(Duration),
     /// The database has no outbox.
-    #[error("the table quorate_outbox does not exist; create it with `quorate outbox init`")]
+    #[error(
+        "the table quorate_outbox does not exist; create it with `quorate outbox init`, or correct the URL or the search_path"
+    )]
     NoTable,
     /// Another relay works on this table.
     #[error("another relay works on this outbox")]
@@ -23,7 +25,7 @@ pub enum Error {
     Append(quorate_client::Error),
     /// A row cannot be appended, and all later rows wait for it.
     #[error(
-        "row {id} of quorate_outbox blocks the relay: {reason}; remove the cause, or delete the row"
+        "row {id} of quorate_outbox blocks the relay: {reason}; remove the cause, or set the row aside with `quorate outbox park {id}`"
     )]
     Row {
         /// The row's `id`.
@@ -31,6 +33,38 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
+    /// The connection cannot see or change all rows, as on a standby. The text says what to change.
+    #[error("{0}")]
+    Unfit(String),
+    /// The table is that of release 0.1, or the tables beside it cannot be used.
+    #[error(
+        "the outbox is not set up for this version; run `quorate outbox init` as the owner of quorate_outbox, and let this user use quorate_outbox_parked and quorate_outbox_state"
+    )]
+    Outdated,
+    /// The table was not upgraded, because a long transaction uses it.
+    #[error("a long transaction or a dump uses quorate_outbox; repeat this when it has ended")]
+    InUse,
+    /// A table of MySQL that is large or has a wrong row was not upgraded, for this reason.
+    #[error(
+        "cannot create a trigger: {0}; repeat this as an administrator, or when the outbox has few rows and no wrong one"
+    )]
+    Trigger(String),
+}
+
+impl Error {
+    /// Whether the database has answered, so that the connection can still be used.
+    pub(super) const fn is_refusal(&self) -> bool {
+        matches!(self, Self::NoTable | Self::Database(sqlx::Error::Database(_)))
+    }
+
+    pub(super) fn is_lock_timeout(&self) -> bool {
+        let Self::Database(sqlx::Error::Database(error)) = self else { return false };
+        #[cfg(feature = "mysql")]
+        if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
+            return error.number() == 1205;
+        }
+        error.code().is_some_and(|state| state == "55P03")
+    }
 }
 
 impl From<sqlx::Error> for Error {

@@ -4,7 +4,7 @@ use sqlx::query::Query;
 
 /// An event for the outbox. Run its statement in the transaction that the event reports.
 ///
-/// The statement fails if a field exceeds its limit, or if the table does not exist.
+/// The statement fails if the cluster would refuse a field, or if the table does not exist.
 ///
 /// ```no_run
 /// # #[cfg(feature = "postgres")]
@@ -20,9 +20,9 @@ use sqlx::query::Query;
 /// ```
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Message<'a> {
-    /// Its stream, of 1 to 512 bytes; `None` is the relay's stream.
+    /// Its stream, of 1 to 512 bytes, without `$` at its start; `None` is the relay's stream.
     pub stream: Option<&'a str>,
-    /// What it is about, for consumers that keep the order of each key; at most 1 KiB.
+    /// What it is about, for consumers that keep the order of each key; at most 16 KiB.
     pub key: Option<&'a str>,
     /// Its type; 1 to 256 bytes.
     pub event_type: &'a str,
@@ -30,9 +30,9 @@ pub struct Message<'a> {
     pub data: Option<&'a [u8]>,
     /// The media type of the payload; at most 256 bytes.
     pub content_type: Option<&'a str>,
-    /// Its tags. Only the cluster checks their limits: 32, of 1 to 256 bytes each.
+    /// Its tags; at most 32, of 1 to 256 bytes each.
     pub tags: &'a [&'a str],
-    /// Its metadata. Only the cluster checks the limits: 64 entries, and 16 KiB in all.
+    /// Its metadata; at most 64 entries, and 16 KiB in all.
     pub metadata: &'a [(&'a str, &'a str)],
 }
 

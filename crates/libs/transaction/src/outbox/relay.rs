@@ -4,18 +4,25 @@
 //! recognises each of them alone, so a refused batch is sent row by row, up to the row that is wrong. A
 //! relay that has lost its lock can only repeat events; the lock saves work, and safety does not need it.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    future::pending,
+    mem,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use quorate_client::{Client, Reason};
 use quorate_proto::event::v1::{AppendRequest, Event};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     error::Error,
-    table::{Connection, Outbox, Row, list},
+    lock::Lock,
+    parked, state,
+    table::{Connection, Outbox, Row},
+    window::Window,
 };
-
-/// The maximum number of rows in a batch. An append takes that many streams, and all their tags.
-const BATCH_ROWS_MAX: usize = 100;
 
 /// The maximum size of the data, tags and metadata in a batch, in bytes; half of what an append takes.
 const BATCH_BYTES_MAX: i64 = 2 << 20;
@@ -26,7 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Moves the rows of an outbox into streams, each once, the lowest ids first.
 ///
 /// Any number of relays may run for a table: one works, and the others stand by. It takes one connection
-/// out of the pool, and needs `write` on the streams.
+/// out of the pool, and needs `write` on the streams. For PgBouncer, give the pool `extra_float_digits(None)`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Relay {
@@ -34,6 +41,16 @@ pub struct Relay {
     outbox: Outbox,
     stream: Option<String>,
     interval: Duration,
+    memory: Arc<Mutex<Memory>>,
+}
+
+/// What a relay keeps between batches. It starts anew after a failure of the database.
+#[derive(Debug, Default)]
+struct Memory {
+    window: Window,
+    /// The blocking row and the reason that `status` can read.
+    stored: Option<(i64, String)>,
+    has_warned: bool,
 }
 
 impl Relay {
@@ -42,7 +59,8 @@ impl Relay {
 
     /// A relay for the outbox in the database of a pool.
     pub fn new(client: Client, outbox: impl Into<Outbox>) -> Self {
-        Self { client, outbox: outbox.into(), stream: None, interval: Duration::from_millis(100) }
+        let (outbox, interval) = (outbox.into(), Duration::from_millis(100));
+        Self { client, outbox, stream: None, interval, memory: Arc::default() }
     }
 
     /// Sets the stream of rows that name none. All relays of a table need the same one.
@@ -52,7 +70,7 @@ impl Relay {
     }
 
     /// Sets the pause before an empty table is read again. Default 100 ms; zero reads without a pause. A
-    /// longer one than [`Relay::INTERVAL_MAX`] counts as that, because the database closes a silent connection.
+    /// longer one than [`Relay::INTERVAL_MAX`] counts as that.
     pub fn interval(mut self, interval: Duration) -> Self {
         self.interval = interval.min(Self::INTERVAL_MAX);
         self
@@ -61,20 +79,47 @@ impl Relay {
     /// Relays until the future is dropped, which is safe at any time. It logs each failure when it first
     /// occurs, and retries every second.
     pub async fn run(&self) -> Infallible {
-        let mut logged = String::new();
-        loop {
-            let Err(error) = self.serve(&mut logged).await;
-            let text = error.to_string();
-            if text != logged {
-                match error {
-                    Error::Busy => tracing::info!("standing by"),
-                    Error::Row { .. } => tracing::error!(%error, "outbox is blocked"),
-                    _ => tracing::warn!(%error, "cannot relay"),
+        self.run_until(pending(), |_| ()).await
+    }
+
+    /// As [`Relay::run`], until `stop` completes. Then another relay can take over at once, also behind a
+    /// pooler. For metrics, `report` gets the number of rows of each batch, 0 at least every second while
+    /// this relay finds none, and each failure, including [`Error::Busy`].
+    pub async fn run_until<T>(
+        &self,
+        stop: impl Future<Output = T>,
+        mut report: impl FnMut(Result<usize, &Error>),
+    ) -> T {
+        let mut held = None;
+        let relay = async {
+            let mut logged = String::new();
+            loop {
+                let Err(error) = self.serve(&mut held, &mut logged, &mut report).await;
+                report(Err(&error));
+                let text = error.to_string();
+                if text != logged {
+                    match error {
+                        Error::Busy => tracing::info!("standing by"),
+                        Error::Row { .. } => tracing::error!(%error, "outbox is blocked"),
+                        _ => tracing::warn!(%error, "cannot relay"),
+                    }
+                    logged = text;
                 }
-                logged = text;
+                // A relay in a better state may take over.
+                if let Some(lock) = held.take() {
+                    lock.release().await;
+                }
+                sleep_until(Instant::now() + RETRY_INTERVAL).await;
             }
-            pause(RETRY_INTERVAL).await;
+        };
+        let stopped = tokio::select! {
+            never = relay => never,
+            stopped = stop => stopped,
+        };
+        if let Some(lock) = held {
+            lock.release().await;
         }
+        stopped
     }
 
     /// Relays until the table is empty, and returns the number of rows. Cancel-safe.
@@ -82,55 +127,89 @@ impl Relay {
     /// # Errors
     /// The first failure, such as [`Error::Busy`] or [`Error::Row`]. The rows before it are relayed.
     pub async fn drain(&self) -> Result<usize, Error> {
-        let mut connection = self.lock().await?;
-        let mut rows = 0;
-        let result = loop {
-            match self.relay_batch(&mut connection).await {
-                Ok(0) => break Ok(rows),
-                Ok(count) => rows += count,
-                Err(error) => break Err(error),
+        let mut lock = Lock::take(&self.outbox).await?;
+        let drain = async {
+            let mut rows = 0;
+            loop {
+                match self.relay_batch(&mut lock.connection).await? {
+                    0 => return Ok(rows),
+                    count => rows += count,
+                }
+                lock.renew().await?;
             }
         };
-        connection.close().await;
+        let result = drain.await;
+        lock.release().await;
         result
     }
 
-    /// Relays until a failure. That releases the lock, so that a relay in a better state takes over.
-    async fn serve(&self, logged: &mut String) -> Result<Infallible, Error> {
-        let mut connection = self.lock().await?;
-        let mut outcome = self.relay_batch(&mut connection).await;
-        if outcome.is_ok() {
-            tracing::info!("relaying");
-            logged.clear();
+    /// Relays until a failure. The lock stays in `held`, also if the future is dropped.
+    async fn serve(
+        &self,
+        held: &mut Option<Lock>,
+        logged: &mut String,
+        report: &mut impl FnMut(Result<usize, &Error>),
+    ) -> Result<Infallible, Error> {
+        let lock = held.insert(Lock::take(&self.outbox).await?);
+        let mut rows = self.relay_batch(&mut lock.connection).await?;
+        logged.clear();
+        tracing::info!("relaying");
+        if lock.is_unleased() {
+            tracing::warn!(
+                "relay has no lease, so `status` cannot see it; run `quorate outbox init`"
+            );
         }
         loop {
-            match outcome {
-                Ok(0) => pause(self.interval).await,
-                Ok(_) => {}
-                Err(error) => {
-                    connection.close().await;
-                    return Err(error);
-                }
+            report(Ok(rows));
+            let poll = Instant::now() + if rows == 0 { self.interval } else { Duration::ZERO };
+            while lock.due < poll {
+                sleep_until(lock.due).await;
+                lock.renew().await?;
+                report(Ok(0));
             }
-            outcome = self.relay_batch(&mut connection).await;
+            // The timer would round a pause of zero up.
+            if Instant::now() < poll {
+                sleep_until(poll).await;
+            }
+            rows = self.relay_batch(&mut lock.connection).await?;
         }
-    }
-
-    async fn lock(&self) -> Result<Connection, Error> {
-        let mut connection = self.outbox.connect().await?;
-        let dialect = connection.dialect();
-        connection.query(dialect.configure).await?;
-        let locked = connection.query(dialect.lock).await?;
-        if locked.first().and_then(|row| row.number(0)) == Some(1) {
-            return Ok(connection);
-        }
-        connection.close().await;
-        Err(Error::Busy)
     }
 
     /// Relays one batch, and returns its number of rows; 0 if the table is empty.
     async fn relay_batch(&self, connection: &mut Connection) -> Result<usize, Error> {
-        let (ids, events) = self.read_batch(connection).await?;
+        let mut memory = mem::take(&mut *self.memory());
+        let result = self.relay_next(connection, &mut memory.window).await;
+        let blocked = match &result {
+            Ok(_) | Err(Error::Append(_)) => None,
+            Err(Error::Row { id, reason }) => Some((*id, reason.clone())),
+            Err(_) => return result,
+        };
+        if (memory.window.take_progress() || blocked != memory.stored)
+            && let Some(unread) = memory.window.unread()
+        {
+            match state::store(connection, unread, blocked.as_ref()).await {
+                Ok(()) => memory.stored = blocked,
+                Err(error) if !error.is_refusal() => return result.and(Err(error)),
+                Err(_) if mem::replace(&mut memory.has_warned, true) => {}
+                Err(_) => {
+                    tracing::warn!(error = %Error::Outdated, "cannot store the relay's state")
+                }
+            }
+        }
+        *self.memory() = memory;
+        result
+    }
+
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn relay_next(
+        &self,
+        connection: &mut Connection,
+        window: &mut Window,
+    ) -> Result<usize, Error> {
+        let (ids, events) = self.read_batch(connection, window).await?;
         let Some(first) = ids.first() else { return Ok(0) };
         connection.change(&format!("UPDATE quorate_outbox SET batch = {first}"), &ids).await?;
         match self.deliver(connection, &ids, &events).await {
@@ -148,29 +227,26 @@ impl Relay {
     async fn read_batch(
         &self,
         connection: &mut Connection,
+        window: &mut Window,
     ) -> Result<(Vec<i64>, Vec<Event>), Error> {
-        let bytes = connection.dialect().bytes;
-        let select = format!(
-            "SELECT id, batch, {bytes} FROM quorate_outbox ORDER BY id LIMIT {BATCH_ROWS_MAX}"
-        );
-        let chosen = choose(&connection.query(&select).await?);
+        let columns =
+            "id, event_id, stream, event_key, event_type, data, content_type, tags, metadata";
         let (mut ids, mut events) = (Vec::new(), Vec::new());
-        if chosen.is_empty() {
-            return Ok((ids, events));
-        }
-        let select = format!(
-            "SELECT id, event_id, stream, event_key, event_type, data, content_type, tags, metadata
-            FROM quorate_outbox WHERE id IN ({}) ORDER BY id",
-            list(&chosen)
-        );
-        for row in connection.query(&select).await? {
-            let id = row.number(0).expect("the id was selected as a number");
-            match self.event(row) {
-                Ok(event) => events.push(event),
-                Err(reason) if ids.is_empty() => return Err(Error::Row { id, reason }),
-                Err(_) => break,
+        // The chosen rows may be parked or deleted meanwhile.
+        while ids.is_empty() {
+            let chosen = choose(&window.poll(connection).await?);
+            if chosen.is_empty() {
+                break;
             }
-            ids.push(id);
+            for row in connection.select(columns, &chosen).await? {
+                let id = row.number(0).expect("the id was selected as a number");
+                match self.event(row) {
+                    Ok(event) => events.push(event),
+                    Err(reason) if ids.is_empty() => return Err(Error::Row { id, reason }),
+                    Err(_) => break,
+                }
+                ids.push(id);
+            }
         }
         Ok((ids, events))
     }
@@ -178,8 +254,7 @@ impl Relay {
     fn event(&self, mut row: Row) -> Result<Event, String> {
         let data = row.take(5).map(Into::into);
         // Both databases send text columns as UTF-8.
-        let mut text =
-            |column| row.take(column).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let text = |column| row.text(column);
         // Without an id, a repeated append would not be recognised.
         let id = text(1).filter(|id| !id.is_empty()).ok_or("its `event_id` is empty")?;
         let stream = text(2).or_else(|| self.stream.clone());
@@ -215,11 +290,20 @@ impl Relay {
                 | Reason::TooLarge
                 | Reason::EventIdExists
                 | Reason::PermissionDenied
-                | Reason::QuotaExceeded,
+                | Reason::QuotaExceeded
+                | Reason::TopicExists
+                | Reason::ErasureRunning,
             ) => Error::Row { id: ids[0], reason: error.to_string() },
             _ => Error::Append(error),
         })?;
-        connection.change("DELETE FROM quorate_outbox", ids).await
+        if connection.change("DELETE FROM quorate_outbox", ids).await? >= ids.len() as u64 {
+            return Ok(());
+        }
+        if !connection.select("id", ids).await?.is_empty() {
+            let why = "rows of quorate_outbox remain after their DELETE; remove the trigger or rule that keeps them";
+            return Err(Error::Unfit(why.to_owned()));
+        }
+        parked::forget(connection, ids.iter().zip(events.iter().map(|event| &*event.id))).await
     }
 }
 
@@ -235,9 +319,4 @@ fn choose(rows: &[Row]) -> Vec<i64> {
         ids.extend(row.number(0));
     }
     ids
-}
-
-#[expect(clippy::disallowed_methods, reason = "the relay polls its table")]
-async fn pause(duration: Duration) {
-    tokio::time::sleep(duration).await;
 }

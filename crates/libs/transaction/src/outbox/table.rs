@@ -12,16 +12,11 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The statements that differ between databases.
 pub(super) struct Dialect {
-    create: &'static str,
-    /// Sets up a relay's session. The server closes it after a minute of silence, so that a frozen relay
-    /// loses its lock.
-    pub(super) configure: &'static str,
-    /// Returns 1 if this session got the lock of the table.
-    pub(super) lock: &'static str,
-    /// An expression that is above 0 while a session has that lock.
-    is_locked: &'static str,
+    pub(super) is_postgres: bool,
+    /// Creates the table of leases for relays behind a pooler, and the row of this outbox.
+    pub(super) create_lease: Option<&'static str>,
     /// An expression for the milliseconds since `create_time`.
-    age_ms: &'static str,
+    pub(super) age_ms: &'static str,
     /// An expression for the bytes of a row's large columns.
     pub(super) bytes: &'static str,
     /// Whether a statement for several rows waits for uncommitted rows beside them, as in InnoDB.
@@ -30,52 +25,34 @@ pub(super) struct Dialect {
 
 #[cfg(feature = "postgres")]
 const POSTGRES: Dialect = Dialect {
-    // The lock lets several programs start at once.
-    create: "SELECT pg_advisory_xact_lock(hashtext('quorate_outbox'));
-        CREATE TABLE IF NOT EXISTS quorate_outbox (
-        id BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
-        event_id UUID NOT NULL DEFAULT gen_random_uuid(),
-        stream TEXT CHECK (octet_length(stream) BETWEEN 1 AND 512),
-        event_key TEXT CHECK (octet_length(event_key) <= 1024),
-        event_type TEXT NOT NULL CHECK (octet_length(event_type) BETWEEN 1 AND 256),
-        data BYTEA CHECK (octet_length(data) <= 1048576),
-        content_type TEXT CHECK (octet_length(content_type) <= 256),
-        tags JSONB CHECK (octet_length(tags::text) <= 65536),
-        metadata JSONB CHECK (octet_length(metadata::text) <= 65536),
-        create_time TIMESTAMPTZ NOT NULL DEFAULT clock_timestamp(),
-        batch BIGINT
-    )",
-    configure: "SET lock_timeout = '10s'; SET bytea_output = hex;
-        SELECT set_config(name, '60s', false) FROM pg_settings WHERE name = 'idle_session_timeout'",
-    lock: "SELECT pg_try_advisory_lock(20820, 'quorate_outbox'::regclass::oid::int)::int",
-    is_locked: "(SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2
-        AND classid = 20820 AND objid = 'quorate_outbox'::regclass
-        AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))",
+    is_postgres: true,
+    // A relay needs no further grant: the constraint admits the roles that may delete from the outbox.
+    create_lease: Some(
+        "DO $$ BEGIN
+        PERFORM pg_advisory_xact_lock(hashtext('quorate_outbox'));
+        IF NOT has_table_privilege('quorate_outbox', 'DELETE') THEN RETURN; END IF;
+        IF to_regclass(quote_ident(current_schema()) || '.quorate_outbox_relay') IS NULL THEN
+            CREATE TABLE quorate_outbox_relay (
+                outbox REGCLASS PRIMARY KEY CHECK (has_table_privilege(outbox, 'DELETE')),
+                holder UUID,
+                beat BIGINT NOT NULL DEFAULT 2,
+                renew_time TIMESTAMPTZ NOT NULL DEFAULT 'epoch');
+            GRANT SELECT, UPDATE (holder, beat, renew_time) ON quorate_outbox_relay TO PUBLIC;
+        END IF;
+        IF NOT EXISTS (SELECT FROM quorate_outbox_relay WHERE outbox = 'quorate_outbox'::regclass) THEN
+            INSERT INTO quorate_outbox_relay (outbox) VALUES ('quorate_outbox');
+        END IF;
+        END $$",
+    ),
     age_ms: "round(1000 * extract(epoch FROM clock_timestamp() - create_time))",
     bytes: "coalesce(octet_length(data), 0) + octet_length(concat(tags, metadata))",
     locks_neighbours: false,
 };
 
-/// The name of a lock belongs to the whole server, and has at most 64 characters.
 #[cfg(feature = "mysql")]
 const MYSQL: Dialect = Dialect {
-    create: "CREATE TABLE IF NOT EXISTS quorate_outbox (
-        id BIGINT AUTO_INCREMENT PRIMARY KEY,
-        event_id CHAR(36) NOT NULL DEFAULT (UUID()),
-        stream TEXT CHECK (octet_length(stream) BETWEEN 1 AND 512),
-        event_key TEXT CHECK (octet_length(event_key) <= 1024),
-        event_type TEXT NOT NULL CHECK (octet_length(event_type) BETWEEN 1 AND 256),
-        data MEDIUMBLOB CHECK (octet_length(data) <= 1048576),
-        content_type TEXT CHECK (octet_length(content_type) <= 256),
-        tags JSON CHECK (octet_length(tags) <= 65536),
-        metadata JSON CHECK (octet_length(metadata) <= 65536),
-        create_time TIMESTAMP(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3),
-        batch BIGINT
-    ) ENGINE = InnoDB CHARACTER SET utf8mb4",
-    configure: "SET SESSION innodb_lock_wait_timeout = 10, wait_timeout = 60, autocommit = 1;
-        SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
-    lock: "SELECT GET_LOCK(concat('quorate_outbox:', left(sha2(database(), 256), 40)), 0)",
-    is_locked: "IS_USED_LOCK(concat('quorate_outbox:', left(sha2(database(), 256), 40)))",
+    is_postgres: false,
+    create_lease: None,
     age_ms: "round(1000 * (unix_timestamp(now(3)) - unix_timestamp(create_time)))",
     bytes: "coalesce(octet_length(data), 0) + octet_length(concat_ws('', tags, metadata))",
     locks_neighbours: true,
@@ -107,56 +84,15 @@ impl From<sqlx::MySqlPool> for Outbox {
     }
 }
 
-/// What waits in an outbox.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Status {
-    /// The number of committed rows.
-    pub rows: u64,
-    /// The id of the first row, and the time since it was inserted.
-    pub oldest: Option<(i64, Duration)>,
-    /// Whether a relay holds the table's lock. A relay releases it after a failure.
-    pub has_relay: bool,
-}
-
 impl Outbox {
-    /// Creates the table, unless it exists.
-    ///
-    /// # Errors
-    /// If the database cannot be reached or refuses.
-    pub async fn create(&self) -> Result<(), Error> {
-        let mut connection = self.connect().await?;
-        let create = connection.dialect().create;
-        connection.query(create).await?;
-        connection.close().await;
-        Ok(())
-    }
-
-    /// Counts the rows that wait.
-    ///
-    /// # Errors
-    /// If the database cannot be reached or refuses; [`Error::NoTable`].
-    pub async fn status(&self) -> Result<Status, Error> {
-        let mut connection = self.connect().await?;
-        let Dialect { is_locked, age_ms, .. } = connection.dialect();
-        let select = format!(
-            "SELECT count(*), min(id), (SELECT {age_ms} FROM quorate_outbox ORDER BY id LIMIT 1),
-            {is_locked} FROM quorate_outbox"
-        );
-        let row = connection.query(&select).await?.pop().expect("a count returns a row");
-        connection.close().await;
-        let count = |column| row.number(column).unwrap_or(0).max(0).cast_unsigned();
-        let oldest = row.number(1).map(|id| (id, Duration::from_millis(count(2))));
-        Ok(Status { rows: count(0), oldest, has_relay: count(3) > 0 })
-    }
-
     /// A connection that never returns to the pool, because it may hold the lock.
     pub(super) async fn connect(&self) -> Result<Connection, Error> {
         Ok(match &self.0 {
             #[cfg(feature = "postgres")]
-            Pool::Postgres(pool) => {
-                Connection::Postgres(Box::new(limited(pool.acquire()).await?.detach()))
-            }
+            Pool::Postgres(pool) => Connection::Postgres(
+                Box::new(limited(pool.acquire()).await?.detach()),
+                String::new(),
+            ),
             #[cfg(feature = "mysql")]
             Pool::MySql(pool) => {
                 Connection::MySql(Box::new(limited(pool.acquire()).await?.detach()))
@@ -173,15 +109,20 @@ impl Row {
         str::from_utf8(self.0[column].as_ref()?).ok()?.parse().ok()
     }
 
+    pub(super) fn text(&self, column: usize) -> Option<String> {
+        self.0[column].as_deref().map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    }
+
     pub(super) fn take(&mut self, column: usize) -> Option<Vec<u8>> {
         self.0[column].take()
     }
 }
 
-/// A connection to either database. After an error it must be dropped.
+/// A connection to either database. After an error other than a refusal it must be dropped.
 pub(super) enum Connection {
+    /// With the statements that begin each transaction.
     #[cfg(feature = "postgres")]
-    Postgres(Box<sqlx::PgConnection>),
+    Postgres(Box<sqlx::PgConnection>, String),
     #[cfg(feature = "mysql")]
     MySql(Box<sqlx::MySqlConnection>),
 }
@@ -190,10 +131,47 @@ impl Connection {
     pub(super) const fn dialect(&self) -> &'static Dialect {
         match self {
             #[cfg(feature = "postgres")]
-            Self::Postgres(_) => &POSTGRES,
+            Self::Postgres(..) => &POSTGRES,
             #[cfg(feature = "mysql")]
             Self::MySql(_) => &MYSQL,
         }
+    }
+
+    pub(super) const fn is_postgres(&self) -> bool {
+        self.dialect().is_postgres
+    }
+
+    /// What precedes a statement that must use an index. PostgreSQL's statistics omit the deleted rows
+    /// that a scan would pass.
+    pub(super) const fn by_index(&self) -> &'static str {
+        if self.is_postgres() { "SET LOCAL enable_seqscan = off; SET LOCAL jit = off;" } else { "" }
+    }
+
+    /// Any text as an expression, whatever a backslash means to the session.
+    pub(super) fn literal(&self, text: &str) -> String {
+        let bytes = text.bytes().filter(|byte| *byte != 0);
+        let hex = String::from_iter(bytes.map(|byte| format!("{byte:02x}")));
+        if self.is_postgres() {
+            format!("convert_from(decode('{hex}', 'hex'), 'UTF8')")
+        } else {
+            format!("convert(x'{hex}' USING utf8mb4)")
+        }
+    }
+
+    /// Precedes each later call in PostgreSQL with these statements, in the same transaction. A pooler
+    /// may run each call in another session.
+    pub(super) fn begin_each_with(&mut self, statements: String) {
+        match self {
+            #[cfg(feature = "postgres")]
+            Self::Postgres(_, settings) => *settings = statements,
+            #[cfg(feature = "mysql")]
+            Self::MySql(_) => drop(statements),
+        }
+    }
+
+    /// Runs a query that has one row.
+    pub(super) async fn row(&mut self, select: &str) -> Result<Row, Error> {
+        self.query(select).await?.pop().ok_or(Error::Database(sqlx::Error::RowNotFound))
     }
 
     /// Runs statements without parameters, for which both databases return text.
@@ -201,8 +179,9 @@ impl Connection {
         let mut rows = Vec::new();
         match self {
             #[cfg(feature = "postgres")]
-            Self::Postgres(connection) => {
-                for row in limited(connection.fetch_all(statements)).await? {
+            Self::Postgres(connection, settings) => {
+                let statements = format!("{settings}{statements}");
+                for row in limited(connection.fetch_all(statements.as_str())).await? {
                     let values = (0..row.len()).map(|column| {
                         // Only a binary column can be read as bytes.
                         row.try_get::<Option<Vec<u8>>, _>(column).or_else(|_| {
@@ -225,22 +204,50 @@ impl Connection {
         Ok(rows)
     }
 
-    /// Runs an UPDATE or DELETE on these rows, atomically.
-    pub(super) async fn change(&mut self, statement: &str, ids: &[i64]) -> Result<(), Error> {
+    /// Runs statements, and returns the number of rows that they have changed.
+    pub(super) async fn execute(&mut self, statements: &str) -> Result<u64, Error> {
+        limited(self.execute_without_limit(statements)).await
+    }
+
+    pub(super) async fn execute_without_limit(&mut self, statements: &str) -> sqlx::Result<u64> {
+        Ok(match self {
+            #[cfg(feature = "postgres")]
+            Self::Postgres(connection, settings) => {
+                let statements = format!("{settings}{statements}");
+                connection.execute(statements.as_str()).await?.rows_affected()
+            }
+            #[cfg(feature = "mysql")]
+            Self::MySql(connection) => connection.execute(statements).await?.rows_affected(),
+        })
+    }
+
+    /// Runs an UPDATE or DELETE on these rows, atomically, and returns how many it has found.
+    pub(super) async fn change(&mut self, statement: &str, ids: &[i64]) -> Result<u64, Error> {
         let statements = if self.dialect().locks_neighbours {
             let each = Vec::from_iter(ids.iter().map(|id| format!("{statement} WHERE id = {id}")));
             format!("BEGIN; {}; COMMIT", each.join("; "))
         } else {
-            format!("{statement} WHERE id IN ({})", list(ids))
+            format!("{} {statement} WHERE id IN ({})", self.by_index(), list(ids))
         };
-        self.query(&statements).await.map(drop)
+        self.execute(&statements).await
+    }
+
+    /// Selects columns of the rows with these ids, in their order.
+    pub(super) async fn select(&mut self, columns: &str, ids: &[i64]) -> Result<Vec<Row>, Error> {
+        let hint = if self.is_postgres() { "" } else { "FORCE INDEX (PRIMARY)" };
+        let select = format!(
+            "{} SELECT {columns} FROM quorate_outbox {hint} WHERE id IN ({}) ORDER BY id",
+            self.by_index(),
+            list(ids)
+        );
+        self.query(&select).await
     }
 
     /// Ends the session without a warning in the server's log.
     pub(super) async fn close(self) {
         let _closed = match self {
             #[cfg(feature = "postgres")]
-            Self::Postgres(connection) => limited(sqlx::Connection::close(*connection)).await,
+            Self::Postgres(connection, _) => limited(sqlx::Connection::close(*connection)).await,
             #[cfg(feature = "mysql")]
             Self::MySql(connection) => limited(sqlx::Connection::close(*connection)).await,
         };

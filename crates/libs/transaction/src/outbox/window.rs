@@ -1,0 +1,331 @@
+//! Which part of the table a poll reads.
+//!
+//! While an old snapshot is open, the database keeps deleted rows, and a scan from the lowest id passes
+//! them all. So a poll reads only where rows can still appear, which includes those that commit late.
+//!
+//! * PostgreSQL works in rounds. Each relays the rows that one snapshot shows and the previous one did
+//!   not, by their ids. The column `xact` identifies them exactly.
+//! * MySQL shows uncommitted rows. A poll reads the newest ids, and the older ones that were uncommitted.
+//!
+//! A rare scan of the whole table finds rows whose `id` or `xact` was set by hand.
+
+use std::{collections::VecDeque, mem, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    error::Error,
+    schema::is_current,
+    table::{Connection, Row, list},
+};
+
+/// The maximum number of rows in a batch. An append takes that many streams, and all their tags.
+const BATCH_ROWS_MAX: usize = 100;
+
+/// The number of ids that a round reads as one range, and the newest ids that MySQL always reads.
+const RANGE_IDS: i64 = 1_024;
+
+/// The time within which MySQL is assumed to write a row after it has chosen its id.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// The maximum number of older ids that a poll of MySQL reads one by one.
+const LATE_IDS_MAX: usize = 1_000;
+
+/// The shortest pause between two scans of the whole table.
+const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// Where all rows are that are not yet relayed.
+#[derive(Clone, Debug)]
+pub(super) struct Unread {
+    /// The server of which this is true. Another one may use the same numbers again.
+    server: String,
+    /// Those with this id or a higher one,
+    from: i64,
+    /// those with these ids,
+    late: Vec<i64>,
+    /// and those that this snapshot of PostgreSQL did not show.
+    snapshot: Option<String>,
+}
+
+impl Default for Unread {
+    fn default() -> Self {
+        Self { server: String::new(), from: i64::MIN, late: Vec::new(), snapshot: None }
+    }
+}
+
+impl Unread {
+    pub(super) fn encode(&self) -> String {
+        serde_json::json!([self.server, self.from, self.late, self.snapshot]).to_string()
+    }
+
+    /// What a relay has stored, if it is still true.
+    pub(super) async fn decode(
+        connection: &mut Connection,
+        text: &str,
+    ) -> Result<Option<Self>, Error> {
+        let Ok((server, from, late, snapshot)) = serde_json::from_str(text) else {
+            return Ok(None);
+        };
+        let unread = Self { server, from, late, snapshot };
+        let mut bytes = unread.snapshot.iter().flat_map(|snapshot| snapshot.bytes());
+        let is_safe = bytes.all(|byte| b"0123456789:,".contains(&byte));
+        let is_true = is_safe && unread.fits(&Head::read(connection).await?);
+        Ok(is_true.then_some(unread))
+    }
+
+    fn fits(&self, head: &Head) -> bool {
+        self.server == head.server && self.from <= head.next_id
+    }
+
+    /// The table with a condition for these rows, to follow `FROM`.
+    pub(super) fn rows(&self, connection: &Connection) -> String {
+        let mut terms = Vec::new();
+        if self.from < i64::MAX {
+            terms.push(format!("id >= {}", self.from));
+        }
+        if !self.late.is_empty() {
+            terms.push(format!("id IN ({})", list(&self.late)));
+        }
+        // The upper bound omits the numbers in a dump of another server.
+        terms.extend(self.snapshot.iter().map(|snapshot| {
+            format!(
+                "xact >= pg_snapshot_xmax('{snapshot}')
+                AND xact < pg_snapshot_xmax(pg_current_snapshot())
+                OR xact = ANY (ARRAY (SELECT pg_snapshot_xip('{snapshot}')))"
+            )
+        }));
+        let hint = if connection.is_postgres() { "" } else { "FORCE INDEX (PRIMARY)" };
+        let condition = if terms.is_empty() { "FALSE".to_owned() } else { terms.join(" OR ") };
+        format!("quorate_outbox {hint} WHERE {condition}")
+    }
+}
+
+/// How far a server is.
+#[derive(Clone, Debug)]
+struct Head {
+    server: String,
+    /// MySQL's next id.
+    next_id: i64,
+    /// PostgreSQL's snapshot.
+    snapshot: Option<String>,
+}
+
+const POSTGRES_HEAD: &str =
+    "extract(epoch FROM pg_postmaster_start_time()), NULL, pg_current_snapshot()";
+
+impl Head {
+    async fn read(connection: &mut Connection) -> Result<Self, Error> {
+        let select = if connection.is_postgres() {
+            format!("SELECT {POSTGRES_HEAD}")
+        } else {
+            // MySQL would answer from a cache; MariaDB ignores the comment.
+            "SET @quorate = 0 /*!80003 , information_schema_stats_expiry = 0 */;
+            SELECT concat_ws(' ', @@hostname, @@server_id, unix_timestamp(create_time)),
+            coalesce(auto_increment, 0), NULL FROM information_schema.tables
+            WHERE table_schema = database() AND table_name = 'quorate_outbox'"
+                .to_owned()
+        };
+        connection.query(&select).await?.last().map(Self::of).ok_or(Error::NoTable)
+    }
+
+    fn of(row: &Row) -> Self {
+        let (server, next_id) = (row.text(0).unwrap_or_default(), row.number(1));
+        Self { server, next_id: next_id.unwrap_or(i64::MAX), snapshot: row.text(2) }
+    }
+}
+
+/// What the relays of a process know about a table. It stays true whichever relay holds the lock.
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    unread: Unread,
+    /// The snapshot of PostgreSQL's round, and the ranges of ids that remain of it.
+    round: Option<(Head, VecDeque<(i64, i64)>)>,
+    /// An earlier head of MySQL, and when the rows below it are written.
+    settling: Option<(Head, Instant)>,
+    next_scan: Option<Instant>,
+    is_current: bool,
+    has_warned: bool,
+    /// How many ids were left behind since [`Window::take_progress`].
+    progress: i64,
+}
+
+impl Window {
+    /// The first rows, with the columns id, batch and bytes. It returns them again until they are deleted.
+    pub(super) async fn poll(&mut self, connection: &mut Connection) -> Result<Vec<Row>, Error> {
+        let start = Instant::now();
+        let is_due = self.next_scan.is_none_or(|time| time <= start);
+        if is_due && !self.is_current {
+            self.is_current = is_current(connection).await?;
+            if !self.is_current && !mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(error = %Error::Outdated, "outbox needs an upgrade");
+            }
+        }
+        let mut is_pending = is_due;
+        // Scans get a fixed small share of the time. In PostgreSQL they hardly ever find a row.
+        let (rows, factor, seconds_max) = if !connection.is_postgres() {
+            (self.poll_mysql(connection, mem::take(&mut is_pending)).await?, 1_000, 60)
+        } else if self.is_current {
+            (self.poll_postgres(connection, &mut is_pending).await?, 10_000, 3_600)
+        } else {
+            is_pending = false;
+            (first_rows(connection, "quorate_outbox").await?, 0, 1)
+        };
+        if is_due && !is_pending {
+            let pause = (start.elapsed() * factor).min(Duration::from_secs(seconds_max));
+            self.next_scan = Some(Instant::now() + pause.max(SCAN_INTERVAL_MIN));
+        }
+        Ok(rows)
+    }
+
+    /// `None` if the outbox has no table to store it in.
+    pub(super) fn unread(&self) -> Option<&Unread> {
+        self.is_current.then_some(&self.unread)
+    }
+
+    /// Whether so many rows were left behind that [`Window::unread`] is worth storing again.
+    pub(super) const fn take_progress(&mut self) -> bool {
+        let is_far = self.progress >= RANGE_IDS;
+        if is_far {
+            self.progress = 0;
+        }
+        is_far
+    }
+
+    async fn poll_postgres(
+        &mut self,
+        connection: &mut Connection,
+        scans: &mut bool,
+    ) -> Result<Vec<Row>, Error> {
+        loop {
+            let Some((head, ranges)) = &mut self.round else {
+                if self.begin_round(connection, mem::take(scans)).await? {
+                    continue;
+                }
+                return Ok(Vec::new());
+            };
+            let Some((low, high)) = ranges.front_mut() else {
+                let (server, snapshot) = (head.server.clone(), head.snapshot.clone());
+                self.unread = Unread { server, from: i64::MAX, late: Vec::new(), snapshot };
+                self.round = None;
+                continue;
+            };
+            // A newer row must wait: one that committed before it may lie behind this range.
+            let rows = format!(
+                "quorate_outbox WHERE id BETWEEN {low} AND {high}
+                AND (pg_visible_in_snapshot(xact, '{}')
+                OR xact >= pg_snapshot_xmax(pg_current_snapshot()))",
+                head.snapshot.as_deref().unwrap_or_default()
+            );
+            let rows = first_rows(connection, &rows).await?;
+            let first = rows.first().and_then(|row| row.number(0));
+            let passed = first.unwrap_or(high.saturating_add(1)).saturating_sub(*low);
+            let is_scan = *high == i64::MAX;
+            // A repeated scan passes the same ids again.
+            if !is_scan || *low > i64::MIN && first.is_some() {
+                self.progress = self.progress.saturating_add(passed);
+            }
+            let Some(first) = first else {
+                ranges.pop_front();
+                continue;
+            };
+            *low = first;
+            if is_scan {
+                let (server, snapshot) = (head.server.clone(), head.snapshot.clone());
+                self.unread = Unread { server, from: first, late: Vec::new(), snapshot };
+            }
+            return Ok(rows);
+        }
+    }
+
+    /// Begins a round, and returns whether it may have rows.
+    async fn begin_round(
+        &mut self,
+        connection: &mut Connection,
+        scans: bool,
+    ) -> Result<bool, Error> {
+        let head = if scans || self.unread.snapshot.is_none() {
+            Head::read(connection).await?
+        } else {
+            let select = format!(
+                "{} SELECT {POSTGRES_HEAD}, low, high FROM (SELECT) one LEFT JOIN (
+                    SELECT min(id) AS low, max(id) AS high FROM {} GROUP BY id / {RANGE_IDS}
+                ) ranges ON TRUE ORDER BY low",
+                connection.by_index(),
+                self.unread.rows(connection)
+            );
+            let rows = connection.query(&select).await?;
+            let head = Head::of(rows.last().expect("the join keeps its left row"));
+            if self.unread.fits(&head) {
+                let ranges = rows.iter().filter_map(|row| row.number(3).zip(row.number(4)));
+                let ranges = VecDeque::from_iter(ranges);
+                if ranges.is_empty() {
+                    self.unread.snapshot = head.snapshot;
+                    return Ok(false);
+                }
+                self.round = Some((head, ranges));
+                return Ok(true);
+            }
+            head
+        };
+        if !self.unread.fits(&head) {
+            (self.unread, self.progress) = (Unread::default(), RANGE_IDS);
+        }
+        self.round = Some((head, VecDeque::from([(i64::MIN, i64::MAX)])));
+        Ok(true)
+    }
+
+    async fn poll_mysql(
+        &mut self,
+        connection: &mut Connection,
+        scans: bool,
+    ) -> Result<Vec<Row>, Error> {
+        if self.settling.as_ref().is_none_or(|(_, time)| *time <= Instant::now()) {
+            let head = Head::read(connection).await?;
+            let (earlier, before) = (self.settling.take(), self.unread.from);
+            if !self.unread.fits(&head) {
+                self.unread = Unread { server: head.server.clone(), ..Unread::default() };
+            } else if let Some((earlier, _)) = earlier {
+                self.advance(connection, earlier.next_id.min(head.next_id) - RANGE_IDS).await?;
+            }
+            let passed = self.unread.from.saturating_sub(before).saturating_abs();
+            self.progress = self.progress.saturating_add(passed);
+            self.settling = Some((head, Instant::now() + SETTLE_TIME));
+        }
+        if !scans {
+            return first_rows(connection, &self.unread.rows(connection)).await;
+        }
+        let rows = first_rows(connection, "quorate_outbox").await?;
+        let Unread { from, late, .. } = &mut self.unread;
+        let mut ids = rows.iter().filter_map(|row| row.number(0));
+        if let Some(missed) = ids.find(|id| id < from && !late.contains(id)) {
+            *from = missed;
+            late.retain(|id| *id < missed);
+        }
+        Ok(rows)
+    }
+
+    /// Leaves the ids below `settled` behind, except those that have a row, committed or not. A range would
+    /// not do for these: MariaDB reads past its end, up to the next row that is not deleted.
+    async fn advance(&mut self, connection: &mut Connection, settled: i64) -> Result<(), Error> {
+        let select = format!(
+            "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;
+            SELECT id FROM {} ORDER BY id LIMIT {}",
+            self.unread.rows(connection),
+            LATE_IDS_MAX + 1
+        );
+        let rows = connection.query(&select).await?;
+        let mut late = Vec::from_iter(rows.iter().filter_map(|row| row.number(0)));
+        let from = late.get(LATE_IDS_MAX).map_or(settled, |id| settled.min(*id));
+        self.unread.from = self.unread.from.max(from);
+        late.retain(|id| *id < self.unread.from);
+        self.unread.late = late;
+        Ok(())
+    }
+}
+
+async fn first_rows(connection: &mut Connection, rows: &str) -> Result<Vec<Row>, Error> {
+    let (plan, bytes) = (connection.by_index(), connection.dialect().bytes);
+    let select =
+        format!("{plan} SELECT id, batch, {bytes} FROM {rows} ORDER BY id LIMIT {BATCH_ROWS_MAX}");
+    connection.query(&select).await
+}
