@@ -28,11 +28,14 @@ spec:
       automountServiceAccountToken: false
       # The variables of these services would begin with QUORATE_, as settings do.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 20
+      # The shutdown delay, and 20 seconds to stop.
+      terminationGracePeriodSeconds: 25
+      # The image is for x86-64.
+      nodeSelector:
+        kubernetes.io/arch: amd64
       securityContext:
         runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
+        # The group of the image. Delete the next line where the platform chooses the ids, as OpenShift does.
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
@@ -59,6 +62,9 @@ spec:
                   fieldPath: metadata.namespace
             - name: DOMAIN
               value: quorate-nodes.$(NAMESPACE).svc
+            # A stopping node continues to serve until the Services have dropped it.
+            - name: QUORATE_SHUTDOWN_DELAY
+              value: 5s
           args:
             - node
             # The root of a volume may contain lost+found.
@@ -69,13 +75,14 @@ spec:
             - --initial-cluster=1=quorate-1.$(DOMAIN):7411,2=quorate-2.$(DOMAIN):7411,3=quorate-3.$(DOMAIN):7411
             - --advertise=quorate-$(INDEX).$(DOMAIN):7401
             - --peer-advertise=quorate-$(INDEX).$(DOMAIN):7411
-            - --listen=0.0.0.0:7401
-            - --peer-listen=0.0.0.0:7411
-            - --admin-listen=0.0.0.0:7421
+            # [::] is each address of IPv4 and IPv6. On a kernel without IPv6, write 0.0.0.0.
+            - --listen=[::]:7401
+            - --peer-listen=[::]:7411
+            - --admin-listen=[::]:7421
             # For etcd's clients (docs/guides/etcd.md); also enable the port of the service quorate.
-            # - --etcd-listen=0.0.0.0:7431
+            # - --etcd-listen=[::]:7431
             # For Kafka's clients (docs/guides/kafka.md), which connect to each pod by its name.
-            # - --kafka-listen=0.0.0.0:7441
+            # - --kafka-listen=[::]:7441
             # For the admin port, which has no TLS. The other two have certificates.
             - --insecure-listen
             - --tls-cert=/etc/quorate/tls/server.pem
@@ -86,8 +93,6 @@ spec:
             - --peer-tls-ca=/etc/quorate/tls/peer-ca.pem
             # Enforces permissions from the first start on. Later starts do not use the token.
             - --admin-token-file=/etc/quorate/tls/admin.token
-            # Well below the memory limit of the container.
-            - --index-memory=768MiB
             - --log-format=json
           ports:
             - { name: client, containerPort: 7401 }
@@ -106,7 +111,7 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
-          # No CPU limit: a throttled leader misses heartbeats.
+          # The node sizes its budgets from the limit of memory. No CPU limit: a throttled leader misses heartbeats.
           resources:
             requests: { cpu: 500m, memory: 2Gi }
             limits: { memory: 2Gi }
@@ -138,6 +143,7 @@ metadata:
   name: quorate-nodes
 spec:
   clusterIP: None
+  ipFamilyPolicy: PreferDualStack
   # The nodes must reach each other before they are ready.
   publishNotReadyAddresses: true
   selector:
@@ -153,6 +159,7 @@ kind: Service
 metadata:
   name: quorate
 spec:
+  ipFamilyPolicy: PreferDualStack
   selector:
     app.kubernetes.io/name: quorate
   ports:
@@ -166,6 +173,8 @@ metadata:
   name: quorate
 spec:
   maxUnavailable: 1
+  # Without a quorum no pod is ready, and a drain would wait indefinitely.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: quorate

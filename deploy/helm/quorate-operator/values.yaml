@@ -13,9 +13,33 @@ nodeImage:
 # If set, the operator manages only this namespace, and has no rights in any other.
 watchNamespace: ''
 
+# Who chooses the user and group of the pods of nodes and jobs: `fixed` (65532) or `platform`. With `auto`, OpenShift does.
+userIds: auto
+
+serviceAccount:
+  create: true
+  # The default is the name of the release.
+  name: ''
+  annotations: {}
+
+# The operator's own pod. A QuorateCluster has the same fields for its pods.
 resources:
   requests: { cpu: 10m, memory: 64Mi }
   limits: { memory: 256Mi }
+podLabels: {}
+podAnnotations: {}
+# The images are for x86-64. For an image of your own, change the value or set it to null.
+nodeSelector:
+  kubernetes.io/arch: amd64
+tolerations: []
+affinity: {}
+topologySpreadConstraints: []
+priorityClassName: ''
+# Both are merged into defaults that meet the restricted Pod Security Standard, and name no user.
+podSecurityContext: {}
+securityContext: {}
+dnsPolicy: ClusterFirst
+dnsConfig: {}
 
 # The alert rules, and a PodMonitor that scrapes the nodes. Both need the Prometheus operator.
 prometheusRule:

@@ -1,8 +1,6 @@
 //! Reads the issuer of Kubernetes' service accounts, and reads and changes the operator's issuer in a
 //! cluster.
 
-use std::env;
-
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, api::GetParams, core::Request};
@@ -11,16 +9,10 @@ use quorate_operator_plan::{Binding, ISSUER, Issuer, Match, Trust};
 use quorate_proto::auth::v1 as pb;
 use serde_json::Value;
 
-use crate::names::CA;
+use crate::{names::CA, platform::api_origin};
 
 /// Kubernetes keeps its CA in this ConfigMap, in each namespace.
 const ROOT_CA: &str = "kube-root-ca.crt";
-
-/// Where pods reach the API server. Kubernetes promises a certificate only for this address.
-pub fn api_origin() -> String {
-    let host = env::var("KUBERNETES_SERVICE_HOST").unwrap_or("kubernetes.default.svc".to_owned());
-    format!("https://{host}:{}", env::var("KUBERNETES_SERVICE_PORT").unwrap_or("443".to_owned()))
-}
 
 /// The issuer, without audiences. By default, each service account may read this and the keys.
 pub async fn discover(client: &kube::Client, namespace: &str) -> Result<Issuer> {

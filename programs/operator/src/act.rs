@@ -21,14 +21,15 @@ use quorate_operator_plan::{
 };
 use quorate_proto::cluster::v1::{AddMemberRequest, RemoveMemberRequest, ReplaceMemberRequest};
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::json;
 
 use crate::{
     accounts,
     certificate::{self, Kept},
     manifests::Manifests,
-    names::{APPLIED, CA, CA_KEY, ISSUED, MEMBER, NEXT_TOKEN, OPERATOR, TOKEN},
+    names::{APPLIED, CA, CA_KEY, ISSUED, MEMBER, NEXT_TOKEN, OPERATOR, REVISION, TOKEN},
     nodes::Nodes,
-    observe::{APPLIED_BY, Snapshot, annotation, replicas, text},
+    observe::{Snapshot, annotation, replicas, text},
 };
 
 pub struct Actor<'a> {
@@ -40,7 +41,8 @@ pub struct Actor<'a> {
 impl<'a> Actor<'a> {
     pub fn new(snapshot: &'a Snapshot, nodes: Option<&'a Nodes>) -> Result<Self> {
         let spec = snapshot.spec.as_ref().map_err(|mistake| anyhow!("{mistake}"))?;
-        Ok(Self { snapshot, nodes, manifests: Manifests { names: &snapshot.names, spec } })
+        let manifests = Manifests { names: &snapshot.names, spec, user_ids: snapshot.user_ids };
+        Ok(Self { snapshot, nodes, manifests })
     }
 
     pub async fn act(&self, action: &Action) -> Result<()> {
@@ -126,9 +128,45 @@ impl<'a> Actor<'a> {
                 new.data["spec"]["volumeClaimTemplates"] = immutable.clone();
             }
         }
-        let applied = format!("{}{}{APPLIED_BY}", digest(object), replicas(&new));
+        let applied = format!("{}{}{}", digest(object), replicas(&new), self.snapshot.applied_by());
         new.annotations_mut().insert(APPLIED.to_owned(), applied);
+        self.try_pod(kind, &new).await?;
         write(self.snapshot.object_api(kind).0, new).await
+    }
+
+    /// Asks in a dry run whether Kubernetes would admit a pod of a changed template. It accepts a
+    /// template whose service account or priority class is missing, and a rollout would lose a pod.
+    async fn try_pod(&self, kind: Kind, new: &DynamicObject) -> Result<()> {
+        let revision = |set: &DynamicObject| {
+            set.data["spec"]["template"]["metadata"]["annotations"][REVISION].clone()
+        };
+        let template = match kind {
+            Kind::BackupJob => &new.data["spec"]["jobTemplate"]["spec"]["template"],
+            Kind::StatefulSet
+                if self.snapshot.objects.get(&kind).map(revision) != Some(revision(new)) =>
+            {
+                &new.data["spec"]["template"]
+            }
+            _ => return Ok(()),
+        };
+        let (names, mut pod) = (&self.snapshot.names, template.clone());
+        pod["metadata"]["generateName"] = format!("{}-", new.name_any()).into();
+        pod["metadata"]["ownerReferences"] = json!([names.owner()]);
+        let data =
+            json!({ "name": "data", "persistentVolumeClaim": { "claimName": names.claim(0) } });
+        pod["spec"]["volumes"].as_array_mut().context("the pod has no volumes")?.push(data);
+        let params = PostParams { field_manager: Some(OPERATOR.to_owned()), dry_run: true };
+        match self.snapshot.api::<Pod>().create(&params, &serde_json::from_value(pod)?).await {
+            // The real pod takes the quota of the one that it replaces, and needs no right of ours.
+            Err(kube::Error::Api(status))
+                if ["exceeded quota", "cannot create resource"]
+                    .iter()
+                    .any(|text| status.message.contains(text)) =>
+            {
+                Ok(())
+            }
+            result => result.map(drop).context("Kubernetes refuses its pods"),
+        }
     }
 
     async fn issue(&self, plan: &Certificate) -> Result<()> {

@@ -12,6 +12,7 @@ mod manifests;
 mod names;
 mod nodes;
 mod observe;
+mod platform;
 mod round;
 mod watched;
 
@@ -31,7 +32,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{errors::describe, lease::Leadership, round::Context};
+use crate::{errors::describe, lease::Leadership, platform::UserIds, round::Context};
 
 const CRD: &str = include_str!("../../../deploy/helm/quorate-operator/crds/quorateclusters.yaml");
 
@@ -51,14 +52,23 @@ struct Options {
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
     /// Serves /livez on this address.
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_ip_port)]
     health_listen: Option<SocketAddr>,
     /// The repository of the nodes' image, for clusters without `image`.
     #[arg(long, value_name = "REPOSITORY", default_value = "quorate")]
     node_image_repository: String,
+    /// Who chooses the user and group of the pods [default: platform on OpenShift, else fixed].
+    #[arg(long, value_name = "WHO")]
+    user_ids: Option<UserIds>,
     /// The name in the Lease. No other running operator may have it [default: random].
     #[arg(long, value_name = "NAME")]
     identity: Option<String>,
+}
+
+/// Also takes an IPv6 address without brackets, as `$(POD_IP):8080` has it.
+fn parse_ip_port(text: &str) -> Result<SocketAddr, std::net::AddrParseError> {
+    let (ip, port) = text.rsplit_once(':').unwrap_or_default();
+    text.parse().or_else(|_| format!("[{ip}]:{port}").parse())
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -90,7 +100,13 @@ async fn run(options: Options) -> Result<()> {
     }
     let home = options.namespace.as_deref().unwrap_or(client.default_namespace());
     let leadership = Leadership::new(Api::namespaced(client.clone(), home), options.identity);
-    let context = Arc::new(Context::new(client, leadership, options.node_image_repository));
+    let user_ids = match options.user_ids {
+        Some(given) => given,
+        None => UserIds::detect(&client).await?,
+    };
+    info!(?user_ids, "starting");
+    let context =
+        Arc::new(Context::new(client, leadership, options.node_image_repository, user_ids));
     let work = async {
         context.leadership.acquire().await;
         tokio::select! {

@@ -3,14 +3,16 @@
 //! A change here reaches a pod only at its next restart, and causes none. The selector, the name of
 //! the claims and the data directories must stay as they are.
 
-use quorate_operator_plan::{Backup, Kind, Listener, Object, Record, Restore, Spec, Template};
+use quorate_operator_plan::{
+    Backup, Kind, Listener, Object, Record, Restore, SHUTDOWN_DELAY_SECONDS, Spec, Template, merged,
+};
 use serde_json::{Value, json};
 
-use crate::accounts::api_origin;
 use crate::names::{
-    ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, FOUNDING, IMAGE, KEY, Names, PEER_PORT,
-    RECORD, REVISION, TOKEN, VERSION,
+    ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, CONTAINER, FOUNDING, IMAGE, KEY, Names,
+    PEER_PORT, RECORD, REVISION, TOKEN, VERSION,
 };
+use crate::platform::{UserIds, address, api_origin};
 
 // Where the volumes are mounted.
 const DATA: &str = "/var/lib/quorate";
@@ -23,6 +25,9 @@ const BACKUPS: &str = "/backups";
 /// The user and group of the images.
 const USER: u32 = 65532;
 
+/// The time that a node has to stop, after its shutdown delay.
+const STOP_SECONDS: u64 = 20;
+
 /// Ends a backup that hangs, in time for the next daily one.
 const BACKUP_DEADLINE_SECONDS: u32 = 12 * 3600;
 
@@ -30,6 +35,7 @@ pub struct Manifests<'a> {
     pub names: &'a Names,
     /// Only for the fields that cannot change.
     pub spec: &'a Spec,
+    pub user_ids: UserIds,
 }
 
 impl Manifests<'_> {
@@ -49,6 +55,8 @@ impl Manifests<'_> {
             }}),
             Object::Budget => json!({ "spec": {
                 "maxUnavailable": 1,
+                // Without a quorum no pod is ready, and a drain would wait indefinitely.
+                "unhealthyPodEvictionPolicy": "AlwaysAllow",
                 "selector": { "matchLabels": selector },
             }}),
             Object::StatefulSet { replicas, template, image, founding, restore } => {
@@ -128,14 +136,15 @@ impl Manifests<'_> {
 
     fn node_flags(&self, template: &Template) -> Vec<String> {
         let host = format!("$(POD_NAME).{}", self.names.domain());
+        let own = |port: u16| address("$(POD_IP)", port);
         let mut flags = vec![
             "node".to_owned(),
             format!("--config={SETTINGS}/$(POD_NAME).toml"),
-            format!("--listen=$(POD_IP):{CLIENT_PORT}"),
+            format!("--listen={}", own(CLIENT_PORT)),
             format!("--advertise={host}:{CLIENT_PORT}"),
-            format!("--peer-listen=$(POD_IP):{PEER_PORT}"),
+            format!("--peer-listen={}", own(PEER_PORT)),
             format!("--peer-advertise={host}:{PEER_PORT}"),
-            format!("--admin-listen=$(POD_IP):{ADMIN_PORT}"),
+            format!("--admin-listen={}", own(ADMIN_PORT)),
             // For the admin port. All others have certificates.
             "--insecure-listen".to_owned(),
             format!("--tls-cert={TLS}/{CERTIFICATE}"),
@@ -148,7 +157,7 @@ impl Manifests<'_> {
         ];
         for listener in &template.listeners {
             let (name, port) = port(listener);
-            flags.push(format!("--{name}-listen=$(POD_IP):{port}"));
+            flags.push(format!("--{name}-listen={}", own(port)));
             let advertised = match listener {
                 Listener::Etcd | Listener::Kafka => host.clone(),
                 Listener::Xds => self.names.service_host(),
@@ -185,17 +194,17 @@ impl Manifests<'_> {
         // The founder verifies the backup in a temporary file beside it.
         volumes.extend(restore.map(|restore| ("backups", BACKUPS, claim(&restore.claim_name))));
         let mut pod = self.pod(template, image, self.node_flags(template), volumes);
-        pod["terminationGracePeriodSeconds"] = 20.into();
-        pod["topologySpreadConstraints"] = json!([
-            self.spread("kubernetes.io/hostname", "DoNotSchedule"),
-            self.spread("topology.kubernetes.io/zone", "ScheduleAnyway"),
-        ]);
+        let delay = template.shutdown_delay_seconds().expect("the settings were checked");
+        pod["terminationGracePeriodSeconds"] = (delay + STOP_SECONDS).into();
+        pod["topologySpreadConstraints"] = self.spread(&template.pod.topology_spread_constraints);
 
         let container = &mut pod["containers"][0];
         let field = |name, path| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
         let ports = NODE_PORTS.into_iter().chain(template.listeners.iter().map(port));
+        // Unlike a flag, a variable does not stop a release that lacks the setting.
+        let delay = json!({ "name": "QUORATE_SHUTDOWN_DELAY", "value": format!("{SHUTDOWN_DELAY_SECONDS}s") });
         container["env"] =
-            json!([field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP")]);
+            json!([field("POD_NAME", "metadata.name"), field("POD_IP", "status.podIP"), delay]);
         container["ports"] =
             ports.map(|(name, port)| json!({ "name": name, "containerPort": port })).collect();
         // Ten minutes for recovering the log, or an hour for a restore.
@@ -212,21 +221,37 @@ impl Manifests<'_> {
             IMAGE: image,
             FOUNDING: founding.to_string(),
         });
-        let labels = names.metadata(String::new(), false).labels;
-        json!({ "metadata": { "labels": labels, "annotations": annotations }, "spec": pod })
+        let labels = json!(names.metadata(String::new(), false).labels);
+        let metadata = json!({
+            "labels": merged(template.pod.pod_labels.clone(), &labels),
+            "annotations": merged(template.pod.pod_annotations.clone(), &annotations),
+        });
+        json!({ "metadata": metadata, "spec": pod })
     }
 
-    fn spread(&self, key: &str, otherwise: &str) -> Value {
-        json!({
-            "topologyKey": key,
-            "maxSkew": 1,
-            "whenUnsatisfiable": otherwise,
-            "nodeTaintsPolicy": "Honor",
-            "labelSelector": { "matchLabels": self.selector() },
-        })
+    /// The given constraints, or else the default ones. Without a selector, one would have no effect.
+    fn spread(&self, given: &Value) -> Value {
+        let by = |key: &str, otherwise: &str| {
+            json!({
+                "topologyKey": key,
+                "maxSkew": 1,
+                "whenUnsatisfiable": otherwise,
+                "nodeTaintsPolicy": "Honor",
+            })
+        };
+        let mut all = given.as_array().cloned().unwrap_or_else(|| {
+            vec![
+                by("kubernetes.io/hostname", "DoNotSchedule"),
+                by("topology.kubernetes.io/zone", "ScheduleAnyway"),
+            ]
+        });
+        for constraint in all.iter_mut().filter(|one| one["labelSelector"].is_null()) {
+            constraint["labelSelector"] = json!({ "matchLabels": self.selector() });
+        }
+        all.into()
     }
 
-    /// It has no labels, so that no Service or budget selects it.
+    /// It has only the user's labels, so that no Service or budget of the operator selects it.
     fn backup_pod(&self, backup: &Backup, template: &Template, image: &str) -> Value {
         let args = vec![
             "backup".to_owned(),
@@ -243,10 +268,14 @@ impl Manifests<'_> {
         ];
         let mut pod = self.pod(template, image, args, volumes);
         pod["restartPolicy"] = "Never".into();
-        json!({ "spec": pod })
+        let options = &template.pod;
+        let metadata =
+            json!({ "labels": options.pod_labels, "annotations": options.pod_annotations });
+        json!({ "metadata": metadata, "spec": pod })
     }
 
-    /// A pod that meets the restricted Pod Security Standard. A volume is a name, a path and a source.
+    /// A pod that by default meets the restricted Pod Security Standard. A volume is a name, a path and
+    /// a source.
     fn pod(
         &self,
         template: &Template,
@@ -260,32 +289,43 @@ impl Manifests<'_> {
                 (json!({ "name": name, "mountPath": path }), source)
             })
             .unzip();
+        let mut pod_security = json!({
+            "runAsNonRoot": true,
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": { "type": "RuntimeDefault" },
+        });
+        if self.user_ids == UserIds::Fixed {
+            for id in ["runAsUser", "runAsGroup", "fsGroup"] {
+                pod_security[id] = USER.into();
+            }
+        }
+        let security = json!({
+            "allowPrivilegeEscalation": false,
+            "readOnlyRootFilesystem": true,
+            "capabilities": { "drop": ["ALL"] },
+        });
+        let options = &template.pod;
         json!({
             "automountServiceAccountToken": false,
             // The variables of a Service named quorate would begin with QUORATE_, as settings do.
             "enableServiceLinks": false,
-            "nodeSelector": template.node_selector,
-            "tolerations": template.tolerations,
-            "imagePullSecrets": template.image_pull_secrets,
-            "securityContext": {
-                "runAsNonRoot": true,
-                "runAsUser": USER,
-                "runAsGroup": USER,
-                "fsGroup": USER,
-                "fsGroupChangePolicy": "OnRootMismatch",
-                "seccompProfile": { "type": "RuntimeDefault" },
-            },
+            "nodeSelector": options.node_selector,
+            "tolerations": options.tolerations,
+            "affinity": options.affinity,
+            "topologySpreadConstraints": options.topology_spread_constraints,
+            "priorityClassName": options.priority_class_name,
+            "serviceAccountName": options.service_account_name,
+            "imagePullSecrets": options.image_pull_secrets,
+            "dnsPolicy": options.dns_policy,
+            "dnsConfig": options.dns_config,
+            "securityContext": merged(pod_security, &options.pod_security_context),
             "containers": [{
-                "name": "quorate",
+                "name": CONTAINER,
                 "image": image,
-                "resources": template.resources,
+                "resources": options.resources,
                 "args": args,
                 "terminationMessagePolicy": "FallbackToLogsOnError",
-                "securityContext": {
-                    "allowPrivilegeEscalation": false,
-                    "readOnlyRootFilesystem": true,
-                    "capabilities": { "drop": ["ALL"] },
-                },
+                "securityContext": merged(security, &options.security_context),
                 "volumeMounts": mounts,
             }],
             "volumes": volumes,

@@ -17,6 +17,9 @@ pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The label that selects the pods of the nodes and their claims.
 pub const CLUSTER: &str = "quorate.dev/cluster";
 
+/// The name of the container in the pods of nodes and jobs.
+pub const CONTAINER: &str = "quorate";
+
 // Annotations. Objects keep them, so they never change.
 pub const APPLIED: &str = "quorate.dev/applied";
 pub const FOUNDING: &str = "quorate.dev/founding";

@@ -20,14 +20,12 @@ use crate::{
     accounts,
     errors::describe,
     names::{
-        APPLIED, CA, CERTIFICATE, CLUSTER, FOUNDING, IMAGE, ISSUED, KEY, MEMBER, NEXT_TOKEN, Names,
-        RECORD, RENEW, REVISION, TOKEN, VERSION,
+        APPLIED, CA, CERTIFICATE, CLUSTER, CONTAINER, FOUNDING, IMAGE, ISSUED, KEY, MEMBER,
+        NEXT_TOKEN, Names, RECORD, RENEW, REVISION, TOKEN, VERSION,
     },
     nodes::Nodes,
+    platform::UserIds,
 };
-
-/// Ends the annotation [`APPLIED`], so that a new operator applies its own manifests once.
-pub const APPLIED_BY: &str = concat!(" by ", env!("CARGO_PKG_VERSION"));
 
 const KINDS: [Kind; 6] = [
     Kind::Settings,
@@ -42,6 +40,7 @@ const KINDS: [Kind; 6] = [
 pub struct Snapshot {
     client: Client,
     pub names: Names,
+    pub user_ids: UserIds,
     pub spec: Result<Spec, String>,
     pub objects: BTreeMap<Kind, DynamicObject>,
     pods: BTreeMap<u32, Pod>,
@@ -52,7 +51,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub async fn read(client: Client, resource: &DynamicObject) -> Result<Self> {
+    pub async fn read(client: Client, resource: &DynamicObject, user_ids: UserIds) -> Result<Self> {
         let names = Names {
             name: resource.name_any(),
             namespace: resource.namespace().context("the resource has no namespace")?,
@@ -97,11 +96,17 @@ impl Snapshot {
                 .collect(),
             client,
             names,
+            user_ids,
             spec,
             tls,
             admin,
             api_server,
         })
+    }
+
+    /// Ends the annotation [`APPLIED`], so that an operator with other manifests applies them once.
+    pub fn applied_by(&self) -> String {
+        format!(" by {} ({:?})", env!("CARGO_PKG_VERSION"), self.user_ids)
     }
 
     pub fn api<K>(&self) -> Api<K>
@@ -205,7 +210,7 @@ impl Snapshot {
 
     fn existing(&self, object: &DynamicObject) -> plan::Existing {
         let observed = object.data["status"]["observedGeneration"].as_i64();
-        let applied = annotation(object, APPLIED).strip_suffix(APPLIED_BY);
+        let applied = annotation(object, APPLIED).strip_suffix(&self.applied_by());
         // An object that has lost its owner, or that was scaled by hand, is applied again.
         let applied = applied.and_then(|applied| applied.strip_suffix(&replicas(object)));
         plan::Existing {
@@ -249,8 +254,11 @@ fn has_failed(job: &DynamicObject) -> bool {
 }
 
 fn pod(pod: &Pod) -> plan::Pod {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let container = pod.status.as_ref().and_then(|seen| seen.container_statuses.as_ref()?.first());
+    let conditions = || pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    // A mesh may have added containers.
+    let mut containers =
+        pod.status.iter().flat_map(|seen| seen.container_statuses.iter().flatten());
+    let container = containers.find(|status| status.name == CONTAINER);
     let waiting =
         container.and_then(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
     plan::Pod {
@@ -260,8 +268,14 @@ fn pod(pod: &Pod) -> plan::Pod {
         image: annotation(pod, IMAGE).to_owned(),
         has_crashed: container.is_some_and(|status| status.restart_count > 0),
         lacks_image: waiting.is_some_and(|reason| reason.contains("Image")),
+        // Each new pod waits a moment for its volume.
+        unschedulable: conditions()
+            .find(|condition| condition.reason.as_deref() == Some("Unschedulable"))
+            .and_then(|condition| condition.message.clone())
+            .filter(|why| !why.contains("unbound immediate PersistentVolumeClaims")),
         founding: annotation(pod, FOUNDING) == "true",
-        ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+        ready: conditions()
+            .any(|condition| condition.type_ == "Ready" && condition.status == "True"),
         terminating: pod.metadata.deletion_timestamp.is_some(),
     }
 }

@@ -22,6 +22,7 @@ use crate::{
     lease::{ACTION_TIMEOUT, Leadership},
     names::{self, OPERATOR},
     observe::Snapshot,
+    platform::UserIds,
     watched::Watched,
 };
 
@@ -40,13 +41,19 @@ pub struct Context {
     pub client: Client,
     pub leadership: Leadership,
     repository: String,
+    user_ids: UserIds,
     recorder: Recorder,
 }
 
 impl Context {
-    pub fn new(client: Client, leadership: Leadership, repository: String) -> Self {
+    pub fn new(
+        client: Client,
+        leadership: Leadership,
+        repository: String,
+        user_ids: UserIds,
+    ) -> Self {
         let recorder = Recorder::new(client.clone(), OPERATOR.into());
-        Self { client, leadership, repository, recorder }
+        Self { client, leadership, repository, user_ids, recorder }
     }
 }
 
@@ -83,7 +90,7 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
     else {
         return Ok(PAUSE_IDLE);
     };
-    let snapshot = Snapshot::read(client, &resource).await?;
+    let snapshot = Snapshot::read(client, &resource, context.user_ids).await?;
     let nodes = snapshot.nodes();
     let cluster = match &nodes {
         Ok(nodes) => nodes.ask(&snapshot.names).await,

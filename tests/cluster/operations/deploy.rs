@@ -88,7 +88,7 @@ fn arguments(set: &Value, dir: &Path) -> Vec<String> {
         replace(text(&mount["mountPath"]), &volume.to_string_lossy());
     }
     for port in list(&container["ports"]) {
-        replace(&format!("0.0.0.0:{}", port["containerPort"]), "0.0.0.0:0");
+        replace(&format!("[::]:{}", port["containerPort"]), "[::]:0");
     }
     args
 }

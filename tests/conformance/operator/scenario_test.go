@@ -30,10 +30,11 @@ var (
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
 		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"missing-image", missImage},
 		{"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
+		{"pods", adaptPods},
 		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
 		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}
-	atRest = []step{{"delete", deleteAndReturn}, {"given-tls", useGivenCertificates}, {"faults", reportFaults}}
+	atRest = []step{{"monitor", monitor}, {"delete", deleteAndReturn}, {"given-tls", useGivenCertificates}, {"faults", reportFaults}, {"platform", leaveIDsToThePlatform}}
 )
 
 func TestNoAcknowledgedWriteIsLostInTheLifeOfACluster(t *testing.T) {

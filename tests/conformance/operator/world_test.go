@@ -71,7 +71,7 @@ func newWorld(t *testing.T) *world {
 // helm installs or upgrades the chart, and waits until only the new operator runs.
 func (w *world) helm(t *testing.T, verb string, flags ...string) {
 	command := exec.Command("helm", append([]string{
-		verb, "quorate-operator", "../../../deploy/helm/quorate-operator", "--kubeconfig", w.Kubeconfig(), "--namespace", "operator",
+		verb, "quorate-operator", chart, "--kubeconfig", w.Kubeconfig(), "--namespace", "operator",
 		"--set", "image.repository=operator,image.tag=test,nodeImage.repository=node",
 	}, flags...)...)
 	command.Env = []string{"HOME=" + filepath.Join(os.Getenv("WORK"), "helm")}

@@ -192,24 +192,21 @@ spec:
                       type: string
                       maxLength: 1024
                       pattern: '^[^/]'
-                resources:
-                  description: The requests and limits of a node's container.
+                resources: &resources
+                  description: The requests and limits of the container. A node sizes its budgets from the limit of memory.
                   type: object
                   properties:
-                    requests:
+                    requests: &quantities
                       type: object
                       maxProperties: 100
                       additionalProperties: { x-kubernetes-int-or-string: true }
-                    limits:
-                      type: object
-                      maxProperties: 100
-                      additionalProperties: { x-kubernetes-int-or-string: true }
-                nodeSelector:
-                  description: As in a pod.
+                    limits: *quantities
+                nodeSelector: &labels
+                  description: Labels and their values.
                   type: object
                   maxProperties: 100
                   additionalProperties: { type: string }
-                tolerations:
+                tolerations: &tolerations
                   description: As in a pod.
                   type: array
                   maxItems: 100
@@ -217,11 +214,11 @@ spec:
                     type: object
                     properties:
                       key: { type: string }
-                      operator: { type: string }
+                      operator: { type: string, enum: ['', Equal, Exists, Gt, Lt] }
                       value: { type: string }
-                      effect: { type: string }
+                      effect: { type: string, enum: ['', NoSchedule, PreferNoSchedule, NoExecute] }
                       tolerationSeconds: { type: integer }
-                imagePullSecrets:
+                imagePullSecrets: &imagePullSecrets
                   description: As in a pod.
                   type: array
                   maxItems: 100
@@ -230,6 +227,201 @@ spec:
                     required: [name]
                     properties:
                       name: { type: string }
+                podLabels: &podLabels
+                  description: Further labels of the pods.
+                  type: object
+                  maxProperties: 100
+                  additionalProperties: { type: string, maxLength: 63, pattern: '^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$' }
+                  x-kubernetes-validations:
+                    - rule: >-
+                        self.all(key, !key.startsWith('quorate.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/managed-by']))
+                      message: the operator sets app.kubernetes.io/name, app.kubernetes.io/managed-by and quorate.dev/*; use other labels
+                    - rule: >-
+                        self.all(key, !key.startsWith('statefulset.kubernetes.io/') && !key.startsWith('batch.kubernetes.io/')
+                        && !(key in ['apps.kubernetes.io/pod-index', 'controller-revision-hash', 'controller-uid', 'job-name']))
+                      message: Kubernetes sets the labels of StatefulSets and Jobs; use other labels
+                podAnnotations: &podAnnotations
+                  description: Further annotations of the pods.
+                  type: object
+                  maxProperties: 100
+                  additionalProperties: { type: string }
+                  x-kubernetes-validations:
+                    - rule: self.all(key, !key.startsWith('quorate.dev/'))
+                      message: the operator sets quorate.dev/*; use other annotations
+                affinity: &affinity
+                  description: As in a pod. Jobs do not inherit podAntiAffinity.
+                  type: object
+                  properties:
+                    nodeAffinity:
+                      type: object
+                      properties:
+                        requiredDuringSchedulingIgnoredDuringExecution:
+                          type: object
+                          required: [nodeSelectorTerms]
+                          properties:
+                            nodeSelectorTerms:
+                              type: array
+                              maxItems: 20
+                              items: &nodeTerm
+                                type: object
+                                properties:
+                                  matchExpressions: &expressions
+                                    type: array
+                                    maxItems: 20
+                                    items:
+                                      type: object
+                                      required: [key, operator]
+                                      properties:
+                                        key: { type: string }
+                                        operator: { type: string, enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt] }
+                                        values: &strings { type: array, maxItems: 100, items: { type: string } }
+                                  matchFields: *expressions
+                        preferredDuringSchedulingIgnoredDuringExecution:
+                          type: array
+                          maxItems: 20
+                          items:
+                            type: object
+                            required: [weight, preference]
+                            properties:
+                              weight: &weight { type: integer, minimum: 1, maximum: 100 }
+                              preference: *nodeTerm
+                    podAffinity: &podAffinity
+                      type: object
+                      properties:
+                        requiredDuringSchedulingIgnoredDuringExecution:
+                          type: array
+                          maxItems: 20
+                          items: &podTerm
+                            type: object
+                            required: [topologyKey]
+                            properties:
+                              topologyKey: { type: string }
+                              labelSelector: &selector
+                                type: object
+                                properties:
+                                  matchLabels: *labels
+                                  matchExpressions: *expressions
+                              namespaceSelector: *selector
+                              namespaces: *strings
+                              matchLabelKeys: *strings
+                              mismatchLabelKeys: *strings
+                        preferredDuringSchedulingIgnoredDuringExecution:
+                          type: array
+                          maxItems: 20
+                          items:
+                            type: object
+                            required: [weight, podAffinityTerm]
+                            properties:
+                              weight: *weight
+                              podAffinityTerm: *podTerm
+                    podAntiAffinity: *podAffinity
+                topologySpreadConstraints: &topologySpreadConstraints
+                  description: As in a pod. They replace the nodes' spread over machines and zones, and by default select the nodes.
+                  type: array
+                  maxItems: 20
+                  items:
+                    type: object
+                    required: [topologyKey, maxSkew, whenUnsatisfiable]
+                    properties:
+                      topologyKey: { type: string }
+                      maxSkew: { type: integer, minimum: 1 }
+                      whenUnsatisfiable: { type: string, enum: [DoNotSchedule, ScheduleAnyway] }
+                      labelSelector: *selector
+                      matchLabelKeys: *strings
+                      minDomains: { type: integer, minimum: 1 }
+                      nodeAffinityPolicy: { type: string, enum: [Honor, Ignore] }
+                      nodeTaintsPolicy: { type: string, enum: [Honor, Ignore] }
+                priorityClassName: &name
+                  description: As in a pod.
+                  type: string
+                  maxLength: 253
+                  pattern: '^([a-z0-9]([-.a-z0-9]*[a-z0-9])?)?$'
+                serviceAccountName: *name
+                podSecurityContext: &podSecurityContext
+                  description: The securityContext of the pod. Fields that it lacks keep their restricted defaults.
+                  type: object
+                  properties:
+                    runAsUser: &id { type: integer, minimum: 0, maximum: 2147483647 }
+                    runAsGroup: *id
+                    runAsNonRoot: { type: boolean }
+                    fsGroup: *id
+                    fsGroupChangePolicy: { type: string, enum: [Always, OnRootMismatch] }
+                    supplementalGroups: { type: array, maxItems: 100, items: *id }
+                    supplementalGroupsPolicy: { type: string, enum: [Merge, Strict] }
+                    seccompProfile: &profile
+                      type: object
+                      required: [type]
+                      properties:
+                        type: { type: string, enum: [RuntimeDefault, Localhost, Unconfined] }
+                        localhostProfile: { type: string }
+                    appArmorProfile: *profile
+                    seLinuxOptions: &seLinux
+                      type: object
+                      properties:
+                        user: { type: string }
+                        role: { type: string }
+                        type: { type: string }
+                        level: { type: string }
+                    seLinuxChangePolicy: { type: string, enum: [MountOption, Recursive] }
+                    sysctls: &options
+                      type: array
+                      maxItems: 100
+                      items:
+                        type: object
+                        required: [name]
+                        properties:
+                          name: { type: string }
+                          value: { type: string }
+                securityContext: &securityContext
+                  description: The securityContext of the container. Fields that it lacks keep their restricted defaults.
+                  type: object
+                  properties:
+                    runAsUser: *id
+                    runAsGroup: *id
+                    runAsNonRoot: { type: boolean }
+                    allowPrivilegeEscalation: { type: boolean }
+                    privileged: { type: boolean }
+                    readOnlyRootFilesystem: { type: boolean }
+                    procMount: { type: string, enum: [Default, Unmasked] }
+                    capabilities:
+                      type: object
+                      properties:
+                        add: *strings
+                        drop: *strings
+                    seccompProfile: *profile
+                    appArmorProfile: *profile
+                    seLinuxOptions: *seLinux
+                dnsPolicy: &dnsPolicy
+                  description: As in a pod. The pods must still resolve the names of the cluster's Services.
+                  type: string
+                  enum: [ClusterFirstWithHostNet, Default, None, ClusterFirst]
+                dnsConfig: &dnsConfig
+                  description: As in a pod.
+                  type: object
+                  properties:
+                    nameservers: *strings
+                    searches: *strings
+                    options: *options
+                jobs:
+                  description: >-
+                    How the pods of jobs differ from those of the nodes. Labels, annotations and security contexts are merged with
+                    the nodes'; any other field replaces theirs. A change restarts no node.
+                  type: object
+                  properties:
+                    resources: *resources
+                    nodeSelector: *labels
+                    tolerations: *tolerations
+                    imagePullSecrets: *imagePullSecrets
+                    podLabels: *podLabels
+                    podAnnotations: *podAnnotations
+                    affinity: *affinity
+                    topologySpreadConstraints: *topologySpreadConstraints
+                    priorityClassName: *name
+                    serviceAccountName: *name
+                    podSecurityContext: *podSecurityContext
+                    securityContext: *securityContext
+                    dnsPolicy: *dnsPolicy
+                    dnsConfig: *dnsConfig
                 paused:
                   description: The operator only reports the status, and changes nothing.
                   type: boolean

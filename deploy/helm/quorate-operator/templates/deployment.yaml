@@ -15,15 +15,22 @@ spec:
       labels:
         app.kubernetes.io/name: quorate-operator
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
-      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        seccompProfile:
-          type: RuntimeDefault
+      serviceAccountName: {{ include "quorate-operator.account" . }}
+      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "dnsPolicy" "dnsConfig" }}
+      {{- with index $.Values $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      {{- /* The image names its user, so a platform may choose another. */}}
+      {{- $pod := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
+      securityContext: {{ mergeOverwrite $pod (.Values.podSecurityContext | default dict) | toJson }}
       containers:
         - name: operator
           image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
@@ -35,6 +42,9 @@ spec:
             - --identity=$(POD_UID)
             - --health-listen=$(POD_IP):8080
             - --node-image-repository={{ .Values.nodeImage.repository }}
+            {{- if ne (.Values.userIds | default "auto") "auto" }}
+            - --user-ids={{ .Values.userIds }}
+            {{- end }}
             {{- with .Values.watchNamespace }}
             - --namespace={{ . }}
             {{- end }}
@@ -42,8 +52,5 @@ spec:
             httpGet: { path: /livez, port: 8080 }
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+          {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+          securityContext: {{ mergeOverwrite $container (.Values.securityContext | default dict) | toJson }}

@@ -1,11 +1,17 @@
 {{- $watched := .Values.watchNamespace }}
 {{- $kind := ternary "ClusterRole" "Role" (empty $watched) }}
 {{- $name := printf "%s-%s" .Release.Namespace .Release.Name }}
+{{- $account := include "quorate-operator.account" . }}
+{{- if dig "create" true (.Values.serviceAccount | default dict) }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $account }}
   namespace: {{ quote .Release.Namespace }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+{{- end }}
 ---
 # The operator cannot list Secrets, or delete a claim, a Secret or a StatefulSet.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -20,7 +26,8 @@ rules:
   - { apiGroups: [quorate.dev], resources: [quorateclusters/status], verbs: [update] }
   - { apiGroups: [''], resources: [configmaps, secrets, services], verbs: [get, create, update] }
   - { apiGroups: [''], resources: [persistentvolumeclaims], verbs: [list, create, update] }
-  - { apiGroups: [''], resources: [pods], verbs: [list, delete] }
+  # It creates pods only in dry runs, which find a mistake before a rollout begins.
+  - { apiGroups: [''], resources: [pods], verbs: [list, create, delete] }
   - { apiGroups: [apps], resources: [statefulsets], verbs: [get, create, update] }
   - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, update] }
   - { apiGroups: [batch], resources: [cronjobs], verbs: [get, create, update, delete] }
@@ -35,7 +42,7 @@ metadata:
   {{- end }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $name }} }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ quote .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote .Release.Namespace }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -54,4 +61,4 @@ metadata:
   namespace: {{ $watched | default .Release.Namespace | quote }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-lease }
 subjects:
-  - { kind: ServiceAccount, name: {{ .Release.Name }}, namespace: {{ quote .Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ $account }}, namespace: {{ quote .Release.Namespace }} }

@@ -246,7 +246,7 @@ impl Round<'_> {
             Some(node) => format!("{name} has the alarm {}", node.alarm.as_ref()?),
             None if pod.lacks_image => format!("{name} cannot pull the image {}", pod.image),
             None if pod.has_crashed => format!("{name} has failed; see `kubectl logs {name}`"),
-            None => return None,
+            None => format!("{name} fits no machine: {}", pod.unschedulable.as_ref()?),
         };
         Some(Fault { reason: "FoundingFailed", message })
     }
@@ -305,7 +305,8 @@ impl Round<'_> {
     fn backup(&self) -> Option<Next> {
         match self.spec.backup.clone() {
             Some(backup) if self.seen.is_open() => {
-                let template = self.spec.template.clone();
+                let mut template = self.spec.template.clone();
+                template.pod = template.pod.for_jobs(&self.spec.jobs);
                 let image = template.image(&self.seen.repository);
                 self.apply(Step::Configuring, Object::BackupJob { backup, template, image })
             }
@@ -353,8 +354,11 @@ impl Round<'_> {
             let action = Action::DeletePod { index, uid: pod.uid.clone() };
             return Next::act(Step::Rolling, action, message);
         }
-        let cause = match &seen.cluster {
-            Cluster::Silent(why) => format!("no node answers ({why})"),
+        let unplaced =
+            seen.pods.iter().find_map(|(index, pod)| Some((*index, pod.unschedulable.as_ref()?)));
+        let cause = match (unplaced, &seen.cluster) {
+            (Some((index, why)), _) => format!("{} fits no machine ({why})", seen.pod_name(index)),
+            (_, Cluster::Silent(why)) => format!("no node answers ({why})"),
             _ => "no majority of the voters answers".to_owned(),
         };
         if record.cluster_id.is_none() && record.seats.keys().eq([&0]) && !seen.is_open() {

@@ -11,6 +11,7 @@ mod learn;
 mod members;
 mod next;
 mod observed;
+mod pod;
 mod record;
 mod report;
 mod spec;
@@ -23,10 +24,11 @@ pub use observed::{
     Admin, Binding, Certificate, Claim, Cluster, Existing, Issuer, Kind, Match, Member, Node,
     Observed, Pod, Tls, Tokens, Trust, View,
 };
+pub use pod::{PodOptions, merged};
 pub use record::{Record, Seat};
 pub use spec::{
-    Account, Backup, Listener, Restore, ServiceAccounts, Spec, Storage, Template, Version,
-    WhenDeleted, bytes,
+    Account, Backup, Listener, Restore, SHUTDOWN_DELAY_SECONDS, ServiceAccounts, Spec, Storage,
+    Template, Version, WhenDeleted, bytes,
 };
 pub use status::{Condition, MemberState, MemberStatus, Status, Step};
 

@@ -81,7 +81,10 @@ impl<'a> Members<'a> {
                 let fails = pod.is_some_and(|pod| pod.has_crashed && !pod.terminating)
                     && self.view.node(voter.id).is_none();
                 let advice = if fails { "; if its data is lost, delete its claim" } else { "" };
-                ("MemberDown", format!("{name} {why}{advice}"))
+                match pod.and_then(|pod| pod.unschedulable.as_ref()) {
+                    Some(why) => ("MemberDown", format!("{name} fits no machine: {why}")),
+                    None => ("MemberDown", format!("{name} {why}{advice}")),
+                }
             } else if claim.is_some_and(|claim| claim.terminating) {
                 ("ClaimDeleted", format!("the claim of {name} is deleted when the pod stops"))
             } else {

@@ -65,6 +65,8 @@ pub struct Pod {
     pub has_crashed: bool,
     /// Whether its image cannot be pulled.
     pub lacks_image: bool,
+    /// Why the scheduler finds no machine for it.
+    pub unschedulable: Option<String>,
     pub terminating: bool,
 }
 

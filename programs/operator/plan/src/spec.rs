@@ -10,7 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::digest;
+use crate::{PodOptions, digest};
 
 /// The default validity of the nodes' certificate: 90 days.
 const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
@@ -18,6 +18,9 @@ const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
 const VALIDITY_MAX_SECONDS: u64 = 365 * 86_400;
 /// The smallest volume: twice what a node keeps free by default.
 const STORAGE_BYTES_MIN: u64 = 512 << 20;
+
+/// How long a stopping node continues to serve by default, so that Services can drop it first.
+pub const SHUTDOWN_DELAY_SECONDS: u64 = 5;
 
 /// What the user wants.
 #[derive(Clone, Debug, Deserialize)]
@@ -30,6 +33,9 @@ pub struct Spec {
     pub tls: TlsSpec,
     pub backup: Option<Backup>,
     pub restore: Option<Restore>,
+    /// How the pods of jobs differ from those of the nodes.
+    #[serde(default)]
+    pub jobs: PodOptions,
     #[serde(default)]
     pub paused: bool,
     #[serde(flatten)]
@@ -49,14 +55,8 @@ pub struct Template {
     pub listeners: Vec<Listener>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, Value>,
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    pub resources: Value,
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    pub node_selector: Value,
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    pub tolerations: Value,
-    #[serde(default, skip_serializing_if = "Value::is_null")]
-    pub image_pull_secrets: Value,
+    #[serde(flatten)]
+    pub pod: PodOptions,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_accounts: Option<ServiceAccounts>,
 }
@@ -164,6 +164,7 @@ impl Spec {
             return Err(format!("backup.schedule is {schedule:?}; these months have no such day"));
         }
         self.validity_seconds()?;
+        self.template.shutdown_delay_seconds()?;
         self.template.service_accounts.as_ref().map_or(Ok(()), ServiceAccounts::check)?;
         self.template.flags().map(drop)
     }
@@ -202,6 +203,21 @@ impl Template {
     /// The image of the pods. The repository is the operator's, and no part of the revision.
     pub fn image(&self, repository: &str) -> String {
         self.image.clone().unwrap_or_else(|| format!("{repository}:{}", self.version))
+    }
+
+    /// How long a stopping node continues to serve, rounded up. The pod's grace period must cover it.
+    pub fn shutdown_delay_seconds(&self) -> Result<u64, String> {
+        let Some(value) = self.settings.get("shutdown_delay") else {
+            return Ok(SHUTDOWN_DELAY_SECONDS);
+        };
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("", 0.0)];
+        let seconds = units.iter().find_map(|(unit, factor)| {
+            let number = text.strip_suffix(unit)?.parse::<f64>().ok()?;
+            let is_valid = (0.0..1e9).contains(&number) && (number == 0.0 || !unit.is_empty());
+            is_valid.then(|| (number * factor).ceil() as u64)
+        });
+        seconds.ok_or_else(|| format!("settings.shutdown_delay is {value}; use a time like 10s"))
     }
 
     /// The settings as flags of `quorate node`. Unlike a shared file, flags reach one pod at a time.

@@ -79,7 +79,7 @@ func Start(t *testing.T, plane *controlplane.Plane, images map[string]Image, obs
 	t.Cleanup(s.tasks.Wait)
 	for i := range nodes {
 		require.NoError(t, plane.Call("POST", "/api/v1/nodes", fmt.Sprintf(`{"metadata": {"name": "node-%d", "labels":
-			{"kubernetes.io/hostname": "node-%[1]d", "kubernetes.io/os": "linux"}},
+			{"kubernetes.io/hostname": "node-%[1]d", "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}},
 			"status": {"capacity": {"cpu": "64", "memory": "256Gi", "pods": "110"}}}`, i), nil))
 		s.tasks.Go(func() { s.keepReady(fmt.Sprint("node-", i)) })
 	}

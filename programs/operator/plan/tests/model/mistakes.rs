@@ -162,6 +162,26 @@ fn only_a_node_that_crashes_gets_the_advice_to_delete_its_claim() {
 }
 
 #[test]
+fn a_pod_that_fits_no_machine_is_reported_with_the_reason() {
+    let mut world = World::running(0, 3);
+    world.break_machine(1);
+    let mut seen = world.observe();
+    seen.pods.get_mut(&1).unwrap().unschedulable = Some("0/3 nodes".to_owned());
+    assert_only_reports(&seen, "MemberDown: shop-1 fits no machine: 0/3 nodes");
+}
+
+#[test]
+fn a_shutdown_delay_is_rounded_up_or_refused() {
+    let mut world = World::new(0, spec(1));
+    let cases =
+        [("0", 0), ("250ms", 1), ("1.5s", 2), ("2m", 120)].map(|case| (case.0, Some(case.1)));
+    for (delay, seconds) in cases.into_iter().chain([("30", None), ("-1s", None)]) {
+        world.spec["settings"] = json!({ "shutdown_delay": delay });
+        assert_eq!(world.template().shutdown_delay_seconds().ok(), seconds, "{delay}");
+    }
+}
+
+#[test]
 fn a_restore_that_is_removed_before_it_succeeds_founds_no_empty_cluster() {
     let mut world = World::new(0, spec(1));
     world.admin = World::running(0, 1).admin;

@@ -54,6 +54,7 @@ impl World {
                 version: Some(pod.template.version),
                 image: pod.image.clone(),
                 has_crashed: self.broken.contains(index),
+                unschedulable: None,
                 lacks_image: pod.image.starts_with("wrong:"),
                 founding: pod.founding,
                 ready: pod.ready,

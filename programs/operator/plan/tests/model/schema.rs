@@ -8,6 +8,7 @@ use crate::world::World;
 
 const CRD: &str =
     include_str!("../../../../../deploy/helm/quorate-operator/crds/quorateclusters.yaml");
+const VALUES: &str = include_str!("../../../../../deploy/helm/quorate-operator/values.schema.json");
 const GUIDE: &str = include_str!("../../../../../docs/operations/kubernetes.md");
 
 fn schema(part: &str) -> Value {
@@ -35,8 +36,9 @@ fn the_schema_the_types_and_the_guide_have_the_same_fields() {
     let lacks = ["Err(", "None", "Null", "[]", "{}", "false"].map(|empty| all.contains(empty));
     assert_eq!(lacks, [false; 6], "the schema lacks a field of {all}");
     for (key, value) in full.as_object().unwrap() {
-        let inner =
-            value.as_object().filter(|fields| !fields.contains_key("key") && key != "resources");
+        // The operator passes the contents of a pod's field to Kubernetes unread.
+        let is_of_pod = full["jobs"].get(key).is_some();
+        let inner = value.as_object().filter(|fields| !fields.contains_key("key") && !is_of_pod);
         let fields: Vec<_> = match inner {
             Some(inner) => inner.keys().map(|field| (format!("/{key}"), field)).collect(),
             None => vec![(String::new(), key)],
@@ -48,6 +50,30 @@ fn the_schema_the_types_and_the_guide_have_the_same_fields() {
             assert!(GUIDE.contains(&format!("{field}`")), "the guide lacks {parent}/{field}");
         }
     }
+}
+
+#[test]
+fn the_values_refuse_unknown_names_and_have_the_fields_of_a_pod_that_the_resource_has() {
+    fn names(all: &Value, schema: &Value, path: &str) -> Vec<String> {
+        if let Some(target) = schema["$ref"].as_str() {
+            return names(all, all.pointer(&target[1..]).unwrap(), path);
+        }
+        if schema["type"] == "array" {
+            return names(all, &schema["items"], path);
+        }
+        let is_open = schema["type"] == "object" && schema["additionalProperties"].is_null();
+        assert!(!is_open || all.is_null() || path == ".global", "{path} accepts any name");
+        let fields = schema["properties"].as_object().into_iter().flatten();
+        (fields.filter(|(_, field)| field.is_object()))
+            .flat_map(|(key, field)| names(all, field, &format!("{path}.{key}")))
+            .chain([path.to_owned()])
+            .collect()
+    }
+    let values: Value = serde_json::from_str(VALUES).unwrap();
+    let known = names(&values, &values, "");
+    let mut lacking = names(&Value::Null, &schema("spec")["properties"]["jobs"], "");
+    lacking.retain(|path| !known.contains(path));
+    assert_eq!(lacking, [".serviceAccountName"], "the chart calls this serviceAccount.name");
 }
 
 /// Kubernetes would drop any other field, and the operator would write the status in every round.
