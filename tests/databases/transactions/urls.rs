@@ -8,9 +8,10 @@ use std::{
 };
 
 use shop::servers::{Server, postgres_program};
+use sqlx::{Executor as _, Row as _};
 use tempfile::TempDir;
 
-use crate::rig::eventually;
+use crate::rig::{Db, eventually};
 
 /// A folder in which clients run. Their system trusts only the CA `system`.
 struct Folder(TempDir);
@@ -221,6 +222,18 @@ async fn a_url_connects_to_mariadb_if_and_only_if_its_client_does() {
         ("sslmode=verify_identity", "serverAuth"),
     ] {
         folder.expect(&format!("{url}?{query}"), "", refusal);
+    }
+}
+
+#[tokio::test]
+async fn a_mysql_url_that_demands_tls_never_connects_without_it() {
+    let (folder, [_, db]) = (Folder(tempfile::tempdir().unwrap()), Db::both("plain_urls").await);
+    let mut connection = db.connect().await;
+    let cipher = connection.fetch_one("SHOW STATUS LIKE 'Ssl_cipher'").await.unwrap();
+    // MySQL, and MariaDB from 11.4 on, make themselves a certificate.
+    let refusal = if cipher.get::<String, _>(1).is_empty() { "needs TLS" } else { "" };
+    for query in ["ssl-mode=required", "ssl=true"] {
+        folder.expect(&format!("{}?{query}", db.url), "", refusal);
     }
 }
 

@@ -183,7 +183,8 @@ impl Parameters {
                 continue;
             }
             let remedy = REMEDIES.iter().find(|(unsupported, _)| unsupported == name);
-            let remedy = remedy.map(|(_, remedy)| format!(", and {remedy}")).unwrap_or_default();
+            let remedy =
+                remedy.map(|(_, remedy)| format!("; in its place, {remedy}")).unwrap_or_default();
             let choices =
                 Vec::from_iter(choices.iter().copied().filter(|choice| !choice.is_empty()));
             return Err(match choices.join(", ") {
