@@ -80,7 +80,7 @@ impl Health for RelayHealth {
             Some(relay.backlog.as_ref()?.oldest.map_or(0.0, |(_, age)| age.as_secs_f64()))
         }),
         ("quorate_outbox_parked_rows", "Rows that an operator has parked.", |relay| {
-            Some(relay.backlog.as_ref()?.parked as f64)
+            Some(relay.backlog.filter(|backlog| backlog.is_current)?.parked as f64)
         }),
     ];
 

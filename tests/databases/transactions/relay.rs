@@ -11,6 +11,7 @@ use std::{
 };
 
 use quorate_transaction::outbox::{Error, Outbox, Relay};
+use shop::servers::Server;
 use sqlx::{
     AnyConnection, Connection as _, Executor as _, PgPool, Row as _, postgres::PgConnectOptions,
 };
@@ -235,5 +236,19 @@ async fn a_relay_with_an_empty_table_notices_that_it_lost_a_right() {
     db.run("ALTER TABLE quorate_outbox ENABLE ROW LEVEL SECURITY").await;
     relay.reports("row-level security").await;
     assert!(!has_relay(&db.outbox()).await);
+    relay.stop().await;
+}
+
+#[tokio::test]
+async fn a_relay_with_an_empty_table_notices_that_its_server_became_a_standby() {
+    let mut server = Server::postgres().await.unwrap();
+    let db = Db::on(&server, "demoted".to_owned()).await;
+    db.outbox().create().await.unwrap();
+    let mut relay = Running::start(db.outbox(), &db.name).await;
+    relay.reports("relaying").await;
+    db.run("COPY (SELECT) TO PROGRAM 'cat >standby.signal'").await;
+    server.restart().await.unwrap();
+    relay.reports("standby").await;
+    assert!(matches!(db.outbox().check().await, Err(Error::Unfit(_))));
     relay.stop().await;
 }
