@@ -214,7 +214,10 @@ async fn an_upgrade_keeps_a_wrong_row_which_can_be_parked_mended_and_put_back() 
         let refusal = connection.execute(wrong).await.unwrap_err().to_string();
         assert!(refusal.contains("stream_does_not_start_with_dollar"), "{refusal}");
 
-        assert!(matches!(drain(&relay).await, Err(Error::Row { id: 2, .. })));
+        // The last attempt marks the row as it is already marked.
+        for _ in 0..3 {
+            assert!(matches!(drain(&relay).await, Err(Error::Row { id: 2, .. })));
+        }
         let blockage = outbox.blockage().await.unwrap().unwrap().to_string();
         assert!(blockage.contains("reserved") && blockage.contains("outbox park 2"), "{blockage}");
         assert!(outbox.park(2).await.unwrap() && !outbox.park(2).await.unwrap());
@@ -284,6 +287,13 @@ async fn under_an_old_snapshot_polls_skip_deleted_rows_and_a_late_commit_keeps_i
     let [pg, _] = Db::both("snapshot").await;
     let check = async |db: Db| {
         let (relay, outbox) = (relay(&client, &db).await, db.outbox());
+        let relay_one = async || {
+            db.run(&insert("a")).await;
+            assert_eq!(drain(&relay).await.unwrap(), 1);
+            assert_eq!(outbox.backlog().await.unwrap().rows, 0);
+        };
+        relay_one().await;
+        let usual = pages(&db, relay_one()).await;
         let (mut old, mut slow) = (db.connect().await, db.connect().await);
         let level = if db.is_postgres() { "ISOLATION LEVEL REPEATABLE READ" } else { "" };
         run(&mut old, &format!("START TRANSACTION {level}; SELECT * FROM items")).await;
@@ -291,17 +301,12 @@ async fn under_an_old_snapshot_polls_skip_deleted_rows_and_a_late_commit_keeps_i
         let digits = Vec::from_iter((0..30).map(|digit| format!("SELECT {digit}"))).join(" UNION ");
         db.run(&format!(
             "INSERT INTO quorate_outbox (event_type) SELECT repeat('t', 250)
-            FROM ({digits}) a, ({digits}) b, ({digits}) c; DELETE FROM quorate_outbox WHERE id > 1"
+            FROM ({digits}) a, ({digits}) b, ({digits}) c; DELETE FROM quorate_outbox WHERE id > 3"
         ))
         .await;
         let scan = pages(&db, db.run("SELECT id FROM quorate_outbox ORDER BY id LIMIT 1")).await;
         assert!(scan > 400, "the deleted rows are still there");
-        let relay_one = async || {
-            db.run(&insert("a")).await;
-            assert_eq!(drain(&relay).await.unwrap(), 1);
-            assert_eq!(outbox.backlog().await.unwrap().rows, 0);
-        };
-        eventually("a cheap poll", async || pages(&db, relay_one()).await < scan.min(400)).await;
+        eventually("a cheap poll", async || pages(&db, relay_one()).await < usual + 300).await;
 
         run(&mut slow, "COMMIT").await;
         db.run(&insert("after")).await;

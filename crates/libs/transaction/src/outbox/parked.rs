@@ -5,11 +5,8 @@
 
 use super::{
     error::Error,
-    table::{Connection, Outbox},
+    table::{Connection, EVENT_COLUMNS, Outbox},
 };
-
-/// The columns that make the event.
-const EVENT: &str = "event_id, stream, event_key, event_type, data, content_type, tags, metadata";
 
 /// A row in the table `quorate_outbox_parked`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +29,7 @@ impl Outbox {
     /// # Errors
     /// If the database cannot be reached or refuses; [`Error::Outdated`].
     pub async fn park(&self, id: i64) -> Result<bool, Error> {
-        let columns = format!("id, {EVENT}, create_time");
+        let columns = format!("id, {EVENT_COLUMNS}, create_time");
         let reason = format!("(SELECT reason FROM quorate_outbox_state WHERE blocked_id = {id})");
         let insert = format!(
             "INSERT INTO quorate_outbox_parked ({columns}, reason) SELECT {columns}, {reason}"
@@ -45,7 +42,7 @@ impl Outbox {
     /// # Errors
     /// If the database cannot be reached, or the row still breaks a constraint; [`Error::Outdated`].
     pub async fn unpark(&self, id: i64) -> Result<bool, Error> {
-        let insert = format!("INSERT INTO quorate_outbox ({EVENT}) SELECT {EVENT}");
+        let insert = format!("INSERT INTO quorate_outbox ({EVENT_COLUMNS}) SELECT {EVENT_COLUMNS}");
         self.move_row("quorate_outbox_parked", id, &insert).await
     }
 

@@ -20,7 +20,7 @@ use super::{
     error::Error,
     lock::Lock,
     parked, state,
-    table::{Connection, Outbox, Row},
+    table::{Connection, EVENT_COLUMNS, Outbox, Row},
     window::Window,
 };
 
@@ -229,8 +229,7 @@ impl Relay {
         connection: &mut Connection,
         window: &mut Window,
     ) -> Result<(Vec<i64>, Vec<Event>), Error> {
-        let columns =
-            "id, event_id, stream, event_key, event_type, data, content_type, tags, metadata";
+        let columns = format!("id, {EVENT_COLUMNS}");
         let (mut ids, mut events) = (Vec::new(), Vec::new());
         // The chosen rows may be parked or deleted meanwhile.
         while ids.is_empty() {
@@ -238,7 +237,7 @@ impl Relay {
             if chosen.is_empty() {
                 break;
             }
-            for row in connection.select(columns, &chosen).await? {
+            for row in connection.select(&columns, &chosen).await? {
                 let id = row.number(0).expect("the id was selected as a number");
                 match self.event(row) {
                     Ok(event) => events.push(event),

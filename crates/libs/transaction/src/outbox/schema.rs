@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{
     error::Error,
     rules::{POSTGRES_FUNCTIONS, Rule, rules},
-    table::{Connection, Outbox},
+    table::{Connection, EVENT_COLUMNS, Outbox},
 };
 
 /// How often an upgrade asks for the table's lock. Inserts queue behind each attempt.
@@ -205,7 +205,11 @@ async fn upgrade_in_mysql(connection: &mut Connection, checks: &[String]) -> Res
     });
     let tests = String::from_iter(tests);
     // A relay must be able to mark a wrong row that is already there.
-    for (event, applies) in [("insert", "TRUE"), ("update", "NEW.batch <=> OLD.batch")] {
+    let same = EVENT_COLUMNS
+        .split(", ")
+        .map(|column| format!("cast(NEW.{column} AS BINARY) <=> cast(OLD.{column} AS BINARY)"));
+    let is_changed = format!("NOT ({})", Vec::from_iter(same).join(" AND "));
+    for (event, applies) in [("insert", "TRUE"), ("update", &is_changed)] {
         let exists = format!(
             "SELECT 1 FROM information_schema.triggers
             WHERE trigger_schema = database() AND trigger_name = 'quorate_outbox_{event}'"

@@ -93,7 +93,7 @@ async fn count(connection: &mut Connection) -> Result<Status, Error> {
     let state::State { unread, blocked, parked } = state.unwrap_or_default();
     let select = format!(
         "{} SELECT total, lowest, (SELECT {} FROM quorate_outbox WHERE id = lowest)
-        FROM (SELECT count(*) AS total, min(id) AS lowest FROM {}) counted",
+        FROM (SELECT count(coalesce(batch, 0)) AS total, min(id) AS lowest FROM {}) counted",
         connection.by_index(),
         connection.dialect().age_ms,
         unread.filter(|_| is_upgraded).unwrap_or_default().rows(connection)

@@ -10,6 +10,10 @@ use super::error::Error;
 /// The time limit of connecting, and of each statement.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The columns that make the event.
+pub(super) const EVENT_COLUMNS: &str =
+    "event_id, stream, event_key, event_type, data, content_type, tags, metadata";
+
 /// The statements that differ between databases.
 pub(super) struct Dialect {
     pub(super) is_postgres: bool,

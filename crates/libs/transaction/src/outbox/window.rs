@@ -77,7 +77,8 @@ impl Unread {
         self.server == head.server && self.from <= head.next_id
     }
 
-    /// The table with a condition for these rows, to follow `FROM`.
+    /// The table with a condition for these rows, to follow `FROM`. Select more than `id` from it, or
+    /// MySQL scans the whole index of a table that it takes for empty.
     pub(super) fn rows(&self, connection: &Connection) -> String {
         let mut terms = Vec::new();
         if self.from < i64::MAX {
@@ -147,6 +148,10 @@ pub(super) struct Window {
     has_warned: bool,
     /// How many ids were left behind since [`Window::take_progress`].
     progress: i64,
+    /// The first id of PostgreSQL's last batch.
+    last_id: i64,
+    /// Whether the end of this round counts as such progress, because the middle did.
+    is_long_round: bool,
 }
 
 impl Window {
@@ -186,7 +191,7 @@ impl Window {
     pub(super) const fn take_progress(&mut self) -> bool {
         let is_far = self.progress >= RANGE_IDS;
         if is_far {
-            self.progress = 0;
+            (self.progress, self.is_long_round) = (0, self.round.is_some());
         }
         is_far
     }
@@ -207,6 +212,9 @@ impl Window {
                 let (server, snapshot) = (head.server.clone(), head.snapshot.clone());
                 self.unread = Unread { server, from: i64::MAX, late: Vec::new(), snapshot };
                 self.round = None;
+                if mem::take(&mut self.is_long_round) {
+                    self.progress = RANGE_IDS;
+                }
                 continue;
             };
             // A newer row must wait: one that committed before it may lie behind this range.
@@ -217,19 +225,16 @@ impl Window {
                 head.snapshot.as_deref().unwrap_or_default()
             );
             let rows = first_rows(connection, &rows).await?;
-            let first = rows.first().and_then(|row| row.number(0));
-            let passed = first.unwrap_or(high.saturating_add(1)).saturating_sub(*low);
-            let is_scan = *high == i64::MAX;
-            // A repeated scan passes the same ids again.
-            if !is_scan || *low > i64::MIN && first.is_some() {
-                self.progress = self.progress.saturating_add(passed);
-            }
-            let Some(first) = first else {
+            let Some(first) = rows.first().and_then(|row| row.number(0)) else {
                 ranges.pop_front();
                 continue;
             };
             *low = first;
-            if is_scan {
+            let passed = first.saturating_sub(mem::replace(&mut self.last_id, first));
+            self.progress = self.progress.saturating_add(passed.saturating_abs());
+            // Within a backlog, the id describes the rest best. After a late row come deleted ones.
+            let end = high.saturating_add(RANGE_IDS);
+            if end == i64::MAX || ranges.get(1).is_some_and(|(next, _)| *next <= end) {
                 let (server, snapshot) = (head.server.clone(), head.snapshot.clone());
                 self.unread = Unread { server, from: first, late: Vec::new(), snapshot };
             }
@@ -309,7 +314,7 @@ impl Window {
     async fn advance(&mut self, connection: &mut Connection, settled: i64) -> Result<(), Error> {
         let select = format!(
             "SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;
-            SELECT id FROM {} ORDER BY id LIMIT {}",
+            SELECT id, batch FROM {} ORDER BY id LIMIT {}",
             self.unread.rows(connection),
             LATE_IDS_MAX + 1
         );
@@ -318,6 +323,9 @@ impl Window {
         let from = late.get(LATE_IDS_MAX).map_or(settled, |id| settled.min(*id));
         self.unread.from = self.unread.from.max(from);
         late.retain(|id| *id < self.unread.from);
+        // Reading one id costs as much as passing many.
+        let gone = self.unread.late.iter().filter(|id| late.binary_search(id).is_err());
+        self.progress = self.progress.saturating_add(gone.map(|_| 64).sum());
         self.unread.late = late;
         Ok(())
     }
