@@ -66,6 +66,10 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/identity.md", "needs issuers; tests/conformance/identity runs its examples"),
     ("docs/guides/saga.md", "needs participants; the Python client's tests type it"),
     ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
+    (
+        "docs/operations/relay.md",
+        "needs systemd; tests/conformance/release runs the units' commands",
+    ),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
     ("docs/guides/flink.md", "needs Flink; tests/conformance/flink runs its query"),
     ("docs/guides/other-languages.md", "needs compilers; tests/conformance/languages types it"),
