@@ -153,7 +153,7 @@ struct RunArgs {
     #[arg(long, value_name = "FILE")]
     participant_tls_ca: Option<PathBuf>,
     /// Serve /metrics for Prometheus at this address, without TLS or a token
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", value_parser = crate::server::parse_ip_port)]
     metrics_listen: Option<SocketAddr>,
 }
 

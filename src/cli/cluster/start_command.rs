@@ -5,7 +5,10 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use crate::{cli::context::Context, server::Adapter};
+use crate::{
+    cli::context::Context,
+    server::{Adapter, parse_ip_port},
+};
 use quorate_harness::node::{certificates::NodeFiles, process::shell_word};
 use quorate_proto::{
     cluster::v1::{ListMembersResponse, Member, MemberState},
@@ -69,7 +72,8 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
     let (host, port) = split(&new.peer_address);
     let ip = new.peer_address.parse::<SocketAddr>().ok().map(|address| address.ip());
     let is_local = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
-    let shares_host = is_local || split(of_model("peer_listen")).0 == host;
+    let model_ip = parse_ip_port(of_model("peer_listen")).ok().map(|address| address.ip());
+    let shares_host = is_local || (ip.is_some() && ip == model_ip);
     let mut dir = Path::new(of_model("data_dir")).to_owned();
     if shares_host {
         dir.set_file_name(format!("node-{}", new.node_id));
@@ -109,13 +113,14 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
         let Some(address) = address else { continue };
         let (host, port) = split(&address);
         let is_ip = address.parse::<SocketAddr>().is_ok();
-        let model = of_model(listen).parse::<SocketAddr>();
+        let model = parse_ip_port(of_model(listen));
         let is_private =
             advertise.is_empty() && model.is_ok_and(|address| address.ip().is_loopback());
         let ip = match host {
             _ if is_private && !is_local => "127.0.0.1",
             _ if is_ip => host,
             "localhost" => "127.0.0.1",
+            _ if model_ip.is_some_and(|ip| ip.is_ipv6()) => "[::]",
             _ => "0.0.0.0",
         };
         set(&mut values, listen, format!("{ip}:{port}"));

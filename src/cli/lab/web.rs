@@ -19,7 +19,7 @@ const LOGIN_BYTES_MAX: u64 = 64 << 10;
 pub struct WebArgs {
     /// Address of the page
     #[arg(long, env = "QUORATE_WEB_LISTEN", value_name = "IP:PORT")]
-    #[arg(default_value = "127.0.0.1:7400")]
+    #[arg(default_value = "127.0.0.1:7400", value_parser = crate::server::parse_ip_port)]
     listen: SocketAddr,
     /// DNS name by which browsers reach the page; may be repeated
     #[arg(long = "name", env = "QUORATE_WEB_NAME", value_name = "NAME", value_delimiter = ',')]

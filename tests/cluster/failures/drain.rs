@@ -7,9 +7,13 @@ use quorate::{
     testing::Cluster,
 };
 use quorate_proto::status;
-use tokio::time::{Instant, timeout};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 
-use crate::{CALM, LIMIT, PROGRAM, eventually};
+use crate::{CALM, LIMIT, PROGRAM, eventually, page};
 
 /// The time limit of a drain; it takes this long only if something must be aborted.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
@@ -79,4 +83,29 @@ async fn a_stop_without_a_quorum_is_bounded_as_well() {
     let began = Instant::now();
     cluster.stop(3).await;
     assert!(began.elapsed() < DRAIN_LIMIT + Duration::from_secs(2));
+}
+
+#[tokio::test]
+async fn a_node_serves_new_connections_during_its_shutdown_delay_until_a_second_signal() {
+    let settings = format!("{CALM}shutdown_delay = '10m'");
+    let builder = Cluster::builder(3).program(PROGRAM).settings(settings);
+    let mut cluster = builder.etcd().kafka().xds().flagd().http().start().await;
+    let id = cluster.wait_for_leader().await;
+    cluster.wait_until_ready().await;
+    let pid = Pid::from_raw(cluster.pid(id).expect("it runs").cast_signed()).expect("a process");
+    kill_process(pid, Signal::TERM).expect("it runs");
+    let logged = async || cluster.log(id).contains("leadership handed over").then_some(());
+    eventually("the next leader", logged).await;
+
+    let status = |path| page(cluster.admin_address(id), path).expect("it answers").0;
+    assert_eq!((status("/readyz"), status("/livez")), (503, 200));
+    cluster.client_at(id).kv().set("a", "1").await.expect("it serves");
+    let config = page(cluster.http_address(id), "/config/shop/default").expect("it answers");
+    assert_eq!(config.0, 200, "{}", config.1);
+    for address in [Cluster::etcd_address, Cluster::kafka_address, Cluster::xds_address] {
+        TcpStream::connect(address(&cluster, id)).await.expect("it listens");
+    }
+    assert!(!cluster.log(id).contains("draining"));
+    cluster.stop(id).await;
+    assert!(cluster.log(id).trim_end().ends_with("stopped"), "{}", cluster.log(id));
 }

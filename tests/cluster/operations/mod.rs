@@ -4,6 +4,7 @@ pub(crate) mod deploy;
 pub(crate) mod gate;
 pub(crate) mod member_changes;
 pub(crate) mod members;
+pub(crate) mod memory;
 pub(crate) mod monitoring;
 pub(crate) mod runbook;
 pub(crate) mod slow_requests;

@@ -95,6 +95,7 @@ pub struct Api {
     pub(crate) large_writes: LargeWrites,
     pub(crate) tenants: Tenants,
     pub(crate) requires_auth: bool,
+    pub(crate) cache_bytes_max: usize,
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) peer_reads: Arc<dyn PeerReads>,
     pub(crate) probes: Arc<dyn ProbePolicy>,
@@ -129,7 +130,8 @@ impl Api {
         } = options;
         Arc::new(Self {
             admission: Admission::new(&limits, drain, node.outages(), node.metrics()),
-            auth: Arc::new(Authorizer::new(node.clone())),
+            auth: Arc::new(Authorizer::new(node.clone(), limits.cache_bytes_max)),
+            cache_bytes_max: limits.cache_bytes_max,
             passwords: Passwords::new(passwords),
             rates: Rates::default(),
             large_writes: LargeWrites::default(),

@@ -25,6 +25,16 @@ impl Metrics {
         self.inner.settings.pending.set(pending.try_into().unwrap_or(i64::MAX));
     }
 
+    /// Sets the limit of memory, and the bytes that each setting allows.
+    pub fn set_memory(&self, limit: u64, budgets: impl Iterator<Item = (&'static str, u64)>) {
+        let (settings, signed) =
+            (&self.inner.settings, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
+        settings.memory_limit.set(signed(limit));
+        for (setting, bytes) in budgets {
+            settings.budgets.get_or_create(&[("setting", setting)]).set(signed(bytes));
+        }
+    }
+
     /// Sets whether a probe of the data directory fails.
     pub fn set_cannot_store(&self, fails: bool) {
         self.inner.outputs.cannot_store.set(fails.into());

@@ -34,6 +34,8 @@ pub struct Tuning {
     pub min_free_disk: u64,
     /// New keys are rejected while the index of keys takes more bytes of memory; 0 is no limit.
     pub index_memory: u64,
+    /// Lowers the memory of the state machine's cache of rights, in bytes.
+    pub rights_cache_bytes: usize,
 }
 
 /// The most bytes of the retained log that are in memory.
@@ -68,6 +70,7 @@ impl Default for Tuning {
             segment_bytes: 16 << 20,
             min_free_disk: 256 << 20,
             index_memory: 4 << 30,
+            rights_cache_bytes: usize::MAX,
         }
     }
 }

@@ -97,6 +97,7 @@ struct Limits {
     calls: quorate_api::Limits,
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
+    http_hosts: quorate_http::AllowedHosts,
     scans_for_problems: bool,
     pool: Pool,
     passwords: quorate_api::PasswordOptions,
@@ -190,6 +191,7 @@ impl Server {
             calls: config.limits,
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
+            http_hosts: config.http_hosts,
             scans_for_problems: !config.given.no_problem_scan,
             pool,
             passwords: quorate_api::PasswordOptions {
@@ -295,7 +297,8 @@ impl Server {
                     listener.serve(quorate_flagd::Frontend::new(api, reporters, health))
                 }
                 Adapter::Http => {
-                    listener.serve(quorate_http::Frontend::new(api, reporters, health))
+                    let hosts = limits.http_hosts.clone();
+                    listener.serve(quorate_http::Frontend::new(api, reporters, health, hosts))
                 }
             });
         }
@@ -319,12 +322,8 @@ impl Server {
         if limits.scans_for_problems {
             leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
         }
-        let guard = auth::secure(
-            health.clone(),
-            first_secret,
-            bound.addresses,
-            certificates.peer.is_some(),
-        );
+        let has_peer_tls = certificates.peer.is_some();
+        let guard = auth::secure(health.clone(), first_secret, bound.addresses, has_peer_tls);
         leaving.spawn("permissions", once_caught_up(&handle, guard));
         if let Some(dns) = bound.dns {
             dns.serve(dns_options, health.gate(), handle.clone(), Arc::clone(&api), &tasks);
@@ -474,6 +473,7 @@ fn open(
             min_free_disk: config.given.min_free_disk,
             clock_jump_delay: config.given.clock_jump_delay,
             index_memory: config.given.index_memory,
+            rights_cache_bytes: config.limits.cache_bytes_max,
             feature_level_max: config.given.feature_level_max,
             calls_max: config.limits.replica_calls_max(),
             waiters_max: config.limits.waits_max,

@@ -4,9 +4,9 @@
 
 use std::{mem, sync::Arc};
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::{Boxed, Server};
+use crate::{Boxed, Error, Server};
 use quorate_proto::cluster::v1::Role;
 use quorate_types::Duration;
 
@@ -60,6 +60,18 @@ impl Server {
     /// the rest was aborted, as in a crash.
     pub fn stop(self, scope: Scope) -> Boxed<'static, bool> {
         Box::pin(async move { timeout(DRAIN_TIMEOUT, self.drain(scope)).await.is_ok() })
+    }
+
+    /// Reports that the node will stop and hands over leadership, but serves all listeners for `delay`:
+    /// a load balancer sends new connections until it has learned that. Cancel safe.
+    pub(crate) async fn linger(&mut self, delay: Duration) -> Result<(), Error> {
+        tracing::info!(?delay, "not ready, serving until the shutdown delay ends");
+        let end = Instant::now() + delay;
+        self.health.registry.drain();
+        self.handle().set_draining();
+        self.registration.drain(REPORT_TIMEOUT).await;
+        self.hand_over().await;
+        timeout_at(end, self.failed()).await.map_or(Ok(()), Err)
     }
 
     async fn drain(mut self, scope: Scope) {

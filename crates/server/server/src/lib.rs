@@ -39,7 +39,7 @@ pub use quorate_api::{OverloadControl, cluster_problems};
 pub use quorate_replica::machine_config;
 pub use run::{check, run};
 pub use settings::sources::Sources;
-pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration};
+pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration, parse_ip_port};
 pub use settings::{ConfigError, validate::ValidConfig};
 
 /// A future that is compiled in this crate, and not again in each program that awaits it.

@@ -1,7 +1,9 @@
 //! Binds the listeners, gives each its pool of connections, and assembles what the one for peers
 //! serves.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
+
+use rustix::io::Errno;
 
 use crate::{Addresses, Error, ValidConfig, admin, discovery, join::advertised};
 use quorate_api::Api;
@@ -15,10 +17,15 @@ use quorate_runtime::tcp::TcpListener;
 /// The service on the peer listener.
 const RAFT_SERVICE: &str = "quorate.raft.v1.RaftService";
 
-/// Binds an address.
+/// Binds an address. `[::]` means all interfaces, also if the kernel has no IPv6.
 pub(crate) async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
     let refuse = |reason| Error::Listen { address, why: reason };
-    let listener = TcpListener::bind(address).await.map_err(refuse)?;
+    let mut listener = TcpListener::bind(address).await;
+    let lacks_family = |error: &io::Error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT);
+    if address.ip().is_unspecified() && listener.as_ref().is_err_and(lacks_family) {
+        listener = TcpListener::bind(SocketAddr::from(([0; 4], address.port()))).await;
+    }
+    let listener = listener.map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;
     Ok((listener, bound))
 }

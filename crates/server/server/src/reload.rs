@@ -11,11 +11,12 @@ use crate::{
     Config, ConfigError, Server, Sources,
     settings::{
         error::refuse,
+        memory,
         sources::{File, table},
     },
     telemetry,
 };
-use quorate_config::{Observer, Snapshot};
+use quorate_config::{Observer, Snapshot, Source};
 use quorate_proto::config::v1::{EffectiveResponse, Setting};
 
 /// How a setting takes effect at run time; `None` if it needs a restart.
@@ -25,12 +26,18 @@ fn setter(name: &str) -> Option<fn(&Server, &Config)> {
             server.handle().set_feature_level_max(new.feature_level_max);
             server.transport.announce_levels();
         },
-        "index_memory" => |server, new| server.handle().set_index_memory(new.index_memory),
+        "index_memory" => |server, new| {
+            server.handle().set_index_memory(new.index_memory);
+            memory::apply(new);
+        },
         "log_level" => |_, new| telemetry::set_level(&new.log_level),
         "min_free_disk" => |server, new| server.handle().set_min_free_disk(new.min_free_disk),
         "slow_request" => |server, new| server.reporters.set_slow_request(new.slow_request),
         "snapshot_rate" => |server, new| server.transport.set_snapshot_rate(new.snapshot_rate),
-        "streams_max" => |server, new| server.api.admission().set_streams_max(new.streams_max),
+        "streams_max" => |server, new| {
+            server.api.admission().set_streams_max(new.streams_max);
+            memory::apply(new);
+        },
         "weight" | "zone" => {
             |server, new| server.registration.set_zone_and_weight(&new.zone, new.weight)
         }
@@ -114,6 +121,7 @@ impl Reloader {
         let error = self.config.error().map(|error| error.to_string()).unwrap_or_default();
         let pending = self.in_use.iter().filter(|used| used.pending_value.is_some()).count();
         server.handle().metrics().set_settings(!error.is_empty(), pending);
+        memory::report(server.handle().metrics(), &self.in_use);
         server.handle().set_settings_problem(&error);
         let settings = self.in_use.clone();
         server.api.report_settings(EffectiveResponse { node_id: 0, settings, error });
@@ -138,12 +146,20 @@ fn check_files(config: &Config) -> Result<(), ConfigError> {
 
 /// All settings, always in the same order.
 fn settings(snapshot: &Snapshot<File>) -> Vec<Setting> {
-    let values = table(&snapshot.value.node).expect("they were read from JSON values");
+    let configs = [snapshot.value.node.clone().over_defaults(), Config::default()];
+    let [values, defaults] =
+        configs.map(|config| table(&config).expect("they were read from JSON values"));
     let setting = |(name, value): (String, Value)| {
         let field = snapshot.fields.get(&format!("node.{name}"));
+        let source = match field.map(|field| &field.source) {
+            None | Some(Source::Default) if defaults.get(&name) != Some(&value) => {
+                if name == "memory_limit" { "container" } else { "memory_limit" }.to_owned()
+            }
+            source => source.unwrap_or(&Source::Default).to_string(),
+        };
         Setting {
             value: value.as_str().map_or_else(|| value.to_string(), str::to_owned),
-            source: field.map(|field| field.source.to_string()).unwrap_or_default(),
+            source,
             reloadable: setter(&name).is_some(),
             pending_value: None,
             name,

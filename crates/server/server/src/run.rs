@@ -7,13 +7,14 @@ use crate::{
     assemble::Certificates,
     auth, descriptors, join, log_time,
     reload::Reloader,
+    settings::memory,
     signals::{Request, Signals, Stop},
     start, supervisor, telemetry,
 };
 use quorate_storage::{self as storage, DataDir};
 
 /// Runs a node until it is stopped, removed from its cluster, or fails.
-/// SIGTERM and SIGINT drain it; a second one ends the
+/// SIGTERM and SIGINT drain it after `shutdown_delay`. A further one ends that delay, or else the
 /// process immediately, as does a drain that takes too long. Settings and certificates are
 /// reloaded when their files change, and on SIGHUP.
 ///
@@ -78,11 +79,13 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     let (mut settings, config) = Reloader::start(&sources).await?;
     telemetry::init_queued(config.log_format, &config.log_level)?;
     let mut config = config.validate()?;
+    memory::start(&config.given);
     descriptors::reserve(&mut config)?;
     let mut signals = Signals::take(config.given.stop_on_stdin_close).map_err(|reason| {
         Error::Io { what: "cannot install signal handlers".to_owned(), why: reason }
     })?;
     let (data_dir, is_lab) = (config.given.data_dir.clone(), config.given.lab);
+    let delay = config.given.shutdown_delay;
     let mut server = tokio::select! {
         started = start::start(config, true) => started?,
         _ = signals.stop() => return Ok(()),
@@ -112,6 +115,14 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
         }
     };
     supervisor::stopping();
+    if scope == Scope::Node && !removed && !delay.is_zero() {
+        tokio::select! {
+            lingered = server.linger(delay) => {
+                lingered.inspect_err(|error| tracing::error!(%error, "fatal error"))?;
+            }
+            _ = signals.stop() => {}
+        }
+    }
     let whole = tokio::select! {
         whole = server.stop(scope) => whole,
         _ = signals.stop() => false,

@@ -1,7 +1,7 @@
 //! The signals that stop a node or make it reload.
 //!
-//! SIGTERM and SIGINT start a drain, a second one aborts it. SIGHUP reloads. With
-//! `stop_on_stdin_close`, a closed standard input counts as one SIGTERM.
+//! SIGTERM and SIGINT start a drain, a further one ends its delay or aborts it. SIGHUP reloads.
+//! With `stop_on_stdin_close`, a closed standard input counts as one SIGTERM.
 
 use std::io::{self, Read as _};
 

@@ -26,12 +26,12 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
-    pub(crate) fn new(node: Handle) -> Self {
+    pub(crate) fn new(node: Handle, cache_bytes_max: usize) -> Self {
         Self {
             node,
-            cache: RwLock::default(),
+            cache: RwLock::new(RightsCache::new(cache_bytes_max)),
             denials: Denials::default(),
-            jwts: Verifier::default(),
+            jwts: Verifier::new(cache_bytes_max),
         }
     }
 

@@ -42,6 +42,8 @@ pub struct Limits {
     pub message_bytes_max: usize,
     /// The maximum number of bytes in unsent responses and unanswered requests.
     pub buffer_bytes_max: usize,
+    /// The most bytes in each of these: the rights of callers, verified JWTs, and Kafka's groups.
+    pub cache_bytes_max: usize,
     /// How long a large read may hold a view, which keeps replaced rows in memory and on disk.
     pub view_timeout: core::time::Duration,
     /// Whether the limits are lowered under overload.
@@ -66,6 +68,7 @@ impl Default for Limits {
             streams_max: 40_960,
             message_bytes_max: 8 << 20,
             buffer_bytes_max: 256 << 20,
+            cache_bytes_max: 64 << 20,
             view_timeout: core::time::Duration::from_secs(60),
             overload_control: OverloadControl::default(),
         }

@@ -28,8 +28,8 @@ use quorate_types::{Duration, lock};
 
 /// The most groups with members.
 const GROUPS_MAX: usize = 10_000;
-/// The memory for the members of all groups, in bytes.
-const BYTES_MAX: usize = 64 << 20;
+/// The least memory that a group counts with, in bytes.
+const GROUP_BYTES_MIN: usize = (64 << 20) / GROUPS_MAX;
 /// The most requests that wait for a group's task.
 const QUEUED_MAX: usize = 1_024;
 /// How often a node without requests checks whether it coordinates.
@@ -260,7 +260,7 @@ impl GroupTask {
 
     fn account(&mut self, coordinator: &mut Coordinator) {
         // With this minimum, a namespace's share of the bytes also bounds its number of groups.
-        let free = self.resize(coordinator.bytes().max(BYTES_MAX / GROUPS_MAX));
+        let free = self.resize(coordinator.bytes().max(GROUP_BYTES_MIN));
         coordinator.limit_growth(free);
     }
 
@@ -273,7 +273,8 @@ impl GroupTask {
         self.tenant = api.tenants().of_name(&self.name);
         shares.add(self.tenant, bytes);
         let total = all.fetch_add(bytes, Relaxed) + bytes;
-        let limit = shares.limit(self.tenant, total, BYTES_MAX);
-        limit.saturating_sub(shares.held(self.tenant)).min(BYTES_MAX.saturating_sub(total))
+        let bytes_max = api.kafka().group_bytes_max();
+        let limit = shares.limit(self.tenant, total, bytes_max);
+        limit.saturating_sub(shares.held(self.tenant)).min(bytes_max.saturating_sub(total))
     }
 }

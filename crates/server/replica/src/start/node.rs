@@ -154,7 +154,8 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     } = options;
     // The state first, because a backup may only be restored if there is no log.
     let store = open_state(&data, backup.as_deref())?;
-    let config = crate::machine_config();
+    let mut config = crate::machine_config();
+    config.rights_cache_bytes = tuning.rights_cache_bytes;
     let machine = Machine::open(store, config.clone())?;
     let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
     let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };

@@ -38,10 +38,8 @@ macro_rules! settings {
                 Self { $($name: self.$name.or(lower.$name)),+ }
             }
 
-            /// Merges this layer with the defaults.
-            #[must_use]
-            pub fn over_defaults(self) -> Config {
-                let defaults = Config::default();
+            /// Takes the values that this layer lacks from `defaults`.
+            pub(super) fn over_config(self, defaults: Config) -> Config {
                 Config { $($name: self.$name.unwrap_or(defaults.$name)),+ }
             }
 

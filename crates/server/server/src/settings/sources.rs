@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, path::PathBuf};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value, json};
 
-use crate::{Config, ConfigError, Settings, settings::flag::variable};
+use super::{budgets::SIZED, cgroup, flag::variable};
+use crate::{Config, ConfigError, Settings};
 use quorate_config::{Builder, Format, Source};
 use quorate_types::Duration;
 
@@ -44,7 +45,11 @@ impl Sources {
     }
 
     pub(crate) fn layers(&self) -> Result<Builder<File>, ConfigError> {
-        let defaults = json!({ "node": table(&Config::default())? });
+        let memory_limit = cgroup::memory_limit().unwrap_or_default();
+        let mut defaults = table(&Config { memory_limit, ..Config::default() })?;
+        // Their defaults depend on the limit, which any layer may set.
+        defaults.retain(|name, _| SIZED.iter().all(|(sized, _)| sized != name));
+        let defaults = json!({ "node": defaults });
         let mut layers = quorate_config::Config::builder().defaults(defaults);
         if let Some(file) = &self.file {
             layers = layers.file_as(file, Format::Toml);

@@ -102,6 +102,10 @@ settings! {
     flagd_listen: String, value("IP:PORT").if_empty("off");
     /// Address to serve Spring Cloud Config and to receive CloudEvents on.
     http_listen: String, value("IP:PORT").if_empty("off");
+    /// Names in public domains by which clients reach --http-listen without TLS, such as quorate.shop
+    /// or *.example.com.
+    #[serde(deserialize_with = "list_text")]
+    http_allowed_hosts: String, value("HOST,...");
     /// Zone of this node, reported to clients.
     zone: String, value("ZONE");
     /// Weight of this node for clients that balance by weight; 1 to 65535.
@@ -207,6 +211,12 @@ settings! {
     /// at once.
     #[serde(deserialize_with = "duration_text")]
     clock_jump_delay: Duration = "1h", duration();
+    /// How long the node keeps serving after SIGTERM while it is not ready, so that load balancers can drop
+    /// it first.
+    ///
+    /// At most 10 min. A second signal ends the delay.
+    #[serde(deserialize_with = "duration_text")]
+    shutdown_delay: Duration = "0s", duration();
     /// Log requests that take at least this long, with the time of each stage; 0 disables it.
     #[serde(deserialize_with = "duration_text")]
     slow_request: Duration = "500ms", duration();
@@ -219,6 +229,11 @@ settings! {
     /// Minimum free disk space; below it, writes are rejected; 0 disables the check.
     #[serde(deserialize_with = "bytes_text")]
     min_free_disk: u64 = "256MiB", bytes();
+    /// Memory that the node may use; it lowers the defaults of all budgets of memory; 0 is no limit.
+    ///
+    /// At least 384 MiB otherwise. Only `quorate node` reads the container's limit.
+    #[serde(deserialize_with = "bytes_text")]
+    memory_limit: u64, bytes().if_empty("the container's limit");
     /// Memory for the index of keys; above it, new keys are rejected; 0 is no limit.
     #[serde(deserialize_with = "bytes_text")]
     index_memory: u64 = "4GiB", bytes();

@@ -1,4 +1,6 @@
-//! Parses the durations, sizes and lists of settings.
+//! Parses the durations, sizes, addresses and lists of settings.
+
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -28,6 +30,25 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         _ => return Err(refuse()),
     };
     Duration::try_from_secs_f64(number * seconds).map_err(|_| refuse())
+}
+
+/// Parses `IP:PORT`. The port is required, so an IPv6 address needs no brackets: `$(POD_IP):7401` in
+/// Kubernetes works with both families.
+///
+/// # Errors
+/// A message with the text and the right form.
+pub fn parse_ip_port(text: &str) -> Result<SocketAddr, String> {
+    let parsed = with_brackets(text).parse();
+    parsed.map_err(|_| format!("`{text}` is not IP:PORT, such as 127.0.0.1:7401 or [::1]:7401"))
+}
+
+/// `HOST:PORT`, with brackets around an IPv6 address and none around an IPv4 address. Any other text
+/// stays as it is.
+pub(super) fn with_brackets(text: &str) -> String {
+    let (host, port) = text.rsplit_once(':').unwrap_or_default();
+    let ip = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    let mut forms = [format!("{ip}:{port}"), format!("[{ip}]:{port}")].into_iter();
+    forms.find(|form| form.parse::<SocketAddr>().is_ok()).unwrap_or_else(|| text.to_owned())
 }
 
 pub(super) fn bytes_text<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {

@@ -5,7 +5,12 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use super::{Config, ConfigError, error::refuse, secure::PeerTls};
+use super::{
+    Config, ConfigError,
+    error::refuse,
+    secure::PeerTls,
+    units::{parse_ip_port, with_brackets},
+};
 use crate::{Adapter, discovery::DiscoverySettings, issuer_keys::KeyFetcher};
 use quorate_api::{Limits, sql::SqlLimits};
 use quorate_net::ConnectionLimits;
@@ -27,6 +32,7 @@ pub struct ValidConfig {
     pub(crate) adapters: Vec<AdapterSettings>,
     pub(crate) discovery: DiscoverySettings,
     pub(crate) key_fetcher: KeyFetcher,
+    pub(crate) http_hosts: quorate_http::AllowedHosts,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
     /// Whether the node founds the cluster if its directory is empty and no member objects.
     pub(crate) founds: bool,
@@ -73,6 +79,7 @@ impl Config {
         if self.data_dir.as_os_str().is_empty() {
             return refuse("--data-dir", "is required");
         }
+        self.check_memory_limit()?;
         self.check_times()?;
         self.check_registration()?;
         check_collector(&self.otlp_endpoint, cfg!(feature = "otel"))?;
@@ -92,6 +99,8 @@ impl Config {
         let discovery = self.discovery()?;
         let key_fetcher = KeyFetcher::new(&self.issuer_credentials)
             .or_else(|fault| refuse("--issuer-credentials", fault))?;
+        let http_hosts = self.http_allowed_hosts.parse::<quorate_http::AllowedHosts>();
+        let http_hosts = http_hosts.or_else(|fault| refuse("--http-allowed-hosts", fault))?;
         let advertise = advertised("--advertise", &self.advertise)?;
         let adapters = Adapter::ALL.map(|adapter| self.adapter(adapter, tls.is_some()).transpose());
         let adapters = adapters.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
@@ -131,6 +140,7 @@ impl Config {
             adapters,
             discovery,
             key_fetcher,
+            http_hosts,
             initial_cluster,
             founds,
             join,
@@ -207,6 +217,9 @@ impl Config {
         if !(1_000..=10_000_000).contains(&self.etcd_password_iterations) {
             return refuse("--etcd-password-iterations", "must be between 1000 and 10000000");
         }
+        if self.shutdown_delay > Duration::from_secs(600) {
+            return refuse("--shutdown-delay", "must be at most 10m");
+        }
         if self.retained_log_bytes < 1 << 20 {
             return refuse("--retained-log-bytes", "must be at least 1 MiB (1048576)");
         }
@@ -257,7 +270,7 @@ impl Config {
         // Clients use the published address, so a wrong one would cut them off.
         let advertised_host = match &advertise {
             Some(address) => address.clone(),
-            None if listen.ip().is_unspecified() => self.advertise.clone(),
+            None if listen.ip().is_unspecified() => with_brackets(&self.advertise),
             None => listen.to_string(),
         };
         let Some((host, port)) = advertised_host.rsplit_once(':') else {
@@ -313,6 +326,7 @@ impl Config {
             streams_max,
             message_bytes_max,
             buffer_bytes_max,
+            cache_bytes_max: self.cache_bytes(Limits::default().cache_bytes_max as u64) as usize,
             view_timeout,
             overload_control,
         })
@@ -341,9 +355,7 @@ impl Config {
         tls_setting: &str,
         has_tls: bool,
     ) -> Result<SocketAddr, ConfigError> {
-        let Ok(address) = text.parse::<SocketAddr>() else {
-            return refuse(setting, format!("`{text}` is not IP:PORT, such as 127.0.0.1:7401"));
-        };
+        let address = parse_ip_port(text).or_else(|fault| refuse(setting, fault))?;
         if !address.ip().is_loopback() && !has_tls && !self.insecure_listen {
             let reason = if tls_setting.is_empty() {
                 "this listener does not support TLS".to_owned()
@@ -412,8 +424,9 @@ fn advertised(setting: &'static str, text: &str) -> Result<Option<String>, Confi
     if text.is_empty() {
         return Ok(None);
     }
-    quorate_types::check_advertised(text).or_else(|fault| refuse(setting, fault))?;
-    Ok(Some(text.to_owned()))
+    let address = with_brackets(text);
+    quorate_types::check_advertised(&address).or_else(|fault| refuse(setting, fault))?;
+    Ok(Some(address))
 }
 
 /// Parses `1=HOST:PORT,2=HOST:PORT`.

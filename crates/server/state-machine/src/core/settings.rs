@@ -57,6 +57,8 @@ pub struct MachineConfig {
     pub shares: Shares,
     /// The highest feature level that the machine follows.
     pub supported_level: u32,
+    /// Lowers the memory of the cache of rights, in bytes. It changes no result, so members may differ.
+    pub rights_cache_bytes: usize,
     /// A bug that stops the machine.
     pub planted_panic: Option<PlantedPanic>,
 }
@@ -77,6 +79,7 @@ impl Default for MachineConfig {
             users_max: USERS_MAX,
             shares: Shares::default(),
             supported_level: FEATURE_LEVEL,
+            rights_cache_bytes: usize::MAX,
             planted_panic: None,
         }
     }

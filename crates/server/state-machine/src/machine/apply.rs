@@ -131,7 +131,7 @@ impl Machine {
             let timer = first_timer(self.store.as_ref(), LogTime::ZERO)?;
             self.next_timer = timer.map(|timer| timer.deadline);
             self.requests = dedup::load(self.store.as_ref())?;
-            (self.callers, self.is_loaded) = (Callers::default(), true);
+            (self.callers, self.is_loaded) = (Callers::new(self.config.rights_cache_bytes), true);
         }
         Ok(())
     }

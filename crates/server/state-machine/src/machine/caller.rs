@@ -23,6 +23,10 @@ use quorate_store::StoreError;
 pub(super) struct Callers(RightsCache<(u64, u64)>);
 
 impl Callers {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self(RightsCache::new(bytes_max))
+    }
+
     pub(super) fn rights(
         &mut self,
         buffer: &WriteBuffer<'_>,

@@ -10,9 +10,11 @@
 //! | `manifest`, `checkpoint` | checkpoints in the file, and as readers |
 //! | `run`, `segment`, `summary`, `block`, `filter`, `writer` | sorted rows on disk |
 //! | `compression` | the blocks of events |
+//! | `budget` | how much of the index and of the summaries stays in memory |
 //! | `space` | free pages, and how a purge wipes them |
 
 mod block;
+mod budget;
 mod checkpoint;
 mod compression;
 mod filter;
@@ -28,6 +30,7 @@ mod summary;
 mod view;
 mod writer;
 
+pub use budget::limit_memory;
 pub use checkpoint::read_only;
 pub use options::EngineOptions;
 pub use store::Engine;

@@ -1,5 +1,7 @@
 //! The sizes that the engine works with.
 
+use super::budget::{Budget, PROCESS};
+
 /// The sizes of an [`Engine`](super::Engine). They are not part of the format: any options open any
 /// file.
 #[derive(Clone, Copy, Debug)]
@@ -16,11 +18,19 @@ pub struct EngineOptions {
     pub(super) buffer: usize,
     /// The mean number of segments in a part of the manifest.
     pub(super) part: u64,
+    pub(super) budget: &'static Budget,
 }
 
 impl Default for EngineOptions {
     fn default() -> Self {
-        Self { block: 4 << 10, segment: 512 << 10, cache: 4 << 20, buffer: 32 << 20, part: 64 }
+        Self {
+            block: 4 << 10,
+            segment: 512 << 10,
+            cache: 4 << 20,
+            buffer: 32 << 20,
+            part: 64,
+            budget: &PROCESS,
+        }
     }
 }
 

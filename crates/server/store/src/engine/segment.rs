@@ -1,7 +1,7 @@
 //! A segment: immutable sorted rows of one table, as blocks followed by their summary.
 //!
-//! Segments of the index of keys stay in memory. Of the others, a bounded cache holds the summaries,
-//! so that a lookup reads one block; caching blocks is left to the operating system.
+//! Segments of the index of keys stay in memory, within a budget. Of the others, a bounded cache holds
+//! the summaries, so that a lookup reads one block; the operating system caches blocks.
 //!
 //! A block or summary that cannot be read is recorded as a flaw of its segment, with its range of keys.
 //! If its bytes are known anyway, reads use them until the segment is rewritten. Otherwise it is damage.
@@ -33,7 +33,6 @@ use quorate_types::{KeyRange, lock};
 const USES_BEFORE_LOADING: u32 = 32;
 /// The summaries of a file take about this fraction of it, and the cache may grow to that.
 const CACHE_DIVISOR: u64 = 64;
-const CACHE_BYTES_MAX: u64 = 256 << 20;
 /// The first and last key of a segment stay in memory. Up to this size, they are a small part of it.
 const SHORT_BOUNDS_BYTES_MAX: usize = 34 << 10;
 /// The maximum number of reports that wait to be taken.
@@ -260,6 +259,11 @@ impl Segment {
         self.meta.first.first() == Some(&INDEX_TABLE)
     }
 
+    /// Whether it is a segment of the index for which the budget has space.
+    pub(super) fn may_stay(&self) -> bool {
+        self.is_index() && self.context.options.budget.has_space()
+    }
+
     /// The segment's memory as a part of the index, in bytes.
     pub(super) fn resident_bytes(&self) -> u64 {
         self.extent.len() as u64 + self.meta.rows * Slots::ROW_BYTES
@@ -268,10 +272,9 @@ impl Segment {
     /// Keeps the segment in memory. `rows` has the hash and offset of each row.
     pub(super) fn keep(&self, summary: Summary, blocks: Bytes, rows: &[(u64, u32)]) {
         let loaded = Loaded { summary, whole: Some(blocks.clone()), last: Mutex::default() };
-        self.resident.get_or_init(|| Resident {
-            blocks,
-            slots: Slots::new(rows),
-            loaded: loaded.into(),
+        self.resident.get_or_init(|| {
+            self.context.options.budget.resident.fetch_add(self.resident_bytes(), Relaxed);
+            Resident { blocks, slots: Slots::new(rows), loaded: loaded.into() }
         });
         *lock(&self.cached) = None;
     }
@@ -365,7 +368,7 @@ impl Segment {
 
     /// Loads what a lookup needs, and caches it.
     pub(super) fn load(self: &Arc<Self>) -> Result<Arc<Loaded>> {
-        if self.is_index()
+        if self.may_stay()
             && self.resident.get().is_none()
             && self.uses.fetch_add(1, Relaxed) == USES_BEFORE_LOADING
         {
@@ -380,7 +383,7 @@ impl Segment {
         let on_disk = if self.is_small() { 0 } else { self.meta.bytes };
         let bytes = (self.extent.len() + self.last_bytes_max(&loaded.summary)) as u64 - on_disk;
         let decoded = space.end() + saved_bytes.load(Relaxed);
-        let capacity = (decoded / CACHE_DIVISOR).clamp(options.cache, CACHE_BYTES_MAX);
+        let capacity = (decoded / CACHE_DIVISOR).min(options.budget.cache_max()).max(options.cache);
         let mut cache = lock(cache);
         cache.queue.push_back((Arc::downgrade(self), bytes));
         cache.bytes += bytes;
@@ -468,6 +471,9 @@ impl Segment {
 impl Drop for Segment {
     fn drop(&mut self) {
         self.context.saved_bytes.fetch_sub(self.meta.saved_bytes, Relaxed);
+        if self.resident.get().is_some() {
+            self.context.options.budget.resident.fetch_sub(self.resident_bytes(), Relaxed);
+        }
         if self.is_flawed() {
             self.context.flawed.fetch_sub(1, Relaxed);
         }

@@ -165,7 +165,7 @@ impl<'a> Writer<'a> {
             ..mem::take(&mut self.meta)
         };
         let segment = Segment::new(self.context, meta, self.context.space.write(&mut self.bytes)?);
-        if segment.is_index() {
+        if segment.may_stay() {
             assert!(last < (1 << 24) - 1, "an offset in the index has 24 bits");
             segment.keep(summary, Bytes::copy_from_slice(&self.bytes[..end]), &self.rows);
         }

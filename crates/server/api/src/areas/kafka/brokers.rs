@@ -99,6 +99,12 @@ impl Kafka<'_> {
         self.api.node.read_intact(call.deadline, read).await
     }
 
+    /// The memory for the members of all groups, in bytes.
+    #[must_use]
+    pub fn group_bytes_max(self) -> usize {
+        self.api.cache_bytes_max
+    }
+
     /// The free space of this node's disk, in bytes; `None` before the first measurement.
     #[must_use]
     pub fn free_bytes(self) -> Option<u64> {

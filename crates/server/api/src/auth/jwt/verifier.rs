@@ -23,8 +23,7 @@ use quorate_replica::{Handle, to_refusal};
 use quorate_state_machine::{IssuerRow, Rights, View};
 use quorate_types::lock;
 
-/// The memory of the tokens of users in bytes, and the number of signature checks that are remembered.
-const KNOWN_BYTES_MAX: usize = 32 << 20;
+/// The number of signature checks that are remembered.
 const CHECKS_MAX: usize = 16_384;
 
 /// The end of a token, which is part of its signature. It finds the token without hashing kilobytes
@@ -44,10 +43,11 @@ pub(crate) struct Verifier {
     pub(crate) refreshes: Refreshes,
 }
 
-impl Default for Verifier {
-    fn default() -> Self {
+impl Verifier {
+    /// A verifier that remembers the tokens of users in two generations, with this many bytes in all.
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
-            known: RwLock::new(Recent::new(KNOWN_BYTES_MAX)),
+            known: RwLock::new(Recent::new(bytes_max / 2)),
             checks: Mutex::new(Recent::new(CHECKS_MAX)),
             issuers: Mutex::default(),
             limits: Limits::default(),

@@ -192,3 +192,21 @@ fn one_file_serves_founders_and_later_members() {
     assert_eq!(valid(4, "b:2", ""), found(4, false));
     assert!(valid(0, "d:4", "backup").unwrap_err().ends_with("this node's address, d:4"));
 }
+
+#[test]
+fn an_ipv6_address_before_a_port_needs_no_brackets() {
+    let text = "data_dir = 'd'\ninsecure_listen = true\nlisten = ':::7401'\nadvertise = 'fd00::1:7401'\n\
+                peer_listen = 'fd00:0:0:0:0:0:0:1:7411'\nkafka_listen = ':::9092'\nbootstrap = true\n\
+                initial_cluster = '1=fd00::1:7411,2=[fd00::2]:7411'\njoin = 'fd00::2:7411'";
+    let valid = crate::Settings::from_toml(text).unwrap().over_defaults().validate().unwrap();
+    assert_eq!((valid.listen.to_string(), valid.id.value()), ("[::]:7401".to_owned(), 1));
+    assert_eq!(valid.advertise.unwrap(), "[fd00::1]:7401");
+    assert_eq!(valid.adapters[0].address(9).unwrap(), "[fd00::1]:9");
+    assert_eq!(valid.join, ["[fd00::2]:7411"]);
+    assert_eq!(parse_ip_port("[10.0.0.1]:1").unwrap().to_string(), "10.0.0.1:1");
+    for without_port in ["::1", "fd00::1", "fd00:0:0:0:0:0:0:1", "::1:70000", "[::1]"] {
+        assert!(refusal(|c| c.listen = without_port.into()).contains("is not IP:PORT"));
+        assert!(refusal(|c| c.advertise = without_port.into()).contains("is not HOST:PORT"));
+    }
+    assert!(refusal(|c| c.advertise = ":::7401".into()).contains("others can connect to"));
+}

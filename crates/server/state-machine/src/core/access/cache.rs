@@ -6,7 +6,7 @@ use std::{borrow::Borrow, collections::BTreeMap, sync::Arc};
 use crate::core::access::rights::Rights;
 use quorate_types::plant;
 
-/// The approximate memory of a cache, in bytes; at this size the cache is cleared.
+/// The most memory of a cache, in bytes.
 const CACHE_BYTES_MAX: usize = 48 << 20;
 
 /// Rights by credential, all of one version of the permissions.
@@ -15,11 +15,22 @@ pub struct RightsCache<K> {
     version: u64,
     rights: BTreeMap<K, Arc<Rights>>,
     bytes: usize,
+    /// At about this size the cache is cleared.
+    bytes_max: usize,
 }
 
 impl<K> Default for RightsCache<K> {
     fn default() -> Self {
-        Self { version: 0, rights: BTreeMap::new(), bytes: 0 }
+        Self::new(CACHE_BYTES_MAX)
+    }
+}
+
+impl<K> RightsCache<K> {
+    /// An empty cache of at most about this many bytes, and never more than the default.
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Self {
+        let bytes_max = bytes_max.min(CACHE_BYTES_MAX);
+        Self { version: 0, rights: BTreeMap::new(), bytes: 0, bytes_max }
     }
 }
 
@@ -40,8 +51,8 @@ impl<K: Ord> RightsCache<K> {
         if version < self.version {
             return;
         }
-        if version > self.version || self.bytes > CACHE_BYTES_MAX {
-            *self = Self { version, ..Self::default() };
+        if version > self.version || self.bytes > self.bytes_max {
+            *self = Self { version, ..Self::new(self.bytes_max) };
         }
         self.bytes += rights.bytes();
         self.rights.insert(key, Arc::clone(rights));

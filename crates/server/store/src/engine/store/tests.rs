@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{EVENT_TABLE, Row};
+use crate::{EVENT_TABLE, Row, engine::budget::Budget};
 use crate::{
     conformance,
     files::{Fault, MemoryFiles},
@@ -253,6 +253,24 @@ fn deletions_that_slow_scans_down_are_merged_away() {
     }
     engine.persist().unwrap();
     assert_eq!(engine.view().tables[&9].runs.len(), 1);
+}
+
+#[test]
+fn an_index_above_the_budget_stays_on_disk_and_has_all_rows() {
+    static BUDGET: Budget = Budget::new();
+    BUDGET.limit(20_000, 0);
+    let engine =
+        open(&MemoryFiles::new(), EngineOptions { budget: &BUDGET, ..EngineOptions::tiny() });
+    for round in 0..10 {
+        persist(&engine, (0..500).map(|at| (key(INDEX_TABLE, at * 10 + round), Some(20))));
+    }
+    for at in (0..5_000).chain(0..5_000) {
+        assert!(engine.get(&key(INDEX_TABLE, at)).unwrap().is_some(), "{at}");
+    }
+    assert!(engine.index_bytes() > 100_000);
+    assert!((20_000..25_000).contains(&BUDGET.resident.load(Relaxed)), "{BUDGET:?}");
+    drop(engine);
+    assert_eq!(BUDGET.resident.load(Relaxed), 0);
 }
 
 #[test]
