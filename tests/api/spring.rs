@@ -110,7 +110,9 @@ async fn answers_equal_those_of_springs_server_and_what_it_cannot_load_is_not_pu
         ("POST /config/shop/prod", "", 405),
         ("GET /config/shop-prod.yml", "", 400),
         ("GET /config/main/shop-prod.yml", "", 400),
-        ("GET /config/shop/prod/", "", 400),
+        ("GET /config//shop/prod", "", 400),
+        ("GET /config/shop//team", "", 400),
+        ("GET /config/shop/%20,", "", 400),
         ("GET /config/shop/prod/a,b", "", 400),
         ("GET /config/%ff/prod", "", 400),
         (&*format!("GET /config/shop/{many}"), "", 400),
@@ -124,6 +126,43 @@ async fn answers_equal_those_of_springs_server_and_what_it_cannot_load_is_not_pu
     }
     let counted = r#"{service="http.Spring",method="GetEnvironment",code="OK"}"#;
     assert!(metrics(cluster.admin_address(1)).await.contains(counted));
+}
+
+#[tokio::test]
+async fn a_request_gets_the_files_that_it_means_or_an_error_that_names_the_remedy() {
+    let builder = Cluster::builder(1).http().settings("http_allowed_hosts = ['quorate.shop']");
+    let cluster = builder.start().await;
+    let (client, node) = (cluster.client(), cluster.http_address(1));
+    publish(&client, "spring/shop-prod.yml", "from: no label").await.unwrap();
+    publish(&client, "team/spring/shop-prod.yml", "from: team").await.unwrap();
+    for (path, status, text) in [
+        ("shop/prod/", 200, "no label"),
+        ("shop/prod/%20", 200, "no label"),
+        ("shop/dev,%20prod%20,", 200, "no label"),
+        ("shop/prod/main", 200, "no label"),
+        ("shop/prod/master/", 200, "no label"),
+        ("shop/prod/team/", 200, r#""from":"team""#),
+        ("shop/prod/team(_)", 200, r#""from":"team""#),
+        ("cart/prod/team", 200, r#""propertySources":[]"#),
+        ("shop/prod/taem", 404, "remove spring.cloud.config.label"),
+        ("shop/prod/tea", 404, "tea/spring/"),
+    ] {
+        let answer = ask(node, &format!("GET /config/{path}"), "").await;
+        assert!(answer.0 == status && answer.1.contains(text), "{path}: {answer:?}");
+    }
+    publish(&client, "main/spring/cart.yml", "from: main").await.unwrap();
+    assert!(!ask(node, "GET /config/shop/prod/main", "").await.1.contains("no label"));
+
+    for (host, text) in [
+        ("quorate.infra:7481", "no label"),
+        ("Quorate.Shop.", "no label"),
+        ("quorate.dev:7481", "--http-allowed-hosts quorate.dev,"),
+    ] {
+        let headers = "Accept-Encoding: gzip\r\n";
+        let request = Request { host, headers, ..Request::new("GET /config/shop/prod") };
+        let body = request.fetch(node).await.unwrap().body;
+        assert!(body.contains(text), "{host}: {body}");
+    }
 }
 
 #[tokio::test]
@@ -162,6 +201,8 @@ async fn a_file_that_the_caller_may_not_read_fails_the_request_whether_or_not_it
     assert!(before.0 == 403 && before.1.contains("spring/shop-prod."), "{before:?}");
     publish(&admin, "spring/shop-prod.yml", "a: secret").await.unwrap();
     assert_eq!(ask(node, "GET /config/shop/prod", &ada).await, before);
+    let labelled = ask(node, "GET /config/shop/dev/main", &ada).await;
+    assert!(labelled.0 == 403 && labelled.1.contains("config.label"), "{labelled:?}");
     let bearer = fs::read_to_string(cluster.token_file()).unwrap();
     let bearer = format!("Authorization: Bearer {}\r\n", bearer.trim());
     assert!(ask(node, "GET /config/shop/prod", &bearer).await.1.contains("secret"));

@@ -53,10 +53,9 @@ pub struct BootstrapArgs {
 
 pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<(), Error> {
     let credentials = credentials(&args, args.client_ca.as_ref().or(context.ca.as_ref()))?;
-    let mut node = json!({ "id": args.node_id });
-    if let Some(zone) = args.zone {
-        node["locality"] = json!({ "zone": zone });
-    }
+    // The client for Node.js refuses a file without a locality.
+    let locality = args.zone.map_or_else(|| json!({}), |zone| json!({ "zone": zone }));
+    let mut node = json!({ "id": args.node_id, "locality": locality });
     if let Some(file) = &args.client_token_file {
         let text = file.text(TOKEN_FILE_BYTES_MAX).map_err(|why| why.to_string());
         let token = text.and_then(|text| text.parse::<Token>().map_err(|why| why.to_string()));

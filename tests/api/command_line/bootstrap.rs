@@ -53,6 +53,7 @@ async fn a_bootstrap_file_names_the_nodes_and_warns_if_a_client_cannot_fail_over
     let file = serde_json::from_str::<Value>(&file).unwrap();
     let expected = json!([{ "type": "jwt_token_file", "config": { "jwt_token_file": "/jwt" } }]);
     assert_eq!(file["xds_servers"][0]["call_creds"], expected);
+    assert_eq!(file["node"]["locality"], json!({}), "the client for Node.js needs one");
     assert!(cli.fails(&with("--client-jwt-file /jwt"), 2).await.contains("--client-ca"));
 
     for (flags, reason) in [

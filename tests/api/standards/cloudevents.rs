@@ -3,7 +3,10 @@
 use std::fs;
 
 use futures_util::future::join_all;
-use quorate::testing::Cluster;
+use quorate::{
+    pb::event::v1::{AppendRequest, Event},
+    testing::Cluster,
+};
 use quorate_harness::http::Request;
 use serde_json::{Value, json};
 
@@ -39,6 +42,27 @@ fn counts(response: &str) -> [u32; 2] {
 async fn exported(cli: &Cli, stream: &str) -> Vec<Value> {
     let ended = cli.run(&["events", "export", "--format", "cloudevents", "-", stream]).await;
     ended.stdout.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect()
+}
+
+#[tokio::test]
+async fn a_mistake_in_the_path_creates_no_stream_but_an_existing_one_keeps_its_name() {
+    let cluster = Cluster::builder(1).http().start().await;
+    let post = async |path: &str| {
+        let line = format!("POST /events/{path}");
+        let request = Request { host: "db", headers: BINARY, ..Request::new(&line) };
+        request.fetch(cluster.http_address(1)).await.expect("the node answers").to_string()
+    };
+    for path in ["a/e/", "/a/e", "a//e", "a/e%2F", "a/e%20", "a/e%0D", "a/./e"] {
+        let response = post(path).await;
+        assert!(response[9..].starts_with("400"), "{path}: {response}");
+        assert!(response.contains("post to /events/a/e\""), "{path}: {response}");
+    }
+    let events = vec![Event { r#type: "Paid".into(), ..Event::default() }];
+    let old = AppendRequest { stream: "a/e/".into(), events, ..AppendRequest::default() };
+    cluster.client().events().append(old).await.unwrap();
+    assert_eq!(counts(&post("a/e/").await), [1, 0]);
+    assert_eq!(counts(&post("a/e%2F").await), [0, 1]);
+    assert_eq!(counts(&post("a/e").await), [1, 0]);
 }
 
 #[tokio::test]

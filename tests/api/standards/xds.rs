@@ -212,11 +212,13 @@ async fn a_policy_and_its_rollback_change_the_routes_and_remove_nothing_that_is_
     let weights = split.weighted_clusters.iter().flat_map(|weighted| &weighted.clusters);
     let weights = weights.map(|cluster| format!("{}={}", cluster.name, cluster.weight.unwrap()));
     assert_eq!(Vec::from_iter(weights), ["shop/web@v1=90", "shop/web@v2=10"]);
+    assert_eq!(split.weighted_clusters.as_ref().unwrap().total_weight, Some(100));
     let retry = split.retry_policy.as_ref().unwrap();
     assert_eq!((&*retry.retry_on, retry.num_retries), ("deadline-exceeded", Some(2)));
     let changed = xds.next::<pb::Cluster>(Kind::Cluster).await;
     let ejects = changed.iter().map(|cluster| cluster.outlier_detection.is_some());
     assert_eq!(Vec::from_iter(ejects), [false, true], "a response has all clusters");
+    assert_eq!(xds.endpoints().await, "shop/web@v2 0/10.0.0.1:1", "Node.js needs a further update");
     register(&client, "shop/web", "10.0.0.2:2", "", "v2").await;
     assert_eq!(xds.endpoints().await, "shop/web@v2 0/10.0.0.2:2 1/10.0.0.1:1");
 

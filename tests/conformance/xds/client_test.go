@@ -64,6 +64,11 @@ func (m mesh) client(service string, flags ...string) *client {
 		command = exec.Command(work + "/go-client")
 	case "java":
 		command = m.java(work, dir)
+	default:
+		command = node(m.language, "node/client.js")
+		if m.ClientTLS() != nil && os.Getenv("WITHOUT_PRELOAD") == "" {
+			command = node(m.language, "--require", work+"/xds-tls.cjs", "node/client.js")
+		}
 	}
 	// Java finds the name that the nodes advertise in a file of hosts. The others accept a DNS server in the URI.
 	if m.language != "java" && !strings.Contains(strings.Join(flags, " "), "--server") {
@@ -75,7 +80,7 @@ func (m mesh) client(service string, flags ...string) *client {
 		bootstrap, err = m.Quorate(append([]string{"service", "xds-bootstrap"}, flags...)...)
 		return err
 	})
-	command.Env = append(os.Environ(), "GRPC_XDS_BOOTSTRAP="+m.write(string(bootstrap)), "no_proxy=*")
+	command.Env = append(command.Environ(), "GRPC_XDS_BOOTSTRAP="+m.write(string(bootstrap)), "no_proxy=*")
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	command.Stderr = os.Stderr
 	input, err := command.StdinPipe()
@@ -88,7 +93,7 @@ func (m mesh) client(service string, flags ...string) *client {
 		kill()
 		_ = command.Wait()
 	})
-	return &client{m.t, "xds:///" + service, input, bufio.NewScanner(output), kill}
+	return &client{m.t, m.target(service), input, bufio.NewScanner(output), kill}
 }
 
 func (m mesh) java(work, dir string) *exec.Cmd {

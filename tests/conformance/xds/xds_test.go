@@ -295,9 +295,9 @@ func TestPermissions(t *testing.T) {
 		m.run("a_token_opens_only_its_namespace", func(m mesh) {
 			c := m.client("shop/web", "--client-token-file", own)
 			c.expect(split)
-			c.target = "xds:///bank/web"
+			c.target = m.target("bank/web")
 			refused(m, c, "lacks the grant read service")
-			c.target = "xds:///shop/web"
+			c.target = m.target("shop/web")
 			m.publish("shop/web", "{}")
 			c.expect(shares{"a": 0.5, "b": 0.5})
 			m.publish("shop/web", canary)
@@ -307,6 +307,13 @@ func TestPermissions(t *testing.T) {
 			wrong := m.write("qt_" + strings.Repeat("f", 64))
 			refused(m, m.client("shop/web", "--client-token-file", wrong), "is unknown")
 		})
+		if m.isNode() {
+			// If this fails, the client has learned the credentials `tls`: shorten the guide.
+			m.run("the_client_needs_the_script_of_the_guide", func(m mesh) {
+				m.t.Setenv("WITHOUT_PRELOAD", "1")
+				require.Regexp(m.t, "^!", m.client("shop/web", "--client-token-file", own).call(method))
+			})
+		}
 		// Java sends no client certificate.
 		if m.language != "java" {
 			m.run("client_certificate", func(m mesh) {

@@ -3,7 +3,7 @@
 //! A browser sends requests for any site that its user visits, also to loopback and with the user's
 //! certificate. No page has a reason to call this port, so every request of one is refused.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, str::FromStr};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{
@@ -16,8 +16,50 @@ use tonic::body::Body;
 use quorate_api::Refusal;
 use quorate_proto::{command::v1::Reason, refusal};
 
-/// The top-level domains in which no outsider can register a name.
-const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
+/// The names in public domains that belong to the node, in lower case. `*.DOMAIN` has all names below
+/// a domain.
+#[derive(Clone, Debug, Default)]
+pub struct AllowedHosts(Vec<String>);
+
+impl FromStr for AllowedHosts {
+    type Err = String;
+
+    /// Parses a list with commas.
+    fn from_str(list: &str) -> Result<Self, String> {
+        let is_label = |label: &str| {
+            let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            !label.is_empty() && label.bytes().all(is_valid)
+        };
+        let parse = |host: &str| {
+            let name = canonical(host);
+            if name.strip_prefix("*.").unwrap_or(&name).split('.').all(is_label) {
+                return Ok(name);
+            }
+            Err(format!("{host:?} is neither a host name without a port nor *.DOMAIN"))
+        };
+        let hosts = list.split(',').map(str::trim).filter(|host| !host.is_empty());
+        hosts.map(parse).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl AllowedHosts {
+    /// Whether no outsider can point this canonical name at the node.
+    fn has(&self, name: &str) -> bool {
+        // `example` stands for public domains (RFC 2606).
+        let is_public = |domain: &str| tld::exist(domain) || domain == "example";
+        let matches = |own: &String| {
+            own.strip_prefix('*').map_or(own == name, |domain| name.ends_with(domain))
+        };
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || name.rsplit_once('.').is_none_or(|(_, domain)| !is_public(domain))
+            || self.0.iter().any(matches)
+    }
+}
+
+/// A host name in lower case, without the dot of the root.
+fn canonical(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
 
 /// Makes the password of Basic authentication the token. The user's name is ignored.
 pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) {
@@ -39,7 +81,11 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) {
 /// Browsers add `Origin` to each POST, and `Sec-Fetch-Site` to requests over TLS or to loopback. After
 /// DNS rebinding, a page's GET has neither. But it is HTTP/1.1 in plaintext, it names the attacker's
 /// domain, and it has `Accept-Encoding`, which no script can remove and Spring's client does not send.
-pub(crate) fn refuse_browsers(request: &Request<Body>, has_tls: bool) -> Result<(), Refusal> {
+pub(crate) fn refuse_browsers(
+    request: &Request<Body>,
+    has_tls: bool,
+    hosts: &AllowedHosts,
+) -> Result<(), Refusal> {
     let headers = request.headers();
     let denied = |message: String| Err(refusal(Reason::PermissionDenied, message));
     if headers.contains_key(ORIGIN)
@@ -53,21 +99,18 @@ pub(crate) fn refuse_browsers(request: &Request<Body>, has_tls: bool) -> Result<
         && request.version() != Version::HTTP_2
         && request.uri().path() != "/readyz"
         && headers.contains_key(ACCEPT_ENCODING);
-    if may_be_rebound && !is_private(host) {
-        return denied(format!(
-            "a web page could have sent this request for the host {host:.200}; use TLS or the \
-             node's IP address, or omit the header Accept-Encoding"
-        ));
+    if !may_be_rebound {
+        return Ok(());
     }
-    Ok(())
-}
-
-/// Whether no outsider can point this host at the node.
-fn is_private(host: &str) -> bool {
-    let Ok(authority) = host.parse::<Authority>() else { return false };
-    let name = authority.host().to_ascii_lowercase();
-    name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-        || name.rsplit_once('.').is_none_or(|(_, domain)| PRIVATE_DOMAINS.contains(&domain))
+    match host.parse::<Authority>().map(|authority| canonical(authority.host())) {
+        Ok(name) if hosts.has(&name) => Ok(()),
+        Ok(name) => denied(format!(
+            "a web page could have sent this request, because {name:.255} is in a public domain; \
+             start the nodes with --http-allowed-hosts {name:.255}, or use TLS, an IP address or \
+             in Kubernetes SERVICE.NAMESPACE.svc"
+        )),
+        Err(_) => denied(format!("the header Host is {host:?}; send the node's name")),
+    }
 }
 
 #[cfg(test)]
@@ -76,19 +119,27 @@ mod tests {
 
     #[test]
     fn a_get_that_a_rebound_page_could_send_is_refused() {
+        let hosts = "Quorate.Shop., *.corp.com".parse().unwrap();
         let is_served = |host: &str, is_browser: bool, has_tls| {
             let mut request = Request::get("/config/a/b").header(HOST, host);
             if is_browser {
                 request = request.header(ACCEPT_ENCODING, "gzip");
             }
-            refuse_browsers(&request.body(Body::empty()).unwrap(), has_tls).is_ok()
+            refuse_browsers(&request.body(Body::empty()).unwrap(), has_tls, &hosts).is_ok()
         };
-        for host in ["127.0.0.1:1", "[::1]:1", "LOCALHOST", "quorate:1", "q.ns.svc.cluster.local"] {
+        let private = "127.0.0.1:1 [::1]:1 LOCALHOST quorate:1 shop quorate.infra:1 q.dev.svc \
+                       quorate.service.consul Q.ns.svc.cluster.local.:1 quorate.shop:1 a.b.corp.com.";
+        for host in private.split(' ') {
             assert!(is_served(host, true, false), "{host}");
         }
-        for host in ["evil.example:1", "localhost.evil.example", "evil.example.", ""] {
+        let public = "evil.example:1 localhost.evil.example evil.example. EVIL.COM. evil.com.. \
+                      evil.xn--p1ai quorate.dev a.quorate.shop evilcorp.com corp.com.evil.io ";
+        for host in public.split(' ') {
             assert!(!is_served(host, true, false), "{host}");
             assert!(is_served(host, false, false) && is_served(host, true, true), "{host}");
+        }
+        for wrong in ["*", "a.com:80", "http://a.com", "*a.com", ".a.com"] {
+            assert!(wrong.parse::<AllowedHosts>().is_err(), "{wrong}");
         }
     }
 }

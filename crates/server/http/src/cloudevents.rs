@@ -15,7 +15,11 @@ use percent_encoding::percent_decode;
 use crate::messages::{decoded, invalid, refused};
 use quorate_api::{Api, Call, Memory, Refusal};
 use quorate_client::cloudevents::{Attributes, Malformed, from_attributes, from_batch, from_json};
-use quorate_proto::{command::v1::Reason, event::v1::Event, refusal};
+use quorate_proto::{
+    command::v1::Reason,
+    event::v1::{Event, ExpectedState},
+    refusal,
+};
 
 const STRUCTURED: &str = "application/cloudevents+json";
 const BATCH: &str = "application/cloudevents-batch+json";
@@ -44,12 +48,31 @@ pub(crate) async fn post(
         parsed.map_err(|error| refusal(Reason::Internal, error.to_string()))??
     };
     let count = events.len();
-    let appended = api.append_missing(&stream, events, &call).await?;
+    let plain = plain_name(&stream);
+    let expected = if plain == stream { ExpectedState::Unspecified } else { ExpectedState::Exists };
+    let appended = api.append_missing(&stream, expected, events, &call).await.map_err(|why| {
+        if why.reason() != Reason::WrongExpectedVersion {
+            return why;
+        }
+        let meant = if plain.is_empty() { "STREAM" } else { plain.as_str() };
+        let message = format!(
+            "stream {stream:?} does not exist, and a POST creates none with a stray slash, dot or \
+             space in its name; post to /events/{meant}"
+        );
+        invalid(message).with("stream", &stream)
+    })?;
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response.headers_mut().insert("quorate-appended", appended.into());
     response.headers_mut().insert("quorate-duplicates", (count - appended).into());
     Ok(response)
+}
+
+/// A stream's name without what a mistake in a URL adds: empty parts, `.`, `..`, and spaces around
+/// a part. Such a name is valid, but its events would miss the readers of the intended stream.
+fn plain_name(stream: &str) -> String {
+    let parts = stream.split('/').map(str::trim).filter(|part| !matches!(*part, "" | "." | ".."));
+    Vec::from_iter(parts).join("/")
 }
 
 /// The body's media type, in lower case and without parameters.

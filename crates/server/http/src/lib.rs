@@ -10,4 +10,5 @@ mod listener;
 mod messages;
 mod spring;
 
+pub use access::AllowedHosts;
 pub use listener::Frontend;

@@ -9,7 +9,8 @@ use serde_json::json;
 use tonic::{Status, body::Body};
 
 use crate::{
-    access, cloudevents,
+    access::{self, AllowedHosts},
+    cloudevents,
     messages::{invalid, json, refused},
     spring,
 };
@@ -47,13 +48,20 @@ pub struct Frontend {
     api: Arc<Api>,
     requests: Arc<Requests>,
     health: Health,
+    hosts: AllowedHosts,
 }
 
 impl Frontend {
     /// All routes over a request layer. `health` answers `/readyz`.
     #[must_use]
-    pub fn new(api: Arc<Api>, reporters: Arc<Reporters>, health: Health) -> Self {
-        Self { requests: Requests::new(&HTTP, &api, Services::default(), reporters), api, health }
+    pub fn new(
+        api: Arc<Api>,
+        reporters: Arc<Reporters>,
+        health: Health,
+        hosts: AllowedHosts,
+    ) -> Self {
+        let requests = Requests::new(&HTTP, &api, Services::default(), reporters);
+        Self { api, requests, health, hosts }
     }
 
     /// For a load balancer in front of this port. It needs no credential.
@@ -72,7 +80,7 @@ impl Handler for Frontend {
     fn call(&self, connection: Caller, mut request: Request<Body>) -> ResponseFuture {
         let now =
             |response| -> ResponseFuture { Box::pin(ready(Ok(with_security_headers(response)))) };
-        if let Err(refusal) = access::refuse_browsers(&request, connection.has_tls()) {
+        if let Err(refusal) = access::refuse_browsers(&request, connection.has_tls(), &self.hosts) {
             return now(refused(&self.api.deny("http", &connection, refusal)));
         }
         let path = request.uri().path();

@@ -2,7 +2,8 @@
 //!
 //! The files are the documents `[LABEL/]spring/FILE`, all read from one view of the state. The caller
 //! needs `read` on each name that is looked up, whether or not it exists. So no file is omitted
-//! silently, and a refusal reveals none.
+//! silently, and a refusal reveals none. A label without any document is an error, as with Spring's
+//! Git backend, unless it names Git's default branch.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,13 +17,16 @@ use serde_json::{Value, json};
 use crate::messages::{decoded, invalid};
 use quorate_api::{Api, Call, FindDocument, Refusal};
 use quorate_config::spring::{self, EXTENSIONS, Part, Property};
-use quorate_proto::{command::v1::Reason, refusal};
+use quorate_proto::{command::v1::Reason, config::v1::ListRequest, refusal};
 
 /// The start of all paths.
 pub(crate) const PATH: &str = "/config/";
 
 /// The media type of answers in which each value has its origin.
 const WITH_ORIGINS: &str = "application/vnd.spring-cloud.config-server.v2+json";
+
+/// The labels that clients keep from a server with Git. Unless they exist, they mean no label.
+const DEFAULT_LABELS: [&str; 2] = ["main", "master"];
 
 /// The most applications of a request, with `application`.
 const APPLICATIONS_MAX: usize = 16;
@@ -43,18 +47,58 @@ pub(crate) async fn get(
     let mut accepted = request.headers().get_all(ACCEPT).iter();
     let has_origins =
         accepted.any(|header| header.to_str().is_ok_and(|text| text.contains(WITH_ORIGINS)));
-    let answer = api.read_documents(call, move |find| {
-        let mut files = Files { find, searched: BTreeSet::new(), found: Vec::new(), bytes: 0 };
-        let profiles = files.load_all(&query)?;
-        write(&query, &files.found, &profiles, has_origins)
-    });
-    let mut response = Response::new(Bytes::from(answer.await?));
+    let answer = environment(&api, call, &query, has_origins).await?;
+    let mut response = Response::new(Bytes::from(answer));
     let media_type = if has_origins { WITH_ORIGINS } else { "application/json" };
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
     Ok(response)
 }
 
+/// The JSON of a response, from the files of the label that the query means.
+async fn environment(
+    api: &Arc<Api>,
+    call: Call,
+    query: &Query,
+    has_origins: bool,
+) -> Result<String, Refusal> {
+    let read = |prefix: String| {
+        let query = query.clone();
+        api.read_documents(call.clone(), move |find| {
+            let mut files = Files { find, searched: BTreeSet::new(), found: Vec::new(), bytes: 0 };
+            let profiles = files.load_all(&query, &prefix)?;
+            if files.found.is_empty() && !prefix.is_empty() {
+                return Err(refusal(Reason::ConfigNotFound, "the label has none of the files"));
+            }
+            write(&query, &files.found, &profiles, has_origins)
+        })
+    };
+    let Some(label) = &query.label else { return read(String::new()).await };
+    let is_default = DEFAULT_LABELS.contains(&label.as_str());
+    match read(format!("{label}/")).await {
+        Err(why) if why.reason() == Reason::ConfigNotFound => {}
+        Err(mut why) if why.reason() == Reason::PermissionDenied && is_default => {
+            why.message += "; for the files without a label, remove spring.cloud.config.label";
+            return Err(why);
+        }
+        answer => return answer,
+    }
+    let prefix = format!("{label}/spring/");
+    let list = ListRequest { prefix: prefix.clone(), page_size: 1, ..ListRequest::default() };
+    if !api.read(list, call.clone()).await?.documents.is_empty() {
+        return write(query, &[], &[], has_origins);
+    }
+    if is_default {
+        return read(String::new()).await;
+    }
+    let message = format!(
+        "no such label {label:?}: found no document that starts with {prefix:?}; publish one, or \
+         correct or remove spring.cloud.config.label"
+    );
+    Err(refusal(Reason::ConfigNotFound, message).with("name", prefix))
+}
+
 /// The parts of a path. The first two are lists with commas.
+#[derive(Clone)]
 struct Query {
     applications: String,
     profiles: String,
@@ -66,11 +110,13 @@ impl Query {
         let is_file = |name: &str| {
             name.ends_with(".json") || EXTENSIONS.iter().any(|end| name.ends_with(end))
         };
-        let parts = Vec::from_iter(path.splitn(4, '/'));
+        let parts = Vec::from_iter(path.trim_end_matches('/').splitn(4, '/'));
         let (applications, profiles, label) = match parts[..] {
-            [applications, profiles] if !is_file(profiles) => (applications, profiles, None),
-            [_, _, ""] => return Err(invalid("the path ends with a slash; remove it")),
-            [applications, profiles, label] => (applications, profiles, Some(label)),
+            _ if parts.len() > 1 && parts.contains(&"") => {
+                return Err(invalid("the path has two slashes in a row; remove one"));
+            }
+            [applications, profiles] if !is_file(profiles) => (applications, profiles, ""),
+            [applications, profiles, label] => (applications, profiles, label),
             _ => {
                 return Err(invalid(
                     "expected /config/APPLICATION/PROFILES[/LABEL], with (_) for a slash in the \
@@ -79,27 +125,30 @@ impl Query {
             }
         };
         let named = |part: &str| decoded(part).map(|name| name.replace("(_)", "/"));
+        let label = named(label)?.trim().trim_matches('/').to_owned();
         let query = Self {
             applications: named(applications)?,
             profiles: decoded(profiles)?,
-            label: label.map(named).transpose()?,
+            label: (!label.is_empty()).then_some(label),
         };
         let names = query.applications.split(',');
-        if names.clone().any(str::is_empty) || names.count() >= APPLICATIONS_MAX {
+        if names.clone().any(|name| name.trim().is_empty()) || names.count() >= APPLICATIONS_MAX {
             let max = APPLICATIONS_MAX - 1;
             return Err(invalid(format!("name 1 to {max} applications, separated by commas")));
         }
-        if query
-            .label
-            .as_ref()
-            .is_some_and(|label| label.is_empty() || label.ends_with('/') || label.contains(','))
-        {
-            return Err(invalid(
-                "the label must be one prefix of documents, without its last slash",
-            ));
+        if profiles_of(&query.profiles).next().is_none() {
+            return Err(invalid("name at least one profile, such as `default`"));
+        }
+        if query.label.as_ref().is_some_and(|label| label.contains(',')) {
+            return Err(invalid("the label has a comma; name only one prefix of documents"));
         }
         Ok(query)
     }
+}
+
+/// The profiles in a list with commas and spaces.
+fn profiles_of(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|profile| !profile.is_empty())
 }
 
 /// A document, parsed.
@@ -121,8 +170,7 @@ struct Files<'a> {
 
 impl Files<'_> {
     /// Loads the applications' files, then those of each active profile. Returns these profiles.
-    fn load_all(&mut self, query: &Query) -> Result<Vec<String>, Refusal> {
-        let prefix = query.label.as_ref().map(|label| format!("{label}/")).unwrap_or_default();
+    fn load_all(&mut self, query: &Query, prefix: &str) -> Result<Vec<String>, Refusal> {
         let applications = ["application"].into_iter().chain(query.applications.split(','));
         for application in applications.clone() {
             self.load(format!("{prefix}spring/{}", application.trim()))?;
@@ -165,7 +213,7 @@ impl Files<'_> {
 fn active_profiles(requested: &str, files: &[File]) -> Result<Vec<String>, Refusal> {
     let parts = Vec::from_iter(files.iter().flat_map(|file| &file.parts).rev());
     let included = parts.iter().flat_map(|part| &part.includes).map(String::as_str);
-    let mut pending = Vec::from_iter(requested.split(',').chain(included));
+    let mut pending = Vec::from_iter(profiles_of(requested).chain(included));
     pending.reverse();
     let mut active = Vec::<String>::new();
     while let Some(profile) = pending.pop() {

@@ -21,7 +21,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     endpoints::{self, Target},
     hosts::Hosts,
-    pb,
     reports::Reports,
     resources::{self, Kind},
 };
@@ -41,6 +40,7 @@ type Encoded = (Bytes, u64);
 /// A service as clients get it.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
+    service: String,
     /// Counts the snapshots of a service from 1.
     pub(crate) serial: u64,
     pub(crate) revision: u64,
@@ -55,7 +55,8 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// A listener that still routes by an earlier policy, and also names the clusters of this one.
     pub(crate) fn announcement(&self, name: &str, earlier: &Policy) -> Encoded {
-        let bytes = resources::listener(name, &[earlier, &*self.policy]).encode_to_vec();
+        let bytes =
+            resources::listener(name, &self.service, &[earlier, &*self.policy]).encode_to_vec();
         let hash = xxh3_64(&bytes);
         (Bytes::from(bytes), hash)
     }
@@ -69,14 +70,15 @@ impl Snapshot {
             return encoded.clone();
         }
         let bytes = match kind {
-            Kind::Listener => resources::listener(name, &[&*self.policy]).encode_to_vec(),
+            Kind::Listener => {
+                resources::listener(name, &self.service, &[&*self.policy]).encode_to_vec()
+            }
             Kind::Cluster => resources::cluster(name, &self.policy).encode_to_vec(),
             Kind::Assignment => {
                 let (_, version) = resources::subject(kind, name);
                 let endpoints =
                     endpoints::localities(&self.targets, &self.policy, version.as_deref(), zone);
-                pb::ClusterLoadAssignment { cluster_name: name.to_owned(), endpoints }
-                    .encode_to_vec()
+                resources::assignment(name, endpoints, &self.policy).encode_to_vec()
             }
         };
         let hash = xxh3_64(&bytes);
@@ -254,7 +256,8 @@ impl Publisher {
                 targets.iter().filter(|_| policy.prefer_zone).map(|target| target.zone.clone());
             let zones = zones.collect();
             let (serial, encoded) = (last.serial + 1, Mutex::default());
-            let snapshot = Snapshot { serial, revision, policy, targets, zones, encoded };
+            let service = self.service.clone();
+            let snapshot = Snapshot { service, serial, revision, policy, targets, zones, encoded };
             self.snapshot.send_replace(Arc::new(snapshot));
         }
     }

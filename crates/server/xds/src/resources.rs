@@ -19,6 +19,12 @@ const EDS: i32 = 3;
 const ROUND_ROBIN: i32 = 0;
 const RING_HASH: i32 = 2;
 
+/// The user agent of `@grpc/grpc-js-xds`.
+const NODE_JS: &str = "gRPC Node Pure JS";
+
+/// Envoy's default, in percent.
+const OVERPROVISIONING_FACTOR: u32 = 140;
+
 /// What is escaped in the parts of a cluster's name. Clients copy that name into JSON.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/');
 
@@ -54,9 +60,23 @@ fn cluster_name(service: &str, version: Option<&str>) -> String {
     format!("{}@{}", escape(service), version.map_or_else(|| "*".to_owned(), escape))
 }
 
+fn unescape(part: &str) -> String {
+    percent_decode_str(part).decode_utf8_lossy().into_owned()
+}
+
+/// The service that a client means by the name of a resource.
+///
+/// The client for Node.js sends its target's path as the authority of each call, where a slash is
+/// invalid, also as `%2F`. So it calls `xds:///shop~web`. Unlike the others, it decodes no escapes.
+pub(crate) fn service(client: &pb::Node, kind: Kind, name: &str) -> String {
+    if kind == Kind::Listener && client.user_agent_name == NODE_JS {
+        return unescape(&name.replace('~', "/"));
+    }
+    subject(kind, name).0
+}
+
 /// The service of a resource, and its version if it has only one.
 pub(crate) fn subject(kind: Kind, name: &str) -> (String, Option<String>) {
-    let unescape = |part: &str| percent_decode_str(part).decode_utf8_lossy().into_owned();
     match name.split_once('@').filter(|_| kind != Kind::Listener) {
         Some((service, version)) => {
             (unescape(service), (version != "*").then(|| unescape(version)))
@@ -76,14 +96,14 @@ pub(crate) fn cluster_names(service: &str, policy: &Policy) -> Vec<String> {
 }
 
 /// A listener with the routes of all policies. Those of the first take every call.
-pub(crate) fn listener(service: &str, policies: &[&Policy]) -> pb::Listener {
+pub(crate) fn listener(name: &str, service: &str, policies: &[&Policy]) -> pb::Listener {
     let routes = policies.iter().flat_map(|&policy| {
         policy.routes.iter().map(move |route| pb::Route {
             r#match: Some(matcher(route)),
             route: Some(action(service, route, policy)),
         })
     });
-    let name = service.to_owned();
+    let name = name.to_owned();
     let host = pb::VirtualHost {
         name: name.clone(),
         domains: vec!["*".to_owned()],
@@ -129,10 +149,13 @@ fn action(service: &str, route: &Route, policy: &Policy) -> pb::RouteAction {
         name: cluster_name(service, Some(version.as_str())),
         weight: Some(*weight),
     }));
+    // The schema of policies bounds the weights, so their sum fits.
+    let total_weight = Some(route.split.iter().map(|share| share.1).sum());
     let hashed = policy.hash_header.iter().map(|name| pb::Header { header_name: name.clone() });
     pb::RouteAction {
         cluster: if clusters.is_empty() { cluster_name(service, None) } else { String::new() },
-        weighted_clusters: (!clusters.is_empty()).then_some(pb::WeightedCluster { clusters }),
+        weighted_clusters: (!clusters.is_empty())
+            .then_some(pb::WeightedCluster { clusters, total_weight }),
         retry_policy: route.retry.as_ref().map(|retry| pb::RetryPolicy {
             retry_on: retry.codes.join(",").replace('_', "-"),
             num_retries: Some(retry.attempts - 1),
@@ -170,6 +193,20 @@ pub(crate) fn cluster(name: &str, policy: &Policy) -> pb::Cluster {
     }
 }
 
+/// The endpoints of a cluster.
+///
+/// The client for Node.js starts to count failures only at the update after the one that enables
+/// ejection. A field without effect makes the assignment, which follows the cluster, such an update.
+pub(crate) fn assignment(
+    name: &str,
+    endpoints: Vec<pb::LocalityLbEndpoints>,
+    policy: &Policy,
+) -> pb::ClusterLoadAssignment {
+    let unchanged = pb::AssignmentPolicy { overprovisioning_factor: Some(OVERPROVISIONING_FACTOR) };
+    let policy = policy.ejection.is_some().then_some(unchanged);
+    pb::ClusterLoadAssignment { cluster_name: name.to_owned(), endpoints, policy }
+}
+
 fn duration(duration: Duration) -> Option<prost_types::Duration> {
     duration.try_into().ok()
 }
@@ -188,5 +225,13 @@ mod tests {
             }
             assert_eq!(subject(Kind::Listener, service).0, service);
         }
+    }
+
+    #[test]
+    fn a_tilde_is_a_slash_only_for_the_client_that_cannot_send_a_slash() {
+        let node_js = pb::Node { user_agent_name: NODE_JS.to_owned(), ..pb::Node::default() };
+        assert_eq!(service(&node_js, Kind::Listener, "shop~a%7Eb"), "shop/a~b");
+        assert_eq!(service(&node_js, Kind::Cluster, "a%252F@*"), "a%2F");
+        assert_eq!(service(&pb::Node::default(), Kind::Listener, "a~%2F"), "a~%2F");
     }
 }

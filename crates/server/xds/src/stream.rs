@@ -19,7 +19,7 @@ use tonic::Streaming;
 use crate::{
     hub::{Hub, Subscription},
     pb::{Any, DiscoveryRequest, DiscoveryResponse, Node},
-    resources::{Kind, cluster_names, subject},
+    resources::{Kind, cluster_names, service},
 };
 use quorate_api::{Queue, Refusal, Subscriber, traffic::Policy};
 use quorate_listener::broken;
@@ -118,7 +118,8 @@ impl Session {
         let wanted = &mut self.wanted[kind as usize];
         let mut before = mem::take(wanted);
         for name in BTreeSet::from_iter(names) {
-            let new = || Resource { service: subject(kind, &name).0, ..Resource::default() };
+            let new =
+                || Resource { service: service(&self.node, kind, &name), ..Resource::default() };
             let resource = before.remove(&name).unwrap_or_else(new);
             wanted.insert(name, resource);
         }

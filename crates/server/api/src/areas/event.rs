@@ -15,10 +15,10 @@ use quorate_net::Tenant;
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::{
-        AppendRequest, DescribeStreamRequest, DescribeStreamResponse, Event,
+        AppendRequest, DescribeStreamRequest, DescribeStreamResponse, Event, ExpectedState,
         ListPrefixLimitsRequest, ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse,
         ListTopicsRequest, ListTopicsResponse, ReadRequest, ReadResponse, SubscribeRequest,
-        SubscribeResponse,
+        SubscribeResponse, append_request::Expected,
     },
     refusal,
 };
@@ -47,12 +47,14 @@ const APPEND_ATTEMPTS_MAX: usize = 8;
 impl Api {
     /// Appends those events to `stream` whose ids it does not have yet, atomically, and returns their
     /// number. Of several events with one id the first counts, whatever their content is.
+    /// The stream must be in the state `expected`.
     ///
     /// # Errors
     /// As [`Api::change`] for an append.
     pub async fn append_missing(
         &self,
         stream: &str,
+        expected: ExpectedState,
         mut events: Vec<Event>,
         call: &Call,
     ) -> Result<usize, Refusal> {
@@ -67,6 +69,8 @@ impl Api {
             let request = AppendRequest {
                 stream: stream.clone(),
                 events: events.clone(),
+                expected: (expected != ExpectedState::Unspecified)
+                    .then(|| Expected::ExpectedState(expected.into())),
                 ..Default::default()
             };
             match self.change(request, call.clone()).await {
