@@ -732,3 +732,137 @@ tests:
           - { value: 1, labels: '{alertname="QuorateSagaRunnerMissing", cluster="a"}' }
           - { value: 1, labels: '{alertname="QuorateShardLoadFailing", cluster="a"}' }
       - { expr: *firing, eval_time: 15m, exp_samples: [] }
+
+  - name: without a token, the totals raise the alerts of groups, namespaces and sagas
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_groups_lag_max{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 9000x4 20000x20 }
+      - { series: 'quorate_kafka_groups_lag_max{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 9000x4 20000x20 }
+      - { series: 'quorate_groups_parked{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 0x4 2x20 }
+      - { series: 'quorate_namespaces_usage_max_ratio{job="quorate", cluster="a", instance="n1", namespace="team", resource="keys"}', values: 0.8x4 0.81x20 }
+      - { series: 'quorate_namespaces_rejecting_events{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 0x18 1x6 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", namespace="team", code="saga_stuck", severity="warning", scope="application"}', values: 0x14 1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupLagging", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateKafkaGroupLagging", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateGroupParkedEvents", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateNamespaceNearQuota", cluster="a", resource="keys"}' }
+          - { value: 1, labels: '{alertname="QuorateNamespaceRejectsEvents", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateSagaStuck", cluster="a"}' }
+    alert_rule_test:
+      - alertname: QuorateNamespaceNearQuota
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: quorate, cluster: a, resource: keys, severity: warning }
+            exp_annotations:
+              summary: A namespace of a uses 81% of its quota of keys; `quorate status` names it.
+              runbook_url: docs/operations/runbook.md#quoratenamespacenearquota
+
+  - name: with names, the totals raise no second alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_groups_lag_max{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 9000x4 20000x20 }
+      - { series: 'quorate_kafka_groups_lag_max{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 9000x4 20000x20 }
+      - { series: 'quorate_groups_parked{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 0x4 2x20 }
+      - { series: 'quorate_namespaces_usage_max_ratio{job="quorate", cluster="a", instance="n1", namespace="team", resource="keys"}', values: 0.8x4 0.81x20 }
+      - { series: 'quorate_namespaces_rejecting_events{job="quorate", cluster="a", instance="n1", namespace="team"}', values: 0x18 1x6 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", namespace="team", code="saga_stuck", severity="warning", scope="application"}', values: 0x14 1x10 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n1", group="mail"}', values: 9000x4 20000x20 }
+      - { series: 'quorate_kafka_group_lag{job="quorate", cluster="a", instance="n1", group="mail"}', values: 9000x4 20000x20 }
+      - { series: 'quorate_group_parked{job="quorate", cluster="a", instance="n1", group="mail"}', values: 0x4 2x20 }
+      - { series: 'quorate_namespace_usage{job="quorate", cluster="a", instance="n1", namespace="team", exported_namespace="shop", resource="keys"}', values: 80x4 81x20 }
+      - { series: 'quorate_namespace_quota{job="quorate", cluster="a", instance="n1", namespace="team", exported_namespace="shop", resource="keys"}', values: 100x25 }
+      - { series: 'quorate_namespace_rejects_events{job="quorate", cluster="a", instance="n1", namespace="team", exported_namespace="shop"}', values: 0x18 1x6 }
+      - { series: 'quorate_saga_stuck{job="sagas", cluster="a", instance="r1", queue="orders"}', values: 0x14 1x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupLagging", cluster="a", group="mail"}' }
+          - { value: 1, labels: '{alertname="QuorateKafkaGroupLagging", cluster="a", group="mail"}' }
+          - { value: 1, labels: '{alertname="QuorateGroupParkedEvents", cluster="a", group="mail"}' }
+          - { value: 1, labels: '{alertname="QuorateNamespaceNearQuota", cluster="a", resource="keys", namespace="team", exported_namespace="shop"}' }
+          - { value: 1, labels: '{alertname="QuorateNamespaceRejectsEvents", cluster="a", namespace="team", exported_namespace="shop"}' }
+          - { value: 1, labels: '{alertname="QuorateSagaStuck", cluster="a", queue="orders"}' }
+    alert_rule_test:
+      - alertname: QuorateNamespaceNearQuota
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: quorate, cluster: a, namespace: team, exported_namespace: shop, resource: keys, severity: warning }
+            exp_annotations:
+              summary: Namespace shop uses 81% of its quota of keys.
+              runbook_url: docs/operations/runbook.md#quoratenamespacenearquota
+
+  - name: a stall counts without a name and across a restart; short ones in turn and the view of a node that is cut off do not
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_groups_stalled_max_seconds{job="quorate", cluster="a", instance="n1"}', values: 0+60x65 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n1", probe="readiness"}', values: 1x65 }
+      - { series: 'quorate_groups_stalled_max_seconds{job="quorate", cluster="a", instance="n2"}', values: 0+60x29 0+60x35 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n2", probe="readiness"}', values: 1x65 }
+      - { series: 'quorate_groups_stalled_max_seconds{job="quorate", cluster="b", instance="m1"}', values: 60+60x39 60+60x25 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="b", instance="m1", probe="readiness"}', values: 1x65 }
+      - { series: 'quorate_groups_stalled_max_seconds{job="quorate", cluster="b", instance="m2"}', values: 0+60x65 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="b", instance="m2", probe="readiness"}', values: 0x65 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 60m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 61m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupStalled", cluster="a"}' }
+
+  - name: a stalled group with a name that also misses events raises each alert once
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_groups_stalled_max_seconds{job="quorate", cluster="a", instance="n1"}', values: 0+60x75 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n1", probe="readiness"}', values: 1x75 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n1", group="mail"}', values: 3x75 }
+      - { series: 'quorate_group_missed_total{job="quorate", cluster="a", instance="n1", group="mail"}', values: 5x9 6x70 }
+      - { series: 'quorate_groups_missed{job="quorate", cluster="a", instance="n1"}', values: 5x9 6x70 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupStalled", cluster="a", group="mail"}' }
+          - { value: 1, labels: '{alertname="QuorateGroupMissedEvents", cluster="a", group="mail"}' }
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupStalled", cluster="a", group="mail"}' }
+
+  - name: missed events count without a name, also after a group was deleted; a node that catches up adds none
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_groups_missed{job="quorate", cluster="a", instance="n1"}', values: 100x9 5x9 6x70 }
+      - { series: 'quorate_groups_missed{job="quorate", cluster="a", instance="n2"}', values: _ _ _ _ _ 0 100x3 5x9 6x70 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 7m, exp_samples: [] }
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupMissedEvents", cluster="a"}' }
+      - { expr: *firing, eval_time: 80m, exp_samples: [] }
+
+  - name: a Kafka group lags beyond those that a scrape measures
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_kafka_groups_lag_max{job="quorate", cluster="a", instance="n1"}', values: 0x40 }
+      - { series: 'quorate_kafka_groups_truncated{job="quorate", cluster="a", instance="n1"}', values: 0x19 1x20 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="kafka_group_lagging", severity="warning", scope="application"}', values: 1x40 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 34m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateKafkaGroupLagging", cluster="a"}' }

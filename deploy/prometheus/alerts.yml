@@ -328,6 +328,8 @@ groups:
           summary: 'A clock or the log time of {{ or $labels.cluster $labels.job }} is wrong by {{ $value | humanizeDuration }}.'
           runbook_url: docs/operations/runbook.md#quorateclockwrong
 
+  # Only a scrape with a token has the names of groups and namespaces. After `or` comes the same condition for
+  # the whole cluster, which any scrape has. It counts only while the first finds nothing. Keep their thresholds equal.
   - name: quorate-applications
     rules:
       - alert: QuorateServiceWithoutInstances
@@ -339,46 +341,93 @@ groups:
           runbook_url: docs/operations/runbook.md#quorateservicewithoutinstances
 
       - alert: QuorateGroupLagging
-        expr: min by (job, cluster, group) (quorate_group_lag) > 10000
+        expr: |
+          min by (job, cluster, group) (quorate_group_lag) > 10000
+          or on (job, cluster) min by (job, cluster) (quorate_groups_lag_max) > 10000
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'Consumer group {{ $labels.group }} is {{ $value | humanize }} events behind.'
+          summary: >-
+            {{ if $labels.group -}}
+            Consumer group {{ $labels.group }} is {{ $value | humanize }} events behind.
+            {{- else -}}
+            A consumer group of {{ or $labels.cluster $labels.job }} is {{ $value | humanize }} events behind; `quorate events groups list` names it.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quorategrouplagging
 
-      # `resets` counts how often the lag has fallen.
+      # `resets` counts how often the lag has fallen, or the longest stall has ended. A node that is cut off is not ready.
       - alert: QuorateGroupStalled
         expr: |
-          min by (job, cluster, group) (quorate_group_lag) > 0
-          unless on (job, cluster, group) resets(quorate_group_lag[5m]) > 0
+          (
+            min by (job, cluster, group) (quorate_group_lag) > 0
+            unless on (job, cluster, group) resets(quorate_group_lag[5m]) > 0
+          )
+          or on (job, cluster) max by (job, cluster) (
+            (quorate_groups_stalled_max_seconds > 0 unless resets(quorate_groups_stalled_max_seconds[5m]) > 0)
+            and on (job, cluster, instance) quorate_health_probe_ok{probe="readiness"} == 1
+          )
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: 'The lag of consumer group {{ $labels.group }} has not fallen for an hour.'
+          summary: >-
+            {{ if $labels.group -}}
+            The lag of consumer group {{ $labels.group }} has not fallen for an hour.
+            {{- else -}}
+            The lag of a consumer group of {{ or $labels.cluster $labels.job }} has not fallen for an hour; `quorate status` names it.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quorategroupstalled
 
+      # A scrape measures only so many groups, but the list of problems covers all.
       - alert: QuorateKafkaGroupLagging
-        expr: min by (job, cluster, group) (quorate_kafka_group_lag) > 10000
+        expr: |
+          min by (job, cluster, group) (quorate_kafka_group_lag) > 10000
+          or on (job, cluster) min by (job, cluster) (quorate_kafka_groups_lag_max) > 10000
+          or on (job, cluster) (
+            min by (job, cluster) (sum without (severity) (quorate_problems{code="kafka_group_lagging"})) > 0
+            and on (job, cluster) quorate_kafka_groups_truncated == 1
+          )
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'Kafka group {{ $labels.group }} is {{ $value | humanize }} records behind.'
+          summary: >-
+            {{ if $labels.group -}}
+            Kafka group {{ $labels.group }} is {{ $value | humanize }} records behind.
+            {{- else -}}
+            A Kafka group of {{ or $labels.cluster $labels.job }} is far behind; `quorate events groups list` names it.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quoratekafkagrouplagging
 
       - alert: QuorateGroupParkedEvents
-        expr: min by (job, cluster, group) (quorate_group_parked) > 0
+        expr: |
+          min by (job, cluster, group) (quorate_group_parked) > 0
+          or on (job, cluster) min by (job, cluster) (quorate_groups_parked) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'Consumer group {{ $labels.group }} has {{ $value }} parked events.'
+          summary: >-
+            {{ if $labels.group -}}
+            Consumer group {{ $labels.group }} has {{ $value }} parked events.
+            {{- else -}}
+            Consumer groups of {{ or $labels.cluster $labels.job }} have {{ $value }} parked events; `quorate status` names them.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quorategroupparkedevents
 
-      # The count is replicated and survives restarts. It falls only if the group is created again.
+      # The count is replicated and survives restarts. It falls only if the group is created again, and the total if one is deleted.
       - alert: QuorateGroupMissedEvents
-        expr: max by (job, cluster, group) (delta(quorate_group_missed_total[1h])) > 0
+        expr: |
+          max by (job, cluster, group) (delta(quorate_group_missed_total[1h])) > 0
+          or (
+            max by (job, cluster) (quorate_groups_missed) > min_over_time(max by (job, cluster) (quorate_groups_missed)[1h:1m])
+            unless on (job, cluster) delta(quorate_group_missed_total[65m]) > 0
+          )
         labels: { severity: warning }
         annotations:
-          summary: 'Retention has removed events that consumer group {{ $labels.group }} had not processed.'
+          summary: >-
+            {{ if $labels.group -}}
+            Retention has removed events that consumer group {{ $labels.group }} had not processed.
+            {{- else -}}
+            Retention has removed events that a consumer group of {{ or $labels.cluster $labels.job }} had not processed; `quorate events groups list` names it.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quorategroupmissedevents
 
       - alert: QuorateQueryPaused
@@ -399,19 +448,33 @@ groups:
 
       # Prometheus renames the label to exported_namespace if the target has a namespace too.
       - alert: QuorateNamespaceNearQuota
-        expr: min by (job, cluster, namespace, exported_namespace, resource) (quorate_namespace_usage / quorate_namespace_quota) > 0.8
+        expr: |
+          min by (job, cluster, namespace, exported_namespace, resource) (quorate_namespace_usage / quorate_namespace_quota) > 0.8
+          or on (job, cluster, resource) min by (job, cluster, resource) (quorate_namespaces_usage_max_ratio) > 0.8
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'Namespace {{ or $labels.exported_namespace $labels.namespace }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.'
+          summary: >-
+            {{ with or $labels.exported_namespace $labels.namespace -}}
+            Namespace {{ . }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.
+            {{- else -}}
+            A namespace of {{ or $labels.cluster $labels.job }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}; `quorate status` names it.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quoratenamespacenearquota
 
       - alert: QuorateNamespaceRejectsEvents
-        expr: max by (job, cluster, namespace, exported_namespace) (quorate_namespace_rejects_events) == 1
+        expr: |
+          max by (job, cluster, namespace, exported_namespace) (quorate_namespace_rejects_events) == 1
+          or on (job, cluster) max by (job, cluster) (quorate_namespaces_rejecting_events) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: 'Namespace {{ or $labels.exported_namespace $labels.namespace }} is too full for events, and rejects appends.'
+          summary: >-
+            {{ with or $labels.exported_namespace $labels.namespace -}}
+            Namespace {{ . }} is too full for events, and rejects appends.
+            {{- else -}}
+            {{ or $labels.cluster $labels.job }} has {{ $value }} namespaces that reject appends; `quorate namespace list` names them.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quoratenamespacerejectsevents
 
       # A resolver ends the branch of a crashed or hanging client within a minute.
@@ -432,13 +495,20 @@ groups:
           summary: 'No resolver has scanned a database of {{ or $labels.cluster $labels.job }} for {{ $value | humanizeDuration }}.'
           runbook_url: docs/operations/runbook.md#quorateresolvermissing
 
-      # Each runner reports its whole queue; prometheus.yml shows how to scrape them.
+      # Each runner reports its whole queue; prometheus.yml shows how to scrape them. Without that, the nodes report the total.
       - alert: QuorateSagaStuck
-        expr: max by (job, cluster, queue) (quorate_saga_stuck) > 0
+        expr: |
+          max by (job, cluster, queue) (quorate_saga_stuck) > 0
+          or on (cluster) min by (job, cluster) (sum without (severity) (quorate_problems{code="saga_stuck"})) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Queue {{ $labels.queue }} has {{ $value }} stuck sagas.'
+          summary: >-
+            {{ if $labels.queue -}}
+            Queue {{ $labels.queue }} has {{ $value }} stuck sagas.
+            {{- else -}}
+            {{ or $labels.cluster $labels.job }} has {{ $value }} stuck sagas; `quorate status` names them.
+            {{- end }}
           runbook_url: docs/operations/runbook.md#quoratesagastuck
 
       - alert: QuorateSagaDeleted

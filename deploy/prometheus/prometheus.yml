@@ -24,7 +24,7 @@ scrape_configs:
         labels:
           cluster: main
 
-    # If permissions are enforced, consumer groups and namespaces need a token.
+    # If permissions are enforced, alerts name consumer groups and namespaces only with a token.
     # authorization:
     #   credentials_file: /etc/prometheus/quorate.token
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_metrics::{Metrics, Named};
+use quorate_metrics::{ApplicationTotals, Metrics, Named};
 
 const TABLE: &str = include_str!("../../docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../docs/operations/grafana-dashboard.json");
@@ -10,10 +10,11 @@ const DASHBOARD: &str = include_str!("../../docs/operations/grafana-dashboard.js
 /// The exported metrics by their names in queries, with their types.
 fn exported() -> BTreeSet<(String, String)> {
     let metrics = Metrics::new();
-    let named = Named::default();
+    let mut named = Named::default();
     named.add_group("a group", Default::default());
     named.add_kafka_group("a group", 0, 0);
-    named.add_kafka_truncation(false);
+    let quota_ratios = [("keys", 0.0)].into();
+    named.add_totals(&ApplicationTotals { quota_ratios, ..Default::default() });
     named.add_problems(["node_down", "warning", "cluster"], 0);
     named.add_unchecked("cluster", false);
     named.add_shard_set("a set", 0, 0, 0);

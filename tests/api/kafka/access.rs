@@ -22,7 +22,7 @@ use super::{
 use crate::{PROGRAM, cli::Cli, eventually};
 
 /// Runs a command as the administrator.
-async fn admin(cluster: &Cluster, command: &str) -> String {
+pub(super) async fn admin(cluster: &Cluster, command: &str) -> String {
     let (ca, token) = (cluster.ca_file(), cluster.token_file());
     let line = format!("--tls-ca {} --token-file {} {command}", ca.display(), token.display());
     let ended = Cli::of(cluster).run(&Vec::from_iter(line.split(' '))).await;
@@ -48,7 +48,7 @@ async fn log_in(cluster: &Cluster, user: &str, token: &str) -> (Kafka, Value) {
     (kafka, answer[0].take())
 }
 
-async fn new_user(cluster: &Cluster, user: &str, role: &str) -> Kafka {
+pub(super) async fn new_user(cluster: &Cluster, user: &str, role: &str) -> Kafka {
     admin(cluster, &format!("user create {user} --role {role}")).await;
     let token = admin(cluster, &format!("token create {user} --expires 1d")).await;
     let (kafka, error) = log_in(cluster, user, token.trim()).await;

@@ -2,6 +2,7 @@
 
 mod access;
 mod admin;
+mod alerts;
 mod client;
 mod compression;
 mod group_versions;

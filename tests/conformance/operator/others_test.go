@@ -47,6 +47,7 @@ func backUp(t *testing.T, c qc) string {
 		}](t, c.world, cronJobs+"/"+c.name+"-backup")
 		return unless(job.Status.LastSuccessfulTime != "", "%s", describe(get[standin.List[standin.Pod]](t, c.world, core+"pods").Items))
 	})
+	requireBackupIsReported(t, c)
 	c.change(t, `"backup": null`)
 	await(t, "the backups have ended", func() error {
 		left := len(uids(t, c.world, cronJobs)) + len(get[standin.List[any]](t, c.world, core+"pods?labelSelector=job-name").Items)

@@ -1,13 +1,17 @@
 //! The metrics of permissions: denials, and the series that contain names.
 //!
 //! Names are secret, so no shared registry has any. Each scrape builds a [`Named`] from what its
-//! caller may read.
+//! caller may read, and from totals that have no names.
+
+use std::{collections::BTreeMap, sync::atomic::AtomicU64};
 
 use prometheus_client::{
     encoding::text::encode_registry,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
+
+use quorate_types::Duration;
 
 /// Why calls are denied.
 const REASONS: [&str; 5] = ["unauthenticated", "unchecked", "permission", "quota", "rate"];
@@ -76,6 +80,62 @@ pub struct GroupCounts {
     pub missed: u64,
 }
 
+/// The consumer groups and namespaces of the whole cluster, without their names.
+#[derive(Clone, Debug, Default)]
+pub struct ApplicationTotals {
+    /// The highest lag of a consumer group, in events.
+    pub lag_max: u64,
+    /// The longest time for which a consumer group has had a lag that did not fall.
+    pub stalled_max: Duration,
+    /// The parked events of all consumer groups.
+    pub parked: u64,
+    /// The events that the existing consumer groups have missed.
+    pub missed: u64,
+    /// The highest lag of a Kafka group, in offsets.
+    pub kafka_lag_max: u64,
+    /// Whether some of Kafka's groups, or some of their partitions, are not measured.
+    pub is_kafka_truncated: bool,
+    /// For each resource, the highest part of its quota that a namespace uses.
+    pub quota_ratios: BTreeMap<&'static str, f64>,
+    /// How many namespaces are too full for events.
+    pub rejecting_namespaces: u64,
+}
+
+impl ApplicationTotals {
+    fn register(&self, registry: &mut Registry) {
+        for (name, help, value) in [
+            ("groups_lag_max", "Highest lag of a consumer group", self.lag_max),
+            ("groups_parked", "Parked events of all consumer groups", self.parked),
+            ("groups_missed", "Events that the existing consumer groups have missed", self.missed),
+            ("kafka_groups_lag_max", "Highest lag of a Kafka group", self.kafka_lag_max),
+            (
+                "kafka_groups_truncated",
+                "1 if some Kafka groups or their partitions are not measured",
+                self.is_kafka_truncated.into(),
+            ),
+            (
+                "namespaces_rejecting_events",
+                "Namespaces whose quota rejects appends",
+                self.rejecting_namespaces,
+            ),
+        ] {
+            let gauge: Gauge = Gauge::default();
+            gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+            registry.register(name, help, gauge);
+        }
+        let stalled = Gauge::<f64, AtomicU64>::default();
+        stalled.set(self.stalled_max.as_secs_f64());
+        let help = "Longest time for which the lag of a consumer group has not fallen";
+        registry.register("groups_stalled_max_seconds", help, stalled);
+        let ratios = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        for (resource, ratio) in &self.quota_ratios {
+            ratios.get_or_create(&vec![("resource", (*resource).to_owned())]).set(*ratio);
+        }
+        let help = "Highest part of its quota that a namespace uses";
+        registry.register("namespaces_usage_max_ratio", help, ratios);
+    }
+}
+
 type Labels = Vec<(&'static str, String)>;
 
 /// The series of one scrape that contain names of consumer groups, shard sets, namespaces and users.
@@ -86,7 +146,7 @@ pub struct Named {
     missed: Family<Labels, Counter>,
     kafka_lag: Family<Labels, Gauge>,
     kafka_members: Family<Labels, Gauge>,
-    kafka_truncated: Family<Labels, Gauge>,
+    totals: Option<ApplicationTotals>,
     unowned: Family<Labels, Gauge>,
     moves: Family<Labels, Counter>,
     broken: Family<Labels, Counter>,
@@ -114,9 +174,9 @@ impl Named {
         set(&self.kafka_members, &labels, members.into());
     }
 
-    /// Adds whether some of Kafka's groups, or some of their partitions, are not measured.
-    pub fn add_kafka_truncation(&self, is_truncated: bool) {
-        set(&self.kafka_truncated, &Vec::new(), is_truncated.into());
+    /// Adds the totals, which any caller may read.
+    pub fn add_totals(&mut self, totals: &ApplicationTotals) {
+        self.totals = Some(totals.clone());
     }
 
     /// Adds a shard set: its shards without an owner, its moves, and those that broke a lock.
@@ -172,11 +232,6 @@ impl Named {
             ("group_parked", "Parked events of a consumer group", self.parked),
             ("kafka_group_lag", "Records after a Kafka group's committed offsets", self.kafka_lag),
             ("kafka_group_members", "Members of a Kafka group", self.kafka_members),
-            (
-                "kafka_groups_truncated",
-                "1 if some Kafka groups or their partitions are not measured",
-                self.kafka_truncated,
-            ),
             ("shards_unowned", "Shards of a set that have no owner", self.unowned),
             ("namespace_usage", "What a namespace uses of a resource", self.usage),
             ("namespace_quota", "What a namespace may use of a resource", self.quota),
@@ -195,6 +250,9 @@ impl Named {
             ("shards_broken_moves", "Moves that ended by breaking the owner's lock", self.broken),
         ] {
             registry.register(name, help, counters);
+        }
+        if let Some(totals) = self.totals {
+            totals.register(&mut registry);
         }
         let mut text = String::new();
         encode_registry(&mut text, &registry).expect("writing to a string does not fail");

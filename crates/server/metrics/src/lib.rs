@@ -27,7 +27,7 @@ mod stages;
 mod stored_log;
 mod transaction;
 
-pub use auth::{GroupCounts, Named};
+pub use auth::{ApplicationTotals, GroupCounts, Named};
 pub use methods::MethodMetrics;
 pub use metrics::{
     CONTENT_TYPE, Metrics, Queue,

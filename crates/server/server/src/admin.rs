@@ -8,7 +8,13 @@
 //! replaces the oldest one: if idle ones could lock a supervisor out, it would restart the node.
 //! While permissions are enforced, no page has a name that its caller may not read.
 
-use std::{convert::Infallible, future::ready, sync::Arc};
+mod applications;
+
+use std::{
+    convert::Infallible,
+    future::ready,
+    sync::{Arc, Mutex},
+};
 
 use axum::{
     Extension, Router,
@@ -28,23 +34,22 @@ use tokio_stream::StreamExt as _;
 use tonic::Status;
 use tower::ServiceExt as _;
 
+use self::applications::{TotalsMeter, add_names};
 use crate::health::{CHECKS, NodeHealth};
 use quorate_addresses::Readiness;
 use quorate_api::{Api, Principal};
 use quorate_health::{Health, Probe, Report};
-use quorate_metrics::{CONTENT_TYPE, GroupCounts, Metrics, Named};
+use quorate_metrics::{CONTENT_TYPE, Metrics, Named};
 use quorate_net::{Caller, ListenOptions};
 use quorate_proto::{
-    auth::v1::ListNamespacesRequest,
     cluster::v1::{ListProblemsResponse, NodeStatus, ProblemCode, ProblemScope, Role},
     command::v1::{Actor, Reason, Refusal},
-    group::v1::{ListKafkaRequest, ListRequest},
 };
 use quorate_replica::Handle;
 use quorate_runtime::tcp::TcpListener;
 use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
-use quorate_types::{Duration, NodeId};
+use quorate_types::{Duration, NodeId, lock};
 
 /// The most sockets: those that are served, and those that are about to replace them.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -162,11 +167,14 @@ async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Route
 
 /// The pages: the registry's probes, with more fields in `/readyz`.
 fn router(health: NodeHealth) -> Router {
+    let metrics = get(metrics)
+        .layer::<_, Infallible>(Extension(Arc::new(Semaphore::new(SCRAPES_MAX))))
+        .layer(Extension(Arc::new(Mutex::new(TotalsMeter::default()))));
     Router::new()
         .route("/", get(async || PAGES))
         .route("/readyz", get(readyz))
         .route("/health", get(readyz))
-        .route("/metrics", get(metrics).layer(Extension(Arc::new(Semaphore::new(SCRAPES_MAX)))))
+        .route("/metrics", metrics)
         .fallback_service(health.registry.router::<()>())
         .with_state(health)
 }
@@ -195,6 +203,7 @@ async fn metrics(
     Extension(api): Extension<Arc<Api>>,
     Extension(caller): Extension<Caller>,
     Extension(scrapes): Extension<Arc<Semaphore>>,
+    Extension(meter): Extension<Arc<Mutex<TotalsMeter>>>,
     headers: HeaderMap,
 ) -> Response {
     let scrape = scrapes.acquire_owned().await;
@@ -229,7 +238,7 @@ async fn metrics(
         let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), what);
         let rights = principal.map(check).transpose()?;
         let problems = problem_series(&api.last_problems(rights.as_ref()));
-        Ok::<_, Refusal>((problems, named((&node, &view), rights, failure.as_deref())))
+        Ok::<_, Refusal>((problems, named((&node, &view), &meter, rights, failure.as_deref())))
     };
     // Measuring counts the newest events, which takes too long for the thread of the connections.
     let mut problems = String::new();
@@ -272,9 +281,10 @@ fn problem_series(list: &ListProblemsResponse) -> String {
     series.encode()
 }
 
-/// The series with names that a caller may read; `None` is a caller without a credential.
+/// The totals, and the series with names that a caller may read; `None` is a caller without a credential.
 fn named(
     (node, view): (&Handle, &View),
+    meter: &Mutex<TotalsMeter>,
     rights: Option<Arc<Rights>>,
     failure: Option<&ApplyFailure>,
 ) -> Result<String, StoreError> {
@@ -282,54 +292,11 @@ fn named(
         Some(rights) => rights,
         None => Arc::new(view.rights_of(Actor::default())?),
     };
-    let named = failure_series(failure, rights.is_restricted());
+    let mut named = failure_series(failure, rights.is_restricted());
+    named.add_totals(lock(meter).measure(node, view)?);
     let view = if rights.is_restricted() { view.clone().for_viewer(rights) } else { view.clone() };
-    // A cluster has no more groups or namespaces than fit into a page.
-    for group in view.groups(&ListRequest::default())?.groups {
-        let counts =
-            GroupCounts { lag: group.lag, parked: group.parked_count, missed: group.missed_count };
-        named.add_group(&group.group.unwrap_or_default().name, counts);
-    }
-    add_kafka_groups(&view, &named)?;
-    for set in view.shard_counts()? {
-        named.add_shard_set(&set.name, set.unowned, set.moves, set.broken);
-    }
-    let mut namespaces = view.namespaces(&ListNamespacesRequest::default())?.namespaces;
-    node.mark_full(&mut namespaces);
-    for row in namespaces {
-        named.add_rejects_events(&row.name, row.rejects_events);
-        let (usage, quotas) = (row.usage.unwrap_or_default(), row.quotas.unwrap_or_default());
-        named.add_quota(&row.name, "bytes", Some(usage.bytes), quotas.bytes());
-        named.add_quota(&row.name, "keys", Some(usage.keys), quotas.keys());
-        named.add_quota(&row.name, "sessions", Some(usage.sessions), quotas.sessions());
-        named.add_quota(&row.name, "writes_per_second", None, quotas.writes_per_second());
-        if let quota @ 1.. = quotas.non_event_bytes() {
-            let used = usage.bytes.saturating_sub(usage.event_bytes);
-            named.add_quota(&row.name, "non_event_bytes", Some(used), quota);
-        }
-        let rate = quotas.non_event_writes_per_second();
-        named.add_quota(&row.name, "non_event_writes_per_second", None, rate);
-    }
+    add_names(node, &view, &named)?;
     Ok(named.encode())
-}
-
-/// Adds the first pages of Kafka's groups, whose number has no limit.
-fn add_kafka_groups(view: &View, named: &Named) -> Result<(), StoreError> {
-    const PAGES_MAX: usize = 5;
-    let (mut request, mut is_truncated) = (ListKafkaRequest::default(), false);
-    for _ in 0..PAGES_MAX {
-        let page = view.list_kafka_groups(&request)?;
-        for group in page.groups {
-            named.add_kafka_group(&group.name, group.lag, group.member_count);
-            is_truncated |= group.truncated;
-        }
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
-            break;
-        }
-    }
-    named.add_kafka_truncation(is_truncated || !request.page_token.is_empty());
-    Ok(())
 }
 
 /// The series of the entry that this node cannot apply.

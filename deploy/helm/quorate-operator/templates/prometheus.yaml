@@ -32,4 +32,6 @@ spec:
         - targetLabel: cluster
           sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_label_quorate_dev_cluster]
           separator: /
+        # A pod's address changes at each restart, which would end the history of its series.
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
 {{- end }}

@@ -1,0 +1,172 @@
+//! The series of consumer groups, shard sets and namespaces: with names, and as totals without.
+//!
+//! A caller gets only the names that it may read. The totals cover the whole cluster and are the
+//! same for each caller, so that alerts need no credential.
+
+use std::collections::BTreeMap;
+
+use tokio::time::Instant;
+
+use quorate_metrics::{ApplicationTotals, GroupCounts, Named};
+use quorate_proto::{
+    auth::v1::{ListNamespacesRequest, Namespace},
+    group::v1::{KafkaGroup, ListKafkaRequest, ListRequest},
+};
+use quorate_replica::Handle;
+use quorate_state_machine::View;
+use quorate_store::StoreError;
+
+/// The most pages of Kafka's groups in a scrape. Their number has no limit.
+const KAFKA_PAGES_MAX: usize = 5;
+
+/// Anyone may scrape, so the totals are reused for this multiple of the time that they took.
+const PAUSE_FACTOR: u32 = 20;
+
+/// Adds the series with the names that the view's caller may read.
+pub(super) fn add_names(node: &Handle, view: &View, named: &Named) -> Result<(), StoreError> {
+    for (name, counts) in groups(view)? {
+        named.add_group(&name, counts);
+    }
+    for group in kafka_groups(view)?.0 {
+        named.add_kafka_group(&group.name, group.lag, group.member_count);
+    }
+    for set in view.shard_counts()? {
+        named.add_shard_set(&set.name, set.unowned, set.moves, set.broken);
+    }
+    for namespace in namespaces(node, view)? {
+        named.add_rejects_events(&namespace.name, namespace.rejects_events);
+        for (resource, used, quota) in resources(&namespace) {
+            named.add_quota(&namespace.name, resource, used, quota);
+        }
+    }
+    Ok(())
+}
+
+/// Measures the totals, and remembers between scrapes which groups have not advanced.
+#[derive(Debug, Default)]
+pub(super) struct TotalsMeter {
+    totals: ApplicationTotals,
+    reused_until: Option<Instant>,
+    /// The lag of each group that has one, and since when it has not fallen.
+    lags: BTreeMap<String, (u64, Instant)>,
+}
+
+impl TotalsMeter {
+    /// The view must be the node's own, which hides nothing.
+    pub(super) fn measure(
+        &mut self,
+        node: &Handle,
+        view: &View,
+    ) -> Result<&ApplicationTotals, StoreError> {
+        let began = Instant::now();
+        if self.reused_until.is_some_and(|until| began < until) {
+            return Ok(&self.totals);
+        }
+        let mut totals = self.group_totals(groups(view)?, began);
+        let (kafka, is_truncated) = kafka_groups(view)?;
+        totals.kafka_lag_max = kafka.iter().map(|group| group.lag).max().unwrap_or(0);
+        totals.is_kafka_truncated = is_truncated;
+        // A resource has a series also without any namespace.
+        totals.quota_ratios = ["bytes", "keys", "sessions"].map(|name| (name, 0.0)).into();
+        for namespace in namespaces(node, view)? {
+            totals.rejecting_namespaces += u64::from(namespace.rejects_events);
+            for (resource, used, quota) in resources(&namespace) {
+                if let (Some(used), 1..) = (used, quota) {
+                    let highest = totals.quota_ratios.entry(resource).or_default();
+                    *highest = highest.max(used as f64 / quota as f64);
+                }
+            }
+        }
+        self.reused_until = Some(began + began.elapsed() * PAUSE_FACTOR);
+        self.totals = totals;
+        Ok(&self.totals)
+    }
+
+    fn group_totals(
+        &mut self,
+        groups: Vec<(String, GroupCounts)>,
+        now: Instant,
+    ) -> ApplicationTotals {
+        let (mut totals, before) = (ApplicationTotals::default(), std::mem::take(&mut self.lags));
+        for (name, GroupCounts { lag, parked, missed }) in groups {
+            totals.lag_max = totals.lag_max.max(lag);
+            totals.parked += parked;
+            totals.missed += missed;
+            if lag > 0 {
+                let unbroken = before.get(&name).filter(|(earlier, _)| *earlier <= lag);
+                let since = unbroken.map_or(now, |(_, since)| *since);
+                totals.stalled_max = totals.stalled_max.max(now - since);
+                self.lags.insert(name, (lag, since));
+            }
+        }
+        totals
+    }
+}
+
+/// A cluster has no more groups than fit into a page.
+fn groups(view: &View) -> Result<Vec<(String, GroupCounts)>, StoreError> {
+    let groups = view.groups(&ListRequest::default())?.groups.into_iter().map(|group| {
+        let counts =
+            GroupCounts { lag: group.lag, parked: group.parked_count, missed: group.missed_count };
+        (group.group.unwrap_or_default().name, counts)
+    });
+    Ok(groups.collect())
+}
+
+/// The first of Kafka's groups, and whether some groups or partitions are left out.
+fn kafka_groups(view: &View) -> Result<(Vec<KafkaGroup>, bool), StoreError> {
+    let (mut request, mut groups) = (ListKafkaRequest::default(), Vec::new());
+    for _ in 0..KAFKA_PAGES_MAX {
+        let page = view.list_kafka_groups(&request)?;
+        groups.extend(page.groups);
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    let is_truncated = !request.page_token.is_empty() || groups.iter().any(|group| group.truncated);
+    Ok((groups, is_truncated))
+}
+
+/// A cluster has no more namespaces than fit into a page.
+fn namespaces(node: &Handle, view: &View) -> Result<Vec<Namespace>, StoreError> {
+    let mut namespaces = view.namespaces(&ListNamespacesRequest::default())?.namespaces;
+    node.mark_full(&mut namespaces);
+    Ok(namespaces)
+}
+
+/// Each resource with its usage, if that is reported, and its quota; 0 is none.
+fn resources(namespace: &Namespace) -> [(&'static str, Option<u64>, u64); 6] {
+    let (usage, quotas) =
+        (namespace.usage.unwrap_or_default(), namespace.quotas.unwrap_or_default());
+    let other_bytes = usage.bytes.saturating_sub(usage.event_bytes);
+    let other_quota = quotas.non_event_bytes();
+    [
+        ("bytes", Some(usage.bytes), quotas.bytes()),
+        ("keys", Some(usage.keys), quotas.keys()),
+        ("sessions", Some(usage.sessions), quotas.sessions()),
+        ("non_event_bytes", (other_quota > 0).then_some(other_bytes), other_quota),
+        ("writes_per_second", None, quotas.writes_per_second()),
+        ("non_event_writes_per_second", None, quotas.non_event_writes_per_second()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_types::Duration;
+
+    #[test]
+    fn a_busy_group_hides_no_stalled_one_and_a_stall_ends_when_the_lag_falls() {
+        let (mut meter, start) = (TotalsMeter::default(), Instant::now());
+        let lags = [[900, 0], [800, 3], [700, 3], [600, 4], [500, 2], [500, 0], [0, 0]];
+        let stalls = (0..).zip(lags).map(|(second, lags)| {
+            let groups = ["busy", "small"].into_iter().zip(lags);
+            let groups = groups
+                .map(|(name, lag)| (name.to_owned(), GroupCounts { lag, ..Default::default() }));
+            let now = start + Duration::from_secs(second);
+            meter.group_totals(groups.collect(), now).stalled_max.as_secs()
+        });
+        assert_eq!(Vec::from_iter(stalls), [0, 0, 1, 2, 0, 1, 0]);
+    }
+}
