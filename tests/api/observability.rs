@@ -21,6 +21,7 @@ fn exported() -> BTreeSet<(String, String)> {
     named.add_apply_failure(0, "");
     named.add_rejects_events("shop", false);
     named.add_quota("shop", "keys", Some(0), 1);
+    metrics.set_memory(0, [("index_memory", 0)].into_iter());
     quorate_net::Meter::certificate_expires(&metrics, "client", "ca", 0);
     let health = quorate::health::Health::new();
     health.reporter("check", Default::default()).expect("it is new");
