@@ -468,7 +468,7 @@ impl ::prost::Name for MaxStreamDuration {
     }
 }
 /// How a client balances over some instances.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cluster {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -480,6 +480,8 @@ pub struct Cluster {
     /// 0 is ROUND_ROBIN, 2 is RING_HASH.
     #[prost(int32, tag = "6")]
     pub lb_policy: i32,
+    #[prost(message, optional, tag = "10")]
+    pub circuit_breakers: ::core::option::Option<CircuitBreakers>,
     #[prost(message, optional, tag = "19")]
     pub outlier_detection: ::core::option::Option<OutlierDetection>,
 }
@@ -491,6 +493,37 @@ impl ::prost::Name for Cluster {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/envoy.service.discovery.v3.Cluster".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CircuitBreakers {
+    #[prost(message, repeated, tag = "1")]
+    pub thresholds: ::prost::alloc::vec::Vec<Thresholds>,
+}
+impl ::prost::Name for CircuitBreakers {
+    const NAME: &'static str = "CircuitBreakers";
+    const PACKAGE: &'static str = "envoy.service.discovery.v3";
+    fn full_name() -> ::prost::alloc::string::String {
+        "envoy.service.discovery.v3.CircuitBreakers".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/envoy.service.discovery.v3.CircuitBreakers".into()
+    }
+}
+/// Envoy's CircuitBreakers.Thresholds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Thresholds {
+    #[prost(message, optional, tag = "4")]
+    pub max_requests: ::core::option::Option<u32>,
+}
+impl ::prost::Name for Thresholds {
+    const NAME: &'static str = "Thresholds";
+    const PACKAGE: &'static str = "envoy.service.discovery.v3";
+    fn full_name() -> ::prost::alloc::string::String {
+        "envoy.service.discovery.v3.Thresholds".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/envoy.service.discovery.v3.Thresholds".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -22,8 +22,9 @@ const RING_HASH: i32 = 2;
 /// The user agent of `@grpc/grpc-js-xds`.
 const NODE_JS: &str = "gRPC Node Pure JS";
 
-/// Envoy's default, in percent.
+/// The defaults of all clients for two fields, which are therefore without effect.
 const OVERPROVISIONING_FACTOR: u32 = 140;
+const MAX_REQUESTS: u32 = 1_024;
 
 /// What is escaped in the parts of a cluster's name. Clients copy that name into JSON.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'/');
@@ -178,6 +179,11 @@ pub(crate) fn cluster(name: &str, policy: &Policy) -> pb::Cluster {
         r#type: EDS,
         eds_cluster_config: Some(pb::EdsClusterConfig { eds_config: Some(source) }),
         lb_policy: if policy.hash_header.is_some() { RING_HASH } else { ROUND_ROBIN },
+        // The client for Node.js compares only the fields that it had before, so it would discard an
+        // update that only adds ejection.
+        circuit_breakers: policy.ejection.is_some().then(|| pb::CircuitBreakers {
+            thresholds: vec![pb::Thresholds { max_requests: Some(MAX_REQUESTS) }],
+        }),
         outlier_detection: policy.ejection.as_ref().map(|ejection| pb::OutlierDetection {
             interval: duration(ejection.interval),
             base_ejection_time: duration(ejection.ejection_time),
