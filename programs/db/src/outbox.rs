@@ -113,7 +113,8 @@ async fn problem(target: &Target, status: Status) -> Option<String> {
         Some(_) => target.outbox().blockage().await.unwrap_or_else(Some),
         None => None,
     };
-    blockage.or((!status.is_current).then_some(Error::Outdated)).map(|error| printable(&error))
+    let lack = if status.is_upgraded { Error::NoGrant } else { Error::Outdated };
+    blockage.or((!status.is_current).then_some(lack)).map(|error| printable(&error))
 }
 
 /// Fails only for a wrong set-up at the start. A database that is down is retried.
@@ -161,7 +162,7 @@ async fn status(settings: &Settings, targets: &[Target]) -> Result<(), Failure> 
                 "oldest_id": status.oldest.map(|(id, _)| id),
                 "oldest_seconds": status.oldest.map(|(_, age)| age.as_secs()),
                 "relay": status.has_relay,
-                "parked": status.parked,
+                "parked": (status.is_current || !status.is_upgraded).then_some(status.parked),
                 "blocked_id": status.blocked,
                 "problem": problem(target, status).await,
             }),

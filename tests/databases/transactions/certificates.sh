@@ -44,6 +44,7 @@ issue impostor impostor.key ca self $authority
 issue old-ca old-ca.key old-ca self $authority $past
 issue narrow-ca narrow-ca.key narrow-ca self "$authority,pathlen:0 nameConstraints=permitted;DNS:example.org"
 issue middle middle.key middle ca $authority
+issue listless listless.key listless self "$authority keyUsage=keyCertSign"
 issue no-ca no-ca.key no-ca ca basicConstraints=CA:FALSE
 
 issue good key any ca $names
@@ -56,6 +57,8 @@ issue forged key any impostor $names
 issue forged-1 key localhost impostor ""
 issue expired key any ca $names $past
 issue for-clients key any ca "$names extendedKeyUsage=clientAuth"
+issue client-type key any ca "$names nsCertType=client"
+issue of-listless key any listless $names
 issue of-old-ca key any old-ca $names
 issue outside key db.test narrow-ca basicConstraints=CA:FALSE
 issue outside-1 key db.test narrow-ca ""
@@ -68,8 +71,14 @@ cat middle >>chained
 cat middle >>chained-1
 cat no-ca >>of-no-ca
 cat old-ca narrow-ca self-signed ca >bundle
-openssl ca -config ca.cnf -cert ca -keyfile ca.key -revoke revoked
-openssl ca -config ca.cnf -cert ca -keyfile ca.key -gencrl -out crl
+as_ca="openssl ca -config ca.cnf -cert ca -keyfile ca.key"
+$as_ca -gencrl -crl_lastupdate 20200101000000Z -out crl
+$as_ca -gencrl -crl_lastupdate 20900101000000Z -crl_nextupdate 20900102000000Z -out future-crl
+openssl ca -config ca.cnf -cert listless -keyfile listless.key -gencrl -out listless-crl
+$as_ca -revoke revoked
+$as_ca -gencrl >>crl # The older list comes first, and is still current.
+$as_ca -revoke ca
+$as_ca -gencrl -out root-crl
 
 mkdir -p home/.postgresql
 cp system home/.postgresql/root.crt

@@ -214,6 +214,15 @@ async fn an_upgrade_keeps_a_wrong_row_which_can_be_parked_mended_and_put_back() 
         let refusal = connection.execute(wrong).await.unwrap_err().to_string();
         assert!(refusal.contains("stream_does_not_start_with_dollar"), "{refusal}");
 
+        let (stop, mut relayed) = (tokio::sync::Notify::new(), 0);
+        let report = |outcome: Result<usize, &Error>| match outcome {
+            Ok(rows) => relayed += rows,
+            Err(Error::Busy) => {}
+            Err(_) => stop.notify_one(),
+        };
+        relay.run_until(stop.notified(), report).await;
+        assert_eq!(relayed, 1, "the row before the wrong one counts");
+
         // The last attempt marks the row as it is already marked.
         for _ in 0..3 {
             assert!(matches!(drain(&relay).await, Err(Error::Row { id: 2, .. })));
@@ -315,4 +324,51 @@ async fn under_an_old_snapshot_polls_skip_deleted_rows_and_a_late_commit_keeps_i
         assert!(types(&client, &db).await.ends_with(&["late".to_owned(), "after".to_owned()]));
     };
     tokio::join!(check(pg), check(Db::on(&server, "snapshot_own".to_owned()).await));
+}
+
+#[tokio::test]
+async fn an_insert_that_stalls_after_it_has_reserved_its_ids_keeps_its_order() {
+    let client = client().await;
+    let check = async |name: &str, block: &str| {
+        let [_, db] = Db::both(name).await;
+        let (relay, mut blocker) = (relay(&client, &db).await, db.connect().await);
+        run(&mut blocker, block).await;
+        let names = Vec::from_iter((1..=1_200).map(|number| number.to_string()));
+        let values =
+            names.join("'), ('").replacen("'2'", "IF(GET_LOCK(database(), 60), '2', '')", 1);
+        let insert = format!("INSERT INTO quorate_outbox (event_type) VALUES ('{values}')");
+        tokio::join!(db.run(&insert), async {
+            let passed = "SELECT count(*) FROM quorate_outbox_state WHERE unread LIKE '%,177,%'";
+            eventually("polls that omit the first ids", async || {
+                drain(&relay).await.unwrap() == 0 && db.numbers(passed).await == [1]
+            })
+            .await;
+            run(&mut blocker, "COMMIT; DO RELEASE_LOCK(database())").await;
+        });
+        assert_eq!(drain(&relay).await.unwrap(), names.len(), "{name}");
+        assert_eq!(types(&client, &db).await, names);
+    };
+    tokio::join!(
+        check("stalled_first", "BEGIN; SELECT 1 FROM quorate_outbox FOR UPDATE"),
+        check("stalled_second", "DO GET_LOCK(database(), 0)")
+    );
+}
+
+#[tokio::test]
+async fn a_table_with_plain_json_columns_is_upgraded_and_one_that_needs_a_copy_gets_the_statement()
+{
+    for (name, change) in [("plain", "tags JSON, MODIFY metadata JSON"), ("narrow", "data BLOB")] {
+        let [_, db] = Db::both(name).await;
+        create_old(&db, true).await;
+        db.run(&format!(
+            "ALTER TABLE quorate_outbox MODIFY {change};
+            INSERT INTO quorate_outbox (event_type, tags) VALUES ('t', '[1]')"
+        ))
+        .await;
+        if let Err(error) = db.outbox().create().await {
+            assert_eq!(name, "narrow", "{error}");
+            db.run(error.to_string().split_once(", run ").expect("it has a remedy").1).await;
+        }
+        assert!(db.outbox().status().await.unwrap().is_current);
+    }
 }

@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::rig::{Db, WAIT_TIMEOUT, client, events, eventually, run};
+use crate::rig::{Db, WAIT_TIMEOUT, client, events, eventually, run, state_of};
 
 const INSERT: &str = "INSERT INTO quorate_outbox (event_type) VALUES ('Placed')";
 
@@ -142,7 +142,7 @@ async fn relays_take_turns_behind_a_pooler_and_leave_nothing_in_its_only_connect
 #[tokio::test]
 async fn a_lease_yields_to_release_0_1_but_not_to_a_lock_that_it_left_in_a_pool() {
     let [db, _] = created("upgraded").await;
-    db.run("DROP TABLE quorate_outbox_relay").await;
+    db.run("DROP TABLE quorate_outbox_relay CASCADE").await;
     let pooler = Pooler::start(&db, "session", 2).await;
     let mut relay = Running::start(pooler.pool(), &db.name).await;
     relay.reports("relaying").await;
@@ -186,12 +186,19 @@ async fn a_relay_that_cannot_see_or_change_all_rows_is_refused() {
     .await;
     let outbox = Outbox::from(PgPool::connect_lazy(&url).unwrap());
     let relay = Relay::new(client().await, outbox.clone());
+    let status = outbox.status().await.unwrap();
+    assert!(status.is_upgraded && !status.is_current);
+    assert!(outbox.unpark(1).await.unwrap_err().to_string().contains("grant this user"));
+    assert!(outbox.create().await.unwrap_err().to_string().contains("run this as"));
     let hidden = Some("row-level security");
     // Each step builds on those before it. `#` is the table.
     for (change, refusal) in [
-        ("REVOKE DELETE ON # FROM unfit", Some("GRANT DELETE")),
-        ("REVOKE UPDATE ON # FROM unfit", Some("GRANT UPDATE")),
-        ("REVOKE SELECT ON # FROM unfit", Some("GRANT SELECT")),
+        (
+            "REVOKE DELETE ON # FROM unfit",
+            Some("GRANT SELECT, UPDATE, DELETE ON quorate_outbox TO unfit"),
+        ),
+        ("REVOKE UPDATE ON # FROM unfit", Some("not mark")),
+        ("REVOKE SELECT ON # FROM unfit", Some("not read")),
         (
             "GRANT ALL ON # TO unfit; ALTER ROLE unfit SET search_path = pg_catalog",
             Some("search_path"),
@@ -217,13 +224,34 @@ async fn a_relay_that_cannot_see_or_change_all_rows_is_refused() {
         }
     }
     assert!(matches!(outbox.status().await, Err(Error::Unfit(_))));
+}
 
-    // Only a role that may delete rows can hold the lease.
-    let mut connection = AnyConnection::connect(&url).await.unwrap();
-    let take = "UPDATE quorate_outbox_relay SET renew_time = now()";
-    run(&mut connection, take).await;
-    run(&mut admin, "REVOKE DELETE ON quorate_outbox FROM unfit").await;
-    connection.execute(take).await.expect_err("the constraint refuses it");
+#[tokio::test]
+async fn a_role_that_may_not_relay_can_release_its_lease_but_cannot_hold_up_a_relay() {
+    let [db, _] = created("stranger").await;
+    db.run("CREATE ROLE stranger LOGIN; GRANT ALL ON quorate_outbox TO stranger").await;
+    let url = db.url.replace("postgres@", "stranger@");
+    // The lock of a session that is no relay makes the relay take a lease.
+    let mut stranger = AnyConnection::connect(&url).await.unwrap();
+    run(&mut stranger, OLD_LOCK).await;
+    run(&mut stranger, "SELECT 'no relay'").await;
+    let mut relay = Running::start(PgPool::connect_lazy(&url).unwrap(), &db.name).await;
+    relay.reports("relaying").await;
+    let leased = "SELECT count(*) FROM quorate_outbox_relay WHERE renew_time > 'epoch'";
+    assert_eq!(db.numbers(leased).await, [1]);
+    db.run("REVOKE DELETE ON quorate_outbox FROM stranger").await;
+    eventually("the release", async || db.numbers(leased).await == [0]).await;
+    relay.stop().await;
+
+    assert_eq!(state_of(&mut stranger, "TABLE quorate_outbox_relay FOR UPDATE").await, "42501");
+    let hold_up =
+        "SELECT pg_advisory_lock_shared(20821, 'quorate_outbox'::regclass::oid::int)::text;
+        BEGIN; UPDATE quorate_outbox_lease SET renew_time = now();
+        SELECT 1 FROM quorate_outbox_lease FOR UPDATE";
+    run(&mut stranger, hold_up).await;
+    db.run(INSERT).await;
+    let relay = Relay::new(client().await, db.outbox()).stream(&db.name);
+    assert_eq!(relay.drain().await.unwrap(), 1);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! What a URL demands of TLS, and the handshake. Each connection reads the files again, so they can be renewed.
 
-use std::{fs, io, net::Ipv4Addr, sync::Arc};
+use std::{cmp::Reverse, fs, io, net::Ipv4Addr, path, sync::Arc};
 
 use rustls::{
     ClientConfig, SupportedProtocolVersion,
@@ -11,11 +11,12 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio_rustls::TlsConnector;
-use webpki::{CertRevocationList, OwnedCertRevocationList};
+use webpki::OwnedCertRevocationList;
+use x509_parser::parse_x509_crl;
 
 use super::{
     tunnel::Stream,
-    verify::{Trust, Verifier},
+    verify::{Revocations, Trust, Verifier},
 };
 
 /// A PEM file, with the parameter or variable that names it.
@@ -32,7 +33,8 @@ impl Pem {
         let (text, place) = if value.contains("-----BEGIN") {
             (value.clone().into_bytes(), setting.clone())
         } else {
-            let place = format!("{setting} {value:?}");
+            let path = path::absolute(value).unwrap_or_else(|_| value.into());
+            let place = format!("{setting} {path:?}");
             (fs::read(value).map_err(|error| format!("cannot read {place}: {error}"))?, place)
         };
         let items = T::pem_slice_iter(&text).collect::<Result<Vec<T>, _>>().unwrap_or_default();
@@ -42,14 +44,21 @@ impl Pem {
         Ok(items)
     }
 
-    fn revocations(&self) -> Result<Vec<CertRevocationList<'static>>, String> {
-        let parse = |list: &CertificateRevocationListDer<'_>| {
-            OwnedCertRevocationList::from_der(list).map(Into::into).map_err(|error| {
-                let remedy = "issue a list of version 2, with a CRL number";
-                format!("cannot use the list of {} ({error}); {remedy}", self.setting)
-            })
+    /// The newest first: webpki uses the first list of an issuer, and OpenSSL the newest.
+    fn revocations(&self) -> Result<Vec<Revocations>, String> {
+        let unusable = |error: String| {
+            let remedy = "issue a list of version 2, with a CRL number";
+            format!("cannot use the list of {} ({error}); {remedy}", self.setting)
         };
-        self.read("revocation list")?.iter().map(parse).collect()
+        let mut lists = Vec::new();
+        for der in self.read::<CertificateRevocationListDer<'_>>("revocation list")? {
+            let list = OwnedCertRevocationList::from_der(&der)
+                .map_err(|error| unusable(error.to_string()))?;
+            let (_, dated) = parse_x509_crl(&der).map_err(|error| unusable(error.to_string()))?;
+            lists.push(Revocations { since: dated.last_update().timestamp(), list: list.into() });
+        }
+        lists.sort_by_key(|list| Reverse(list.since));
+        Ok(lists)
     }
 }
 

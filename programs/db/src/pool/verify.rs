@@ -16,7 +16,10 @@ use webpki::{
     CertRevocationList, EndEntityCert, ExpirationPolicy, KeyUsage, RevocationOptionsBuilder,
 };
 use x509_parser::{
-    certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _, x509::X509Version,
+    certificate::X509Certificate,
+    extensions::{GeneralName, ParsedExtension},
+    prelude::FromDer as _,
+    x509::X509Version,
 };
 
 /// The most intermediate certificates in a chain that webpki cannot read.
@@ -35,11 +38,18 @@ pub(super) struct Verifier {
 pub(super) struct Trust {
     /// Only the self-signed ones are roots. The others may complete a chain.
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    pub(super) revocations: Vec<CertRevocationList<'static>>,
+    pub(super) revocations: Vec<Revocations>,
     /// The name that the certificate must have.
     pub(super) host: Option<String>,
     /// The parameter that names the roots, for messages.
     pub(super) parameter: &'static str,
+}
+
+/// A revocation list, and the Unix time from which it is valid.
+#[derive(Debug)]
+pub(super) struct Revocations {
+    pub(super) since: i64,
+    pub(super) list: CertRevocationList<'static>,
 }
 
 /// The certificates that may sign others now.
@@ -67,7 +77,12 @@ impl Trust {
                 usage.value.digital_signature() || usage.value.key_encipherment()
             })
         });
-        if !has_use || !is_for_servers(leaf) {
+        let has_type =
+            leaf.extensions().iter().all(|extension| match extension.parsed_extension() {
+                ParsedExtension::NSCertType(types) => types.ssl_server(),
+                _ => true,
+            });
+        if !has_use || !has_type || !is_for_servers(leaf) {
             return Err("its extensions do not allow a TLS server; issue it for serverAuth".into());
         }
         let own = self.certificates.iter().filter_map(|der| parse(der).ok());
@@ -107,7 +122,12 @@ impl Trust {
             webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey => {
                 self.unknown(leaf)
             }
-            webpki::Error::CertRevoked => "it is revoked; give the server a new one".into(),
+            webpki::Error::CertRevoked => {
+                "it or a CA of its chain is revoked; replace that one".into()
+            }
+            webpki::Error::IssuerNotCrlSigner => {
+                "a CA of its chain may not sign revocation lists; issue that CA with cRLSign".into()
+            }
             webpki::Error::UnknownRevocationStatus | webpki::Error::CrlExpired { .. } => {
                 "a CA of its chain has no current revocation list; add one to the file of lists"
                     .into()
@@ -125,13 +145,18 @@ impl Issuers<'_> {
     fn verify(
         &self,
         leaf: &X509Certificate<'_>,
-        revocations: &[CertRevocationList<'_>],
+        revocations: &[Revocations],
         now: UnixTime,
         algorithms: Algorithms<'_>,
     ) -> Result<bool, webpki::Error> {
         let (roots, intermediates) = (encoded(&self.roots), encoded(&self.intermediates));
         let anchors = roots.iter().filter_map(|root| webpki::anchor_from_trusted_cert(root).ok());
-        let (anchors, lists) = (Vec::from_iter(anchors), Vec::from_iter(revocations));
+        let begun = revocations.iter().filter(|list| list.since <= now.as_secs().cast_signed());
+        let (anchors, lists) =
+            (Vec::from_iter(anchors), Vec::from_iter(begun.map(|dated| &dated.list)));
+        if lists.is_empty() && !revocations.is_empty() {
+            return Err(webpki::Error::UnknownRevocationStatus);
+        }
         let revocation = RevocationOptionsBuilder::new(&lists)
             .map(|options| options.with_expiration_policy(ExpirationPolicy::Enforce).build());
         let der = CertificateDer::from(leaf.as_raw());
@@ -147,8 +172,17 @@ impl Issuers<'_> {
         )?;
         let (key, depth) =
             (webpki::spki_for_anchor(path.anchor()), path.intermediate_certificates().count());
-        if !self.roots.iter().any(|root| root.public_key().raw == &*key && allows(root, depth)) {
-            return Err(webpki::Error::PathLenConstraintViolated);
+        let root =
+            self.roots.iter().find(|root| root.public_key().raw == &*key && allows(root, depth));
+        let root = root.ok_or(webpki::Error::PathLenConstraintViolated)?;
+        if let Some(list) = lists.iter().find(|list| list.issuer() == &*path.anchor().subject) {
+            if !root.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.crl_sign()))
+            {
+                return Err(webpki::Error::IssuerNotCrlSigner);
+            }
+            if list.find_serial(root.raw_serial())?.is_some() {
+                return Err(webpki::Error::CertRevoked);
+            }
         }
         Ok(path.anchor().name_constraints.is_some() || self.intermediates.iter().any(constrains))
     }

@@ -9,6 +9,9 @@ use super::{error::Error, table::Connection};
 const COLUMNS: &str =
     "id, batch, event_id, stream, event_key, event_type, data, content_type, tags, metadata";
 
+/// What a relay needs, between `GRANT` and the name of its role.
+const RIGHTS: &str = "SELECT, UPDATE, DELETE ON quorate_outbox TO";
+
 const HIDDEN: &str = "row-level security may hide rows of quorate_outbox; give this role a policy \
                       with USING (true), or BYPASSRLS";
 
@@ -28,15 +31,15 @@ pub(super) async fn check_relay(connection: &mut Connection) -> Result<i64, Erro
                 "false = ANY (SELECT has_column_privilege('quorate_outbox', name, 'SELECT')
                 FROM unnest('{{{COLUMNS}}}'::text[]) name)"
             ),
-            "the role may not read the rows; run GRANT SELECT ON quorate_outbox",
+            "the role may not read the rows; run GRANT#",
         ),
         (
             "NOT has_column_privilege('quorate_outbox', 'batch', 'UPDATE')",
-            "the role may not mark rows; run GRANT UPDATE ON quorate_outbox",
+            "the role may not mark rows; run GRANT#",
         ),
         (
             "NOT has_table_privilege('quorate_outbox', 'DELETE')",
-            "the role may not delete rows; run GRANT DELETE ON quorate_outbox",
+            "the role may not delete rows; run GRANT#",
         ),
         (&hides_rows("r, w, d"), HIDDEN),
     ];
@@ -51,15 +54,21 @@ pub(super) async fn check_reader(connection: &mut Connection) -> Result<(), Erro
     Ok(())
 }
 
-/// Fails with the message of the first condition that holds. Otherwise returns the table's oid.
+/// Fails with the message of the first condition that holds, where `#` is the rest of a `GRANT`. Otherwise
+/// returns the table's oid.
 async fn refuse_any(connection: &mut Connection, problems: &[(&str, &str)]) -> Result<i64, Error> {
     let cases =
         problems.iter().enumerate().map(|(at, (holds, _))| format!("WHEN {holds} THEN {at} "));
     let cases = String::from_iter(cases);
-    let select = format!("SELECT 'quorate_outbox'::regclass::oid, CASE {cases} END");
+    let select = format!(
+        "SELECT 'quorate_outbox'::regclass::oid, CASE {cases} END, quote_ident(current_user)"
+    );
     let row = connection.row(&select).await?;
     match row.number(1).and_then(|at| problems.get(usize::try_from(at).ok()?)) {
-        Some((_, message)) => Err(Error::Unfit((*message).to_owned())),
+        Some((_, message)) => {
+            let grant = format!(" {RIGHTS} {}", row.text(2).unwrap_or_default());
+            Err(Error::Unfit(message.replace('#', &grant)))
+        }
         None => Ok(row.number(0).unwrap_or_default()),
     }
 }
@@ -81,8 +90,9 @@ fn hides_rows(commands: &str) -> String {
 /// MySQL has no function for privileges, but checks them for statements that match no row.
 async fn check_mysql(connection: &mut Connection) -> Result<(), Error> {
     // An administrator could write to a replica, and would break it.
-    let read_only = "SELECT concat(@@global.read_only) NOT IN ('0', 'OFF')";
-    if connection.row(read_only).await?.number(0) == Some(1) {
+    let read_only = "SELECT concat(@@global.read_only) NOT IN ('0', 'OFF'), current_user()";
+    let session = connection.row(read_only).await?;
+    if session.number(0) == Some(1) {
         let message = "the server is read-only, as a standby is; connect to the primary";
         return Err(Error::Unfit(message.to_owned()));
     }
@@ -93,8 +103,9 @@ async fn check_mysql(connection: &mut Connection) -> Result<(), Error> {
     match connection.query(&statements).await {
         Err(Error::Database(sqlx::Error::Database(error))) => Err(match error.code().as_deref() {
             Some("42000") => Error::Unfit(format!(
-                "{}; run GRANT SELECT, UPDATE, DELETE ON quorate_outbox",
-                error.message()
+                "{}; run GRANT {RIGHTS} '{}'",
+                error.message(),
+                session.text(1).unwrap_or_default().replace('@', "'@'")
             )),
             Some("25006") => {
                 Error::Unfit("transactions are read-only; turn tx_read_only off".to_owned())

@@ -36,11 +36,16 @@ pub enum Error {
     /// The connection cannot see or change all rows, as on a standby. The text says what to change.
     #[error("{0}")]
     Unfit(String),
-    /// The table is that of release 0.1, or the tables beside it cannot be used.
+    /// The table is that of release 0.1, or the tables beside it are missing.
     #[error(
-        "the outbox is not set up for this version; run `quorate outbox init` as the owner of quorate_outbox, and let this user use quorate_outbox_parked and quorate_outbox_state"
+        "the outbox is not set up for this version; run `quorate outbox init` as the owner of quorate_outbox"
     )]
     Outdated,
+    /// The user may not use the tables beside the outbox, so a blocking row can be neither shown nor parked.
+    #[error(
+        "this user lacks a grant to show or park a blocking row; grant it SELECT, INSERT, UPDATE and DELETE on quorate_outbox_parked and quorate_outbox_state"
+    )]
+    NoGrant,
     /// The table was not upgraded, because a long transaction uses it.
     #[error("a long transaction or a dump uses quorate_outbox; repeat this when it has ended")]
     InUse,
@@ -55,6 +60,18 @@ impl Error {
     /// Whether the database has answered, so that the connection can still be used.
     pub(super) const fn is_refusal(&self) -> bool {
         matches!(self, Self::NoTable | Self::Database(sqlx::Error::Database(_)))
+    }
+
+    /// Adds a remedy if the database has refused a statement for lack of a privilege.
+    pub(super) fn if_denied(self, remedy: &str) -> Self {
+        match &self {
+            Self::Database(sqlx::Error::Database(error))
+                if matches!(error.code().as_deref(), Some("42501" | "42000")) =>
+            {
+                Self::Unfit(format!("{}; {remedy}", error.message()))
+            }
+            _ => self,
+        }
     }
 
     pub(super) fn is_lock_timeout(&self) -> bool {

@@ -36,7 +36,8 @@ const IS_LEASED: &str = "abs(extract(epoch FROM clock_timestamp() - renew_time))
 const OF_TABLE: &str = "outbox = 'quorate_outbox'::regclass";
 
 /// The beat of the session that has PostgreSQL's lock. That of release 0.1 is the time of its last
-/// statement. There is none if such a relay has left its lock in a pooler's connection.
+/// statement. There is none if such a relay has left its lock in a pooler's connection, or if
+/// the session's user cannot be a relay: any role may take an advisory lock.
 const POSTGRES_BEAT: &str = "(WITH locks AS (
         SELECT pid, classid::bigint - 20820 AS beat FROM pg_locks
         WHERE locktype = 'advisory' AND granted AND objsubid = 2 AND objid = 'quorate_outbox'::regclass
@@ -46,7 +47,9 @@ const POSTGRES_BEAT: &str = "(WITH locks AS (
         WHEN state_change > now() - interval '35s' AND query ~
             '^(SELECT id, |UPDATE quorate_outbox |DELETE FROM quorate_outbox |SELECT pg_try_adv)'
         THEN (1000 * extract(epoch FROM state_change))::bigint END)
-    FROM locks holder LEFT JOIN pg_stat_activity USING (pid) WHERE beat = 0 LIMIT 1)";
+    FROM locks holder LEFT JOIN pg_stat_activity USING (pid) WHERE beat = 0 AND EXISTS (
+        SELECT FROM pg_roles WHERE pg_has_role(usesysid, oid, 'MEMBER')
+        AND has_table_privilege(oid, 'quorate_outbox'::regclass, 'DELETE')) LIMIT 1)";
 
 /// Whether the session is this client's own, and its search path. sqlx sends both settings when it
 /// connects; a pooler applies them with SET, which gives them another source.
@@ -204,8 +207,9 @@ impl Lock {
             }
             Hold::Lease { holder } => {
                 let update = format!(
-                    "SET LOCAL synchronous_commit = off; UPDATE quorate_outbox_relay
-                    SET holder = '{holder}', beat = beat + 1, renew_time = clock_timestamp()
+                    "SET LOCAL synchronous_commit = off; UPDATE quorate_outbox_lease
+                    SET holder = '{holder}', holder_role = current_user, beat = beat + 1,
+                    renew_time = clock_timestamp()
                     WHERE {OF_TABLE} AND (holder = '{holder}' OR NOT {IS_LEASED})
                     AND {POSTGRES_BEAT} IS NULL RETURNING 1"
                 );
@@ -224,7 +228,7 @@ impl Lock {
         let release = async {
             if let Hold::Lease { holder } = self.hold {
                 let update = format!(
-                    "UPDATE quorate_outbox_relay SET renew_time = 'epoch'
+                    "UPDATE quorate_outbox_lease SET renew_time = 'epoch'
                     WHERE {OF_TABLE} AND holder = '{holder}'"
                 );
                 let _expires = self.connection.query(&update).await;

@@ -102,5 +102,7 @@ pub(super) async fn forget(
 }
 
 fn outdated(error: Error) -> Error {
-    if matches!(error, Error::NoTable) { Error::Outdated } else { error }
+    let remedy = "grant this user SELECT, INSERT, UPDATE and DELETE on quorate_outbox, \
+                  quorate_outbox_parked and quorate_outbox_state";
+    if matches!(error, Error::NoTable) { Error::Outdated } else { error.if_denied(remedy) }
 }

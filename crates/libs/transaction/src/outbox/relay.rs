@@ -191,8 +191,13 @@ impl Relay {
                 Ok(()) => memory.stored = blocked,
                 Err(error) if !error.is_refusal() => return result.and(Err(error)),
                 Err(_) if mem::replace(&mut memory.has_warned, true) => {}
-                Err(_) => {
-                    tracing::warn!(error = %Error::Outdated, "cannot store the relay's state")
+                Err(error) => {
+                    let error = if matches!(error, Error::NoTable) {
+                        Error::Outdated
+                    } else {
+                        Error::NoGrant
+                    };
+                    tracing::warn!(%error, "cannot store the relay's state")
                 }
             }
         }
@@ -215,7 +220,11 @@ impl Relay {
         match self.deliver(connection, &ids, &events).await {
             Err(Error::Row { .. }) if ids.len() > 1 => {
                 for at in 0..ids.len() {
-                    self.deliver(connection, &ids[at..=at], &events[at..=at]).await?;
+                    match self.deliver(connection, &ids[at..=at], &events[at..=at]).await {
+                        // These rows count, and the next batch meets the failure again.
+                        Err(Error::Row { .. } | Error::Append(_)) if at > 0 => return Ok(at),
+                        delivered => delivered?,
+                    }
                 }
             }
             delivered => delivered?,

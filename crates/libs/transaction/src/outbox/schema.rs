@@ -85,7 +85,10 @@ impl Outbox {
                     return Err(Error::InUse);
                 }
                 Err(error) if error.is_lock_timeout() => attempts += 1,
-                result => return result,
+                result => {
+                    let remedy = "run this as a user that may create tables, and owns quorate_outbox if it exists";
+                    return result.map_err(|error| error.if_denied(remedy));
+                }
             }
             #[expect(clippy::disallowed_methods, reason = "the application gets its turn")]
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -225,7 +228,17 @@ async fn upgrade_in_mysql(connection: &mut Connection, checks: &[String]) -> Res
             })?;
         }
     }
-    connection.query(&format!("{alter}, LOCK = NONE")).await.map(drop)
+    match connection.query(&format!("{alter}, LOCK = NONE")).await {
+        Err(Error::Database(sqlx::Error::Database(error)))
+            if error.code().as_deref() == Some("0A000") =>
+        {
+            Err(Error::Unfit(format!(
+                "the columns of quorate_outbox differ from those of release 0.1, so the upgrade must \
+                copy the table; when inserts may wait for that, run {alter}"
+            )))
+        }
+        result => result.map(drop),
+    }
 }
 
 /// The changes that remove the constraints of release 0.1, of which some are too strict.
@@ -234,7 +247,16 @@ async fn mysql_old_checks(connection: &mut Connection) -> Result<Vec<String>, Er
     if !connection.query(is_mariadb).await?.is_empty() {
         let texts =
             ["stream TEXT", "event_key TEXT", "event_type TEXT NOT NULL", "content_type TEXT"];
-        let json = ["tags", "metadata"].map(|column| format!("MODIFY {column} {JSON_TEXT}"));
+        // A plain JSON column has no such constraint, and changing it would copy the table.
+        let plain = "SELECT constraint_name FROM information_schema.check_constraints
+            WHERE constraint_schema = database() AND table_name = 'quorate_outbox'
+            AND check_clause = concat('json_valid(`', constraint_name, '`)')";
+        let plain =
+            Vec::from_iter(connection.query(plain).await?.iter().filter_map(|row| row.text(0)));
+        let json = ["tags", "metadata"]
+            .into_iter()
+            .filter(|column| !plain.iter().any(|name| name == column))
+            .map(|column| format!("MODIFY {column} {JSON_TEXT}"));
         let others = texts.into_iter().chain(["data MEDIUMBLOB"]);
         return Ok(others.map(|column| format!("MODIFY {column}")).chain(json).collect());
     }

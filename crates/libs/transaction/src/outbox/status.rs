@@ -33,8 +33,10 @@ pub struct Status {
     pub blocked: Option<i64>,
     /// The number of parked rows.
     pub parked: u64,
-    /// False as long as [`Error::Outdated`] applies. Then `blocked` and `parked` may be missing.
+    /// False as long as [`Error::Outdated`] or [`Error::NoGrant`] applies. Then `blocked` and `parked` may be missing.
     pub is_current: bool,
+    /// False as long as [`Error::Outdated`] applies.
+    pub is_upgraded: bool,
 }
 
 impl Outbox {
@@ -102,7 +104,15 @@ async fn count(connection: &mut Connection) -> Result<Status, Error> {
     let count = |column| row.number(column).unwrap_or(0).max(0).cast_unsigned();
     let oldest = row.number(1).map(|id| (id, Duration::from_millis(count(2))));
     let blocked = blocked.map(|(id, _)| id);
-    Ok(Status { rows: count(0), oldest, has_relay: false, blocked, parked, is_current })
+    Ok(Status {
+        rows: count(0),
+        oldest,
+        has_relay: false,
+        blocked,
+        parked,
+        is_current,
+        is_upgraded,
+    })
 }
 
 /// A lock or a lease outlasts its relay, so only a new beat counts.

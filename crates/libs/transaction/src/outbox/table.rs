@@ -30,18 +30,25 @@ pub(super) struct Dialect {
 #[cfg(feature = "postgres")]
 const POSTGRES: Dialect = Dialect {
     is_postgres: true,
-    // A relay needs no further grant: the constraint admits the roles that may delete from the outbox.
+    // A relay needs no further grant: the view admits the roles that may delete from the outbox, and lets
+    // a holder that lost the right release its lease. A constraint alone would let any role lock the row.
     create_lease: Some(
         "DO $$ BEGIN
         PERFORM pg_advisory_xact_lock(hashtext('quorate_outbox'));
         IF NOT has_table_privilege('quorate_outbox', 'DELETE') THEN RETURN; END IF;
         IF to_regclass(quote_ident(current_schema()) || '.quorate_outbox_relay') IS NULL THEN
             CREATE TABLE quorate_outbox_relay (
-                outbox REGCLASS PRIMARY KEY CHECK (has_table_privilege(outbox, 'DELETE')),
+                outbox REGCLASS PRIMARY KEY,
                 holder UUID,
+                holder_role TEXT,
                 beat BIGINT NOT NULL DEFAULT 2,
-                renew_time TIMESTAMPTZ NOT NULL DEFAULT 'epoch');
-            GRANT SELECT, UPDATE (holder, beat, renew_time) ON quorate_outbox_relay TO PUBLIC;
+                renew_time TIMESTAMPTZ NOT NULL DEFAULT 'epoch',
+                CHECK (renew_time = 'epoch' OR has_table_privilege(outbox, 'DELETE')));
+            CREATE OR REPLACE VIEW quorate_outbox_lease AS SELECT * FROM quorate_outbox_relay
+                WHERE has_table_privilege(outbox, 'DELETE')
+                OR holder_role = current_user AND renew_time > clock_timestamp() - interval '10s';
+            GRANT SELECT ON quorate_outbox_relay, quorate_outbox_lease TO PUBLIC;
+            GRANT UPDATE (holder, holder_role, beat, renew_time) ON quorate_outbox_lease TO PUBLIC;
         END IF;
         IF NOT EXISTS (SELECT FROM quorate_outbox_relay WHERE outbox = 'quorate_outbox'::regclass) THEN
             INSERT INTO quorate_outbox_relay (outbox) VALUES ('quorate_outbox');

@@ -6,6 +6,7 @@
 //! * PostgreSQL works in rounds. Each relays the rows that one snapshot shows and the previous one did
 //!   not, by their ids. The column `xact` identifies them exactly.
 //! * MySQL shows uncommitted rows. A poll reads the newest ids, and the older ones that were uncommitted.
+//!   An `INSERT` reserves its ids at once and may write them late, so rows at the edge lead to their neighbours.
 //!
 //! A rare scan of the whole table finds rows whose `id` or `xact` was set by hand.
 
@@ -30,6 +31,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The maximum number of older ids that a poll of MySQL reads one by one.
 const LATE_IDS_MAX: usize = 1_000;
+
+/// The largest `auto_increment_increment` with which the edge of the newest ids is recognised.
+const ID_STEP_MAX: i64 = 64;
 
 /// The shortest pause between two scans of the whole table.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -297,16 +301,47 @@ impl Window {
             self.settling = Some((head, Instant::now() + SETTLE_TIME));
         }
         if !scans {
-            return first_rows(connection, &self.unread.rows(connection)).await;
+            let rows = first_rows(connection, &self.unread.rows(connection)).await?;
+            if !self.finds_neighbour(connection, &rows).await? {
+                return Ok(rows);
+            }
         }
         let rows = first_rows(connection, "quorate_outbox").await?;
-        let Unread { from, late, .. } = &mut self.unread;
-        let mut ids = rows.iter().filter_map(|row| row.number(0));
-        if let Some(missed) = ids.find(|id| id < from && !late.contains(id)) {
-            *from = missed;
-            late.retain(|id| *id < missed);
+        if !self.take_back(&rows) {
+            self.finds_neighbour(connection, &rows).await?;
         }
         Ok(rows)
+    }
+
+    /// Whether a row beside these was left behind. The ids of a statement have no gaps, and its rows
+    /// commit together, so this finds those that it wrote after their ids had settled.
+    async fn finds_neighbour(
+        &mut self,
+        connection: &mut Connection,
+        rows: &[Row],
+    ) -> Result<bool, Error> {
+        let edge = 1..self.unread.from.saturating_add(ID_STEP_MAX);
+        let ids = rows.iter().filter_map(|row| row.number(0)).filter(|id| edge.contains(id));
+        let step = "cast(@@auto_increment_increment AS SIGNED)";
+        let beside = Vec::from_iter(ids.map(|id| format!("{id} - {step}, {id} + {step}")));
+        if beside.is_empty() {
+            return Ok(false);
+        }
+        let select = format!(
+            "SELECT id, batch FROM quorate_outbox FORCE INDEX (PRIMARY) WHERE id IN ({}) ORDER BY id",
+            beside.join(", ")
+        );
+        Ok(self.take_back(&connection.query(&select).await?))
+    }
+
+    /// Reads on from the first of these rows that was left behind, and returns whether there is one.
+    fn take_back(&mut self, rows: &[Row]) -> bool {
+        let Unread { from, late, .. } = &mut self.unread;
+        let mut ids = rows.iter().filter_map(|row| row.number(0));
+        let Some(missed) = ids.find(|id| id < from && !late.contains(id)) else { return false };
+        *from = missed;
+        late.retain(|id| *id < missed);
+        true
     }
 
     /// Leaves the ids below `settled` behind, except those that have a row, committed or not. A range would
