@@ -168,7 +168,7 @@ impl Supervisor {
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
         let leader = tokio::select! {
-            leader = self.wait_for_leader(directory.dir()) => leader,
+            leader = self.wait_for_leader(directory.dir(), options.ephemeral) => leader,
             () = interrupts.next() => {
                 self.stop(interrupts).await;
                 return Ok(());
@@ -210,7 +210,7 @@ impl Supervisor {
     }
 
     /// Waits until there is a leader with followers. Returns an error if a node fails.
-    async fn wait_for_leader(&mut self, dir: &Path) -> Result<u64, Error> {
+    async fn wait_for_leader(&mut self, dir: &Path, is_ephemeral: bool) -> Result<u64, Error> {
         let specs = self.specs();
         let mut progress = Progress::new();
         let led = {
@@ -222,7 +222,10 @@ impl Supervisor {
             }
         };
         progress.clear();
-        let logs = format!("see {}/node-*/node.log", dir.display());
+        let logs = match is_ephemeral {
+            true => "start without --ephemeral to keep the nodes' logs".to_owned(),
+            false => format!("see {}/node-*/node.log", dir.display()),
+        };
         led.map_err(|died| match died {
             None => Error::new(format!("no leader after {LEADER_LIMIT:?}"), logs),
             Some((id, how)) => {

@@ -154,10 +154,11 @@ impl NodeSpec {
         self.dir.join(LOG_FILE)
     }
 
-    /// The last non-empty line of its log.
+    /// The last non-empty line of its log, other than the hint that follows an error.
     pub fn last_words(&self) -> Option<String> {
         let log = fs::read_to_string(self.log()).ok()?;
-        log.lines().rev().map(str::trim).find(|line| !line.is_empty()).map(str::to_owned)
+        let mut lines = log.lines().rev().map(str::trim);
+        lines.find(|line| !line.is_empty() && !line.starts_with("hint: ")).map(str::to_owned)
     }
 }
 
@@ -300,7 +301,8 @@ mod tests {
     async fn a_child_sees_its_input_close_and_its_last_words_are_kept() {
         let dir = tempfile::tempdir().expect("a directory");
         let program = dir.path().join("fake");
-        let script = "#!/bin/sh\necho started >&2\ncat >/dev/null\necho closed >&2\nexit 3\n";
+        let script = "#!/bin/sh\necho started >&2\ncat >/dev/null\necho closed >&2\n\
+                      echo 'hint: open it' >&2\nexit 3\n";
         fs::write(&program, script).expect("written");
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(&program, mode).expect("executable");
