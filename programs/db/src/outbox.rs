@@ -114,7 +114,10 @@ async fn problem(target: &Target, status: Status) -> Option<String> {
         None => None,
     };
     let lack = if status.is_upgraded { Error::NoGrant } else { Error::Outdated };
-    blockage.or((!status.is_current).then_some(lack)).map(|error| printable(&error))
+    let known = blockage.or((!status.is_current).then_some(lack)).map(|error| printable(&error));
+    let idle =
+        "no relay works; start one, or read in its log why it fails, such as an expired token";
+    known.or_else(|| (status.rows > 0 && !status.has_relay).then(|| idle.to_owned()))
 }
 
 /// Fails only for a wrong set-up at the start. A database that is down is retried.

@@ -129,6 +129,7 @@ async fn an_operator_creates_inspects_and_relays_outboxes() {
         db.run("INSERT INTO quorate_outbox (event_type) VALUES ('Placed')").await;
         let status = shell.json(&format!("outbox status --database {}", db.url), 0).await;
         assert!(status[0]["rows"] == 1 && status[0]["relay"] == false, "{status}");
+        assert!(status[0]["problem"].to_string().contains("no relay works"), "{status}");
     }
     let name = &shell.dbs[1].name;
     shell.expect("outbox park 1 --config db.toml", 2, "name one").await;

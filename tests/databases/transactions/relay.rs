@@ -141,7 +141,7 @@ async fn relays_take_turns_behind_a_pooler_and_leave_nothing_in_its_only_connect
 
 #[tokio::test]
 async fn a_lease_yields_to_release_0_1_but_not_to_a_lock_that_it_left_in_a_pool() {
-    let [db, _] = created("upgraded").await;
+    let [db, _] = created("yielding").await;
     db.run("DROP TABLE quorate_outbox_relay CASCADE").await;
     let pooler = Pooler::start(&db, "session", 2).await;
     let mut relay = Running::start(pooler.pool(), &db.name).await;
@@ -228,9 +228,9 @@ async fn a_relay_that_cannot_see_or_change_all_rows_is_refused() {
 
 #[tokio::test]
 async fn a_role_that_may_not_relay_can_release_its_lease_but_cannot_hold_up_a_relay() {
-    let [db, _] = created("stranger").await;
-    db.run("CREATE ROLE stranger LOGIN; GRANT ALL ON quorate_outbox TO stranger").await;
-    let url = db.url.replace("postgres@", "stranger@");
+    let [db, _] = created("former").await;
+    db.run("CREATE ROLE former LOGIN; GRANT ALL ON quorate_outbox TO former").await;
+    let url = db.url.replace("postgres@", "former@");
     // The lock of a session that is no relay makes the relay take a lease.
     let mut stranger = AnyConnection::connect(&url).await.unwrap();
     run(&mut stranger, OLD_LOCK).await;
@@ -239,7 +239,7 @@ async fn a_role_that_may_not_relay_can_release_its_lease_but_cannot_hold_up_a_re
     relay.reports("relaying").await;
     let leased = "SELECT count(*) FROM quorate_outbox_relay WHERE renew_time > 'epoch'";
     assert_eq!(db.numbers(leased).await, [1]);
-    db.run("REVOKE DELETE ON quorate_outbox FROM stranger").await;
+    db.run("REVOKE DELETE ON quorate_outbox FROM former").await;
     eventually("the release", async || db.numbers(leased).await == [0]).await;
     relay.stop().await;
 
