@@ -151,7 +151,8 @@ async fn a_request_gets_the_files_that_it_means_or_an_error_that_names_the_remed
         assert!(answer.0 == status && answer.1.contains(text), "{path}: {answer:?}");
     }
     publish(&client, "main/spring/cart.yml", "from: main").await.unwrap();
-    assert!(!ask(node, "GET /config/shop/prod/main", "").await.1.contains("no label"));
+    assert!(ask(node, "GET /config/shop/prod/main", "").await.1.contains("no label"));
+    assert!(ask(node, "GET /config/cart/prod/main", "").await.1.contains(r#""from":"main""#));
 
     for (host, text) in [
         ("quorate.infra:7481", "no label"),

@@ -52,7 +52,8 @@ async fn a_mistake_in_the_path_creates_no_stream_but_an_existing_one_keeps_its_n
         let request = Request { host: "db", headers: BINARY, ..Request::new(&line) };
         request.fetch(cluster.http_address(1)).await.expect("the node answers").to_string()
     };
-    for path in ["a/e/", "/a/e", "a//e", "a/e%2F", "a/e%20", "a/e%0D", "a/./e"] {
+    for path in ["a/e/", "/a/e", "a//e", "a/e%2F", "a/e%20", "a/e%0D", "a/./e", "a/e.", "a/b/../e"]
+    {
         let response = post(path).await;
         assert!(response[9..].starts_with("400"), "{path}: {response}");
         assert!(response.contains("post to /events/a/e\""), "{path}: {response}");

@@ -68,11 +68,17 @@ pub(crate) async fn post(
     Ok(response)
 }
 
-/// A stream's name without what a mistake in a URL adds: empty parts, `.`, `..`, and spaces around
-/// a part. Such a name is valid, but its events would miss the readers of the intended stream.
+/// A stream's name without what a mistake in a URL adds: empty parts, spaces around a part, and
+/// dots at its end. Such a name is valid, but its events would miss the readers of the intended stream.
 fn plain_name(stream: &str) -> String {
-    let parts = stream.split('/').map(str::trim).filter(|part| !matches!(*part, "" | "." | ".."));
-    Vec::from_iter(parts).join("/")
+    let mut parts = Vec::new();
+    for part in stream.split('/').map(str::trim) {
+        if part == ".." {
+            parts.pop();
+        }
+        parts.extend(Some(part.trim_end_matches('.')).filter(|part| !part.is_empty()));
+    }
+    parts.join("/")
 }
 
 /// The body's media type, in lower case and without parameters.

@@ -25,7 +25,8 @@ pub(crate) const PATH: &str = "/config/";
 /// The media type of answers in which each value has its origin.
 const WITH_ORIGINS: &str = "application/vnd.spring-cloud.config-server.v2+json";
 
-/// The labels that clients keep from a server with Git. Unless they exist, they mean no label.
+/// The labels that clients keep from a server with Git. One that has none of the requested files
+/// means no label.
 const DEFAULT_LABELS: [&str; 2] = ["main", "master"];
 
 /// The most applications of a request, with `application`.
@@ -82,13 +83,13 @@ async fn environment(
         }
         answer => return answer,
     }
+    if is_default {
+        return read(String::new()).await;
+    }
     let prefix = format!("{label}/spring/");
     let list = ListRequest { prefix: prefix.clone(), page_size: 1, ..ListRequest::default() };
     if !api.read(list, call.clone()).await?.documents.is_empty() {
         return write(query, &[], &[], has_origins);
-    }
-    if is_default {
-        return read(String::new()).await;
     }
     let message = format!(
         "no such label {label:?}: found no document that starts with {prefix:?}; publish one, or \
