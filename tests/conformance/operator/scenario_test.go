@@ -289,8 +289,9 @@ func renew(t *testing.T, c qc) {
 	}
 	events := c.disturb(t, func() {
 		renewed(func() { c.must(t, "PATCH", c.path(), `{"metadata": {"annotations": {"quorate.dev/renew": "now"}}}`) })
-		renewed(func() { c.change(t, `"tls": {"validity": "30h"}`) })
-		renewed(func() { c.backdate(t, 20*time.Hour) })
+		// With less than 14 days, `quorate status` would report a problem.
+		renewed(func() { c.change(t, `"tls": {"validity": "3000h"}`) })
+		renewed(func() { c.backdate(t, 2000*time.Hour) })
 	})
 	require.Empty(t, pods(events, standin.Starting))
 }
