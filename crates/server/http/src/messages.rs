@@ -42,9 +42,13 @@ pub(crate) fn refused(refusal: &Refusal) -> Response<Bytes> {
         Reason::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         _ => http_code(code(reason)),
     };
+    let hint = match reason {
+        Reason::Unauthenticated => "; over HTTP, a token is the password of Basic, or a Bearer",
+        _ => "",
+    };
     let body = json!({
         "reason": reason_name(reason),
-        "message": format!("{:.1024}", refusal.message),
+        "message": format!("{:.1024}{hint}", refusal.message),
         "metadata": refusal.metadata,
     });
     let mut response = json(status, &body);

@@ -73,17 +73,23 @@ async fn environment(
             write(&query, &files.found, &profiles, has_origins)
         })
     };
-    let Some(label) = &query.label else { return read(String::new()).await };
-    let is_default = DEFAULT_LABELS.contains(&label.as_str());
+    let Some(label) = &query.label else {
+        return read(String::new()).await.map_err(|mut why| {
+            if why.reason() == Reason::PermissionDenied {
+                why.message += "; for the files of a namespace, set spring.cloud.config.label";
+            }
+            why
+        });
+    };
     match read(format!("{label}/")).await {
         Err(why) if why.reason() == Reason::ConfigNotFound => {}
-        Err(mut why) if why.reason() == Reason::PermissionDenied && is_default => {
-            why.message += "; for the files without a label, remove spring.cloud.config.label";
+        Err(mut why) if why.reason() == Reason::PermissionDenied => {
+            why.message += &format!("; or correct or remove spring.cloud.config.label={label}");
             return Err(why);
         }
         answer => return answer,
     }
-    if is_default {
+    if DEFAULT_LABELS.contains(&label.as_str()) {
         return read(String::new()).await;
     }
     let prefix = format!("{label}/spring/");
