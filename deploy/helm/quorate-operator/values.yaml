@@ -10,7 +10,7 @@ nodeImage:
   # A cluster's version is the tag.
   repository: quorate
 
-# If set, the operator manages only this namespace, and has no rights in any other.
+# If set, the operator manages only this namespace, and has no rights in any other. '' is all; null is refused.
 watchNamespace: ''
 
 # Who chooses the user and group of the pods of nodes and jobs: `fixed` (65532) or `platform`. With `auto`, OpenShift does.
@@ -28,7 +28,7 @@ resources:
   limits: { memory: 256Mi }
 podLabels: {}
 podAnnotations: {}
-# The images are for x86-64. For an image of your own, change the value or set it to null.
+# The images are for x86-64. For an image of your own, change the value or set it to ''.
 nodeSelector:
   kubernetes.io/arch: amd64
 tolerations: []

@@ -322,7 +322,7 @@ impl Manifests<'_> {
             "containers": [{
                 "name": CONTAINER,
                 "image": image,
-                "resources": options.resources,
+                "resources": options.resources_as_text(),
                 "args": args,
                 "terminationMessagePolicy": "FallbackToLogsOnError",
                 "securityContext": merged(security, &options.security_context),

@@ -204,6 +204,10 @@ func renderWith(t *testing.T, chart, values string) (string, error) {
 func TestTheChartRefusesUnknownNamesAndWrongTypes(t *testing.T) {
 	for values, name := range map[string]string{
 		`"watchNamespaces": "shop"`:                          "watchNamespaces",
+		`"watchNamespace": null`:                             "watchNamespace",
+		`"podSecurityContext": {"runAsUser": 0}`:             "runAsNonRoot",
+		`"securityContext": {"runAsUser": 0}`:                "runAsNonRoot",
+		`"resources": {"limits": {"memory": "256m"}}`:        "limits.memory",
 		`"watchNamespace": false`:                            "watchNamespace",
 		`"watchNamespace": ["shop"]`:                         "watchNamespace",
 		`"image": {"tags": "1"}`:                             "tags",
@@ -233,5 +237,15 @@ func TestTheChartAdaptsTheOperatorAlsoAsASubchart(t *testing.T) {
 		`"runAsNonRoot":true,"runAsUser":1234`, `"readOnlyRootFilesystem":false`, `"drop":["ALL"]`,
 	} {
 		require.Contains(t, output, text)
+	}
+}
+
+func TestTheChartKeepsNumbersAndOmitsWhatIsUnset(t *testing.T) {
+	output, err := renderWith(t, chart, `"image": {"tag": 20261231}, "watchNamespace": 1234567, "prometheusRule": {"enabled": true},
+		"podSecurityContext": {"runAsUser": null}, "nodeSelector": {"kubernetes.io/arch": ""}`)
+	require.NoError(t, err, output)
+	require.Contains(t, output, "quorate-operator:20261231")
+	for _, text := range []string{"e+06", "runAsUser", "kubernetes.io/arch", "ClusterRole"} {
+		require.NotContains(t, output, text)
 	}
 }

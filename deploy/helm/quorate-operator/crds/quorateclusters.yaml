@@ -199,7 +199,8 @@ spec:
                     requests: &quantities
                       type: object
                       maxProperties: 100
-                      additionalProperties: { x-kubernetes-int-or-string: true }
+                      # Text or any number, such as 0.5. The operator checks it.
+                      additionalProperties: { x-kubernetes-preserve-unknown-fields: true, maxLength: 64, maxItems: 0, maxProperties: 0 }
                     limits: *quantities
                 nodeSelector: &labels
                   description: Labels and their values.

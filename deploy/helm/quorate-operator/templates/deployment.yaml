@@ -23,17 +23,25 @@ spec:
       {{- end }}
     spec:
       serviceAccountName: {{ include "quorate-operator.account" . }}
-      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "dnsPolicy" "dnsConfig" }}
+      {{- range $field := list "imagePullSecrets" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "dnsPolicy" "dnsConfig" }}
       {{- with index $.Values $field }}
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
+      {{- /* Helm loses a null in the values of a parent chart, so an empty architecture is none. */}}
+      {{- $selector := .Values.nodeSelector | default dict }}
+      {{- if not (get $selector "kubernetes.io/arch") }}
+      {{- $selector = omit $selector "kubernetes.io/arch" }}
+      {{- end }}
+      {{- with $selector }}
+      nodeSelector: {{ include "quorate-operator.fields" . }}
+      {{- end }}
       {{- /* The image names its user, so a platform may choose another. */}}
       {{- $pod := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") }}
-      securityContext: {{ mergeOverwrite $pod (.Values.podSecurityContext | default dict) | toJson }}
+      securityContext: {{ mergeOverwrite $pod (.Values.podSecurityContext | default dict) | include "quorate-operator.fields" }}
       containers:
         - name: operator
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          image: {{ .Values.image.repository }}:{{ include "quorate-operator.text" .Values.image.tag | default .Chart.AppVersion }}
           env:
             - { name: POD_UID, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
@@ -45,7 +53,7 @@ spec:
             {{- if ne (.Values.userIds | default "auto") "auto" }}
             - --user-ids={{ .Values.userIds }}
             {{- end }}
-            {{- with .Values.watchNamespace }}
+            {{- with include "quorate-operator.text" .Values.watchNamespace }}
             - --namespace={{ . }}
             {{- end }}
           livenessProbe:
@@ -53,4 +61,13 @@ spec:
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
           {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
-          securityContext: {{ mergeOverwrite $container (.Values.securityContext | default dict) | toJson }}
+          securityContext: {{ mergeOverwrite $container (.Values.securityContext | default dict) | include "quorate-operator.fields" }}
+{{- $user := mergeOverwrite (deepCopy $pod) (include "quorate-operator.fields" $container | fromJson) }}
+{{- if and $user.runAsNonRoot (eq (toString $user.runAsUser) "0") }}
+{{- fail "runAsUser is 0; use another user, or set runAsNonRoot to false" }}
+{{- end }}
+{{- range $kind, $quantities := .Values.resources }}
+{{- if hasSuffix "m" (toString ($quantities).memory) }}
+{{- fail (printf "resources.%s.memory is %s, in thousandths of a byte; use a quantity like 256Mi" $kind $quantities.memory) }}
+{{- end }}
+{{- end }}

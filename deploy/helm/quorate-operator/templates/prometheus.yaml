@@ -16,7 +16,7 @@ metadata:
   labels: {{ toJson .Values.prometheusRule.labels }}
 spec:
   namespaceSelector:
-    {{- with .Values.watchNamespace }}
+    {{- with include "quorate-operator.text" .Values.watchNamespace }}
     matchNames: [{{ quote . }}]
     {{- else }}
     any: true

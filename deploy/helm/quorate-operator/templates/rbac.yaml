@@ -1,4 +1,4 @@
-{{- $watched := .Values.watchNamespace }}
+{{- $watched := include "quorate-operator.text" .Values.watchNamespace }}
 {{- $kind := ternary "ClusterRole" "Role" (empty $watched) }}
 {{- $name := printf "%s-%s" .Release.Namespace .Release.Name }}
 {{- $account := include "quorate-operator.account" . }}

@@ -77,6 +77,13 @@ impl Record {
     /// Returns why this cluster cannot change to `spec`.
     pub(crate) fn check(&self, seen: &Observed, spec: &Spec) -> Result<(), String> {
         let (wanted, level) = (spec.template.version, self.level);
+        // Release 0.1 starts with any limit of memory, so a template that has run stays valid.
+        let revision = spec.template.revision();
+        let has_run = self.revision.as_ref() == Some(&revision)
+            || seen.pods.values().any(|pod| pod.ready && pod.revision == revision);
+        if !has_run {
+            spec.template.check_resources()?;
+        }
         if !self.founded {
             if self.restores && spec.restore.is_none() {
                 return Err("restore was removed before it succeeded; delete the resource and \

@@ -10,7 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{PodOptions, digest};
+use crate::{PodOptions, digest, pod::quantity};
 
 /// The default validity of the nodes' certificate: 90 days.
 const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
@@ -18,6 +18,8 @@ const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
 const VALIDITY_MAX_SECONDS: u64 = 365 * 86_400;
 /// The smallest volume: twice what a node keeps free by default.
 const STORAGE_BYTES_MIN: u64 = 512 << 20;
+/// The smallest limit of memory with which a node starts.
+const MEMORY_BYTES_MIN: f64 = 384.0 * 1024.0 * 1024.0;
 
 /// How long a stopping node continues to serve by default, so that Services can drop it first.
 pub const SHUTDOWN_DELAY_SECONDS: u64 = 5;
@@ -164,6 +166,9 @@ impl Spec {
             return Err(format!("backup.schedule is {schedule:?}; these months have no such day"));
         }
         self.validity_seconds()?;
+        self.template.pod.check("")?;
+        self.template.pod.for_jobs(&self.jobs).check("jobs.")?;
+        self.jobs.check_resources("jobs.")?;
         self.template.shutdown_delay_seconds()?;
         self.template.service_accounts.as_ref().map_or(Ok(()), ServiceAccounts::check)?;
         self.template.flags().map(drop)
@@ -205,19 +210,40 @@ impl Template {
         self.image.clone().unwrap_or_else(|| format!("{repository}:{}", self.version))
     }
 
+    /// Refuses resources with which a node does not start.
+    pub(crate) fn check_resources(&self) -> Result<(), String> {
+        self.pod.check_resources("")?;
+        let (name, value) = match self.settings.get("memory_limit") {
+            Some(value) => ("settings.memory_limit", value),
+            None => ("resources.limits.memory", &self.pod.resources["limits"]["memory"]),
+        };
+        // A node's units end in B. For both, 0 is no limit.
+        let plain =
+            value.as_str().map_or_else(|| value.clone(), |text| text.trim_end_matches('B').into());
+        if quantity(&plain).is_some_and(|limit| limit > 0.0 && limit < MEMORY_BYTES_MIN) {
+            return Err(format!("{name} is {value}, and a node needs 384 MiB to start; raise it"));
+        }
+        Ok(())
+    }
+
     /// How long a stopping node continues to serve, rounded up. The pod's grace period must cover it.
     pub fn shutdown_delay_seconds(&self) -> Result<u64, String> {
         let Some(value) = self.settings.get("shutdown_delay") else {
             return Ok(SHUTDOWN_DELAY_SECONDS);
         };
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("", 0.0)];
-        let seconds = units.iter().find_map(|(unit, factor)| {
-            let number = text.strip_suffix(unit)?.parse::<f64>().ok()?;
-            let is_valid = (0.0..1e9).contains(&number) && (number == 0.0 || !unit.is_empty());
-            is_valid.then(|| (number * factor).ceil() as u64)
+        // The node's grammar: no exponent, and only `0` needs no unit.
+        let text = if text == "0" { "0s" } else { &text };
+        let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+        let units =
+            [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+        let seconds = units.iter().find(|(own, _)| *own == unit).and_then(|(_, factor)| {
+            let number = number.parse::<f64>().ok().filter(|number| (0.0..1e9).contains(number))?;
+            Some((number * factor).ceil() as u64)
         });
-        seconds.ok_or_else(|| format!("settings.shutdown_delay is {value}; use a time like 10s"))
+        (seconds.filter(|seconds| *seconds <= 600)).ok_or_else(|| {
+            format!("settings.shutdown_delay is {value}; use a time like 10s, at most 10m")
+        })
     }
 
     /// The settings as flags of `quorate node`. Unlike a shared file, flags reach one pod at a time.

@@ -175,7 +175,13 @@ fn a_shutdown_delay_is_rounded_up_or_refused() {
     let mut world = World::new(0, spec(1));
     let cases =
         [("0", 0), ("250ms", 1), ("1.5s", 2), ("2m", 120)].map(|case| (case.0, Some(case.1)));
-    for (delay, seconds) in cases.into_iter().chain([("30", None), ("-1s", None)]) {
+    for (delay, seconds) in cases.into_iter().chain([
+        ("30", None),
+        ("-1s", None),
+        ("1e3s", None),
+        ("0.0", None),
+        ("11m", None),
+    ]) {
         world.spec["settings"] = json!({ "shutdown_delay": delay });
         assert_eq!(world.template().shutdown_delay_seconds().ok(), seconds, "{delay}");
     }
@@ -209,4 +215,52 @@ fn a_volume_on_which_a_node_cannot_write_is_refused() {
         world.spec["storage"]["size"] = size.into();
         assert_eq!(decide(&world.observe()).1.condition("SpecValid").unwrap().status, validity);
     }
+}
+
+#[test]
+fn a_pod_in_which_no_node_can_work_is_refused_by_the_name_of_the_field() {
+    let limit = |memory: &str| json!({ "limits": { "memory": memory } });
+    let root = json!({ "runAsUser": 0 });
+    for (key, value, mistake) in [
+        ("resources", limit("383Mi"), "resources.limits.memory"),
+        ("resources", limit("0.3Gi"), "resources.limits.memory"),
+        ("resources", limit("4e8"), "resources.limits.memory"),
+        ("resources", limit("512m"), "resources.limits.memory"),
+        ("resources", limit("2GiB"), "resources.limits.memory"),
+        ("resources", json!({ "requests": { "cpu": "1 core" } }), "resources.requests.cpu"),
+        ("resources", json!({ "limits": { "cpu": 0.5, "memory": "384Mi" } }), ""),
+        ("settings", json!({ "memory_limit": "256MiB" }), "settings.memory_limit"),
+        ("podSecurityContext", root.clone(), "podSecurityContext.runAsUser"),
+        ("securityContext", json!({ "runAsUser": 0, "runAsNonRoot": false }), ""),
+        ("dnsPolicy", json!("Default"), "dnsPolicy"),
+        ("jobs", json!({ "securityContext": root }), "jobs.securityContext.runAsUser"),
+        ("jobs", json!({ "resources": limit("512m") }), "jobs.resources.limits.memory"),
+        ("jobs", json!({ "resources": limit("128Mi") }), ""),
+    ] {
+        let mut world = World::new(0, spec(1));
+        world.spec[key] = value;
+        let status = decide(&world.observe()).1;
+        let message = &status.condition("SpecValid").unwrap().message;
+        assert_eq!(message.split(' ').next(), Some(mistake), "{}", world.spec);
+    }
+}
+
+#[test]
+fn a_cluster_that_runs_with_little_memory_is_valid_until_its_pods_would_change() {
+    let mut world = World::running(0, 1);
+    world.spec["resources"] = json!({ "limits": { "memory": "256Mi" } });
+    let mut seen = world.observe();
+    seen.pods.get_mut(&0).unwrap().revision = world.template().revision();
+    assert_eq!(decide(&seen).1.condition("SpecValid").unwrap().status, "True");
+    seen.spec.as_mut().unwrap().template.image = Some("newer".to_owned());
+    let (action, status) = decide(&seen);
+    assert!(action.is_none() && status.condition("SpecValid").unwrap().message.contains("384 MiB"));
+}
+
+#[test]
+fn a_quantity_that_is_a_number_reaches_the_pod_as_text() {
+    let mut world = World::new(0, spec(1));
+    world.spec["resources"] = json!({ "requests": { "cpu": 0.5, "memory": "1Gi" } });
+    let expected = json!({ "requests": { "cpu": "0.5", "memory": "1Gi" } });
+    assert_eq!(world.template().pod.resources_as_text(), expected);
 }
