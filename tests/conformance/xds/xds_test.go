@@ -290,6 +290,11 @@ func TestPermissions(t *testing.T) {
 		m.publish("shop/web", canary)
 		split := shares{"a": 0.9, "b": 0.1}
 		refused := func(m mesh, c *client, reason string) {
+			if m.isNode() {
+				// Its resolver reports the refusal as an empty result, for which calls keep waiting: see the guide.
+				require.Regexp(m.t, "^"+deadlineExceeded+" .*name resolution", c.call(method, "timeout-ms", "5000"))
+				return
+			}
 			require.Regexp(m.t, "^"+unavailable+" .*"+reason, c.call(method))
 		}
 		m.run("a_token_opens_only_its_namespace", func(m mesh) {
@@ -298,6 +303,10 @@ func TestPermissions(t *testing.T) {
 			c.target = m.target("bank/web")
 			refused(m, c, "lacks the grant read service")
 			c.target = m.target("shop/web")
+			if m.isNode() {
+				// It repeats the refused request first on each new stream, and so gets no more updates.
+				c = m.client("shop/web", "--client-token-file", own)
+			}
 			m.publish("shop/web", "{}")
 			c.expect(shares{"a": 0.5, "b": 0.5})
 			m.publish("shop/web", canary)

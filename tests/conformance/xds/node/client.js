@@ -11,7 +11,8 @@ function call(target, method, ...headers) {
   clients[target] ??= new grpc.Client(target, grpc.credentials.createInsecure());
   const metadata = new grpc.Metadata();
   while (headers.length > 0) metadata.add(headers.shift(), headers.shift());
-  clients[target].makeUnaryRequest(method, same, same, Buffer.alloc(0), metadata, { deadline: Date.now() + 60_000 }, (error, reply) => {
+  const deadline = Date.now() + Number(metadata.get('timeout-ms')[0] ?? 60_000);
+  clients[target].makeUnaryRequest(method, same, same, Buffer.alloc(0), metadata, { deadline }, (error, reply) => {
     // A short StringValue begins with a tag and a length.
     console.log(error ? `!${error.code} ${JSON.stringify(error.details)}` : reply.subarray(2).toString());
   });
