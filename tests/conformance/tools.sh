@@ -2,6 +2,7 @@
 
 GO_VERSION=1.26.8
 HELM_VERSION=4.2.0
+SEAWEEDFS_VERSION=4.18
 
 say() { printf '\n== %s (%dm%02ds)\n' "$1" $((SECONDS / 60)) $((SECONDS % 60)); }
 have() { command -v "$1" >/dev/null 2>&1; }
@@ -65,4 +66,9 @@ install_from_conda_forge() {
 install_helm() {
     have helm || install_from_conda_forge kubernetes-helm "$HELM_VERSION"
     PATH=$PATH:$TOOLS/kubernetes-helm-$HELM_VERSION/bin
+}
+
+install_seaweedfs() {
+    install_from_conda_forge seaweedfs "$SEAWEEDFS_VERSION"
+    export WEED_PROGRAM=$TOOLS/seaweedfs-$SEAWEEDFS_VERSION/bin/weed
 }

@@ -6,6 +6,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -40,6 +41,8 @@ type Options struct {
 	Kafka bool
 	// Flags are added to each `quorate node` command.
 	Flags []string
+	// DataDir is the existing data directory of a cluster's only node.
+	DataDir string
 	// Machines gives each node a network of its own, instead of ports on loopback. It needs TLS and PeerTLS.
 	Machines []Machine
 }
@@ -138,7 +141,7 @@ func (c *Cluster) start(options Options) error {
 		dir := filepath.Join(c.Dir, fmt.Sprint("node", id))
 		c.Nodes = append(c.Nodes, &Node{
 			ID: id, Client: own[0], Peer: own[1], Admin: own[2], Etcd: own[3],
-			DataDir: dir, LogFile: dir + ".log", tls: options.TLS,
+			DataDir: cmp.Or(options.DataDir, dir), LogFile: dir + ".log", tls: options.TLS,
 		})
 		if options.Kafka {
 			c.Nodes[id-1].Kafka = own[4]

@@ -1,6 +1,7 @@
 """The Python client's test cluster with one further listener, for parts that are written in Python."""
 
 import os
+import shutil
 import socket
 import subprocess
 import tempfile
@@ -44,6 +45,14 @@ class Nodes(Cluster):
 
     def running(self):
         return [node for node in self.nodes if node.pid]
+
+    def restore(self, backup):
+        """Replaces the cluster by one from a backup, at the same addresses."""
+        for node in self.nodes:
+            node.kill()
+            shutil.rmtree(self.directory / f"node-{node.id}")
+        self._flags = ["--restore", self.directory / backup]
+        self.heal()
 
     def run(self, *arguments, text="", check=True):
         """Runs the command line, with `text` as its input."""

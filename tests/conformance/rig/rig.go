@@ -23,6 +23,8 @@ const Timeout = 2 * time.Minute
 // Process is a program that ends with its test.
 type Process struct {
 	*os.Process
+	// Log is the file with its output.
+	Log   string
 	ended chan struct{}
 }
 
@@ -38,7 +40,7 @@ func Start(t *testing.T, command *exec.Cmd) *Process {
 	}
 	command.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	require.NoError(t, command.Start())
-	p := &Process{command.Process, make(chan struct{})}
+	p := &Process{command.Process, log.Name(), make(chan struct{})}
 	go func() {
 		_ = command.Wait() // The log has the reason.
 		close(p.ended)
