@@ -605,6 +605,22 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateQueryPaused", cluster="a"}' }
 
+  - name: an archive lags, and then has a gap; the old state of a node that is cut off does not count
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_archive_lag_seconds{job="quorate", cluster="a", instance="n1"}', values: 0 2 90+60x9 1x5 }
+      - { series: 'quorate_archive_lag_seconds{job="quorate", cluster="a", instance="n2"}', values: 0 2 90+60x15 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="archive_gap", severity="warning", scope="cluster"}', values: 0x7 1x3 0x5 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 6m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateArchiveLagging", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateArchiveGap", cluster="a"}' }
+      - { expr: *firing, eval_time: 13m, exp_samples: [] }
+
   - name: an erasure is stuck; the old state of a node that is cut off does not count
     interval: 1m
     input_series:

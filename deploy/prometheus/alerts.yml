@@ -262,6 +262,22 @@ groups:
           summary: 'No node of {{ or $labels.cluster $labels.job }} has sent a backup for 26 hours.'
           runbook_url: docs/operations/runbook.md#quoratebackupoverdue
 
+      - alert: QuorateArchiveLagging
+        expr: min by (job, cluster) (quorate_archive_lag_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'An archive of {{ or $labels.cluster $labels.job }} lacks the changes of the last {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operations/runbook.md#quoratearchivelagging
+
+      - alert: QuorateArchiveGap
+        expr: min by (job, cluster) (quorate_problems{code="archive_gap", severity="warning"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: 'No member of {{ or $labels.cluster $labels.job }} has the entries that an archive needs next.'
+          runbook_url: docs/operations/runbook.md#quoratearchivegap
+
   - name: quorate-configuration
     rules:
       - alert: QuorateCertificateExpiresSoon

@@ -10,7 +10,7 @@ use crate::cli::{
     Error, OutputFormat,
     cluster::members::state_name,
     context::Context,
-    output::{Cell, Paint, Table, fields, id, optional, say},
+    output::{Cell, Paint, Table, duration, fields, id, optional, say, time},
 };
 use quorate_proto::{
     NODE_SERVICE,
@@ -79,6 +79,7 @@ impl StatusArgs {
             context.show.built(|| table(answer, roster).into())?;
         }
         show_listeners(context, answer)?;
+        show_archives(context, answer)?;
         problems::show(context, list)
     }
 }
@@ -95,6 +96,26 @@ fn show_listeners(context: &Context, answer: &StatusResponse) -> Result<(), Erro
     let mut table = Table::new(&["LISTENER", "ADDRESSES"]);
     for (name, addresses) in addresses {
         table.row([optional(name).into(), optional(&addresses.join(",")).into()]);
+    }
+    context.show.line("")?;
+    context.show.shown(&table.into())
+}
+
+/// Prints the moments that each archive can restore, and its lag.
+fn show_archives(context: &Context, answer: &StatusResponse) -> Result<(), Error> {
+    if answer.archives.is_empty() || context.show.format != OutputFormat::Table {
+        return Ok(());
+    }
+    let mut table = Table::new(&["ARCHIVE", "OLDEST", "NEWEST", "GAPS", "LAG"]);
+    for status in &answer.archives {
+        let Some(archive) = &status.archive else { continue };
+        table.row([
+            optional(&archive.name).into(),
+            time(archive.first_time.as_ref()).into(),
+            time(archive.last_time.as_ref()).into(),
+            archive.gaps.len().to_string().into(),
+            duration(status.lag.as_ref()).into(),
+        ]);
     }
     context.show.line("")?;
     context.show.shown(&table.into())

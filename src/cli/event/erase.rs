@@ -123,5 +123,14 @@ fn shown(erasure: &Erasure) -> Shown {
     let remainders = erasure.remainders.iter();
     let remainders =
         remainders.map(|left| printable(&format!("{} {}: {}", left.kind, left.name, left.detail)));
-    fields(facts.into_iter().chain(remainders.map(|text| ("not erased", text))))
+    let copies = erasure.archives.iter().map(|copy| {
+        let until = match &copy.until {
+            Some(until) => format!("until {}", time(Some(until))),
+            None if erasure.end_time.is_none() => "beyond the end of the erasure".to_owned(),
+            None => "until `quorate archive purge` removes it".to_owned(),
+        };
+        let name = if copy.archive.is_empty() { "an archive" } else { &copy.archive };
+        ("archived", printable(&format!("{name} has the data {until}")))
+    });
+    fields(facts.into_iter().chain(copies).chain(remainders.map(|text| ("not erased", text))))
 }

@@ -4,6 +4,7 @@
 //! Only the sockets, the clock, random numbers and threads differ from a release build
 //! (`crates/base/runtime`, `stepped.rs` of `quorate-replica`). The same seed gives the same run.
 
+mod archives;
 mod calls;
 mod clocks;
 mod guards;

@@ -53,6 +53,7 @@ fn cases(method: &MethodDescriptor) -> (Vec<Value>, Reason) {
         }
         "session.v1.SessionService.KeepAlive" => vec![json!({"sessionId": 999})],
         "sql.v1.SqlService.Execute" => vec![json!({"sql": "SELECT n FROM t EMIT CHANGES"})],
+        "cluster.v1.ClusterService.FollowLog" => vec![json!({"afterIndex": 1})],
         // These end by themselves, with what the state had when they began.
         "event.v1.EventService.Read" | "cluster.v1.ClusterService.SaveSnapshot" => Vec::new(),
         _ => panic!("{name} streams or waits, and needs a case here"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::pb::{
-    cluster::v1::ProblemCode as Code,
+    cluster::v1::{Archive, ArchiveGap, ProblemCode as Code, ReportArchiveRequest},
     lab::v1::{Direction, LinkFault, MessageKind},
 };
 
@@ -118,5 +118,30 @@ pub(super) async fn an_erasure_waits_for_a_node() -> Mended {
     assert!(summary.contains(&format!("node {id}")), "{summary}");
     case.cluster.restart(id).await;
     case.follow("done").await;
+    case.goes().await
+}
+
+pub(super) async fn an_archiver_stops() -> Mended {
+    let mut case = Case::start(1).await;
+    let report = async |case: &Case, last_index, gaps| {
+        let archive =
+            Some(Archive { name: "vault".to_owned(), last_index, gaps, ..Archive::default() });
+        let request = ReportArchiveRequest { archive, ..Default::default() };
+        case.client.cluster().report_archive(request).await.expect("it is valid");
+    };
+    case.run("quorate kv put a 1").await;
+    report(&case, 1, Vec::new()).await;
+    case.advance_clock(1, 120).await;
+    let summary = case.appears(Code::ArchiveLagging, "vault", FAILS).await;
+    assert!(summary.contains("the last 2m"), "{summary}");
+    case.follow("vault").await;
+    // The archiver returns with a new base.
+    let resume = async |case: &Case| {
+        let status = case.client.cluster().status(Default::default()).await.expect("it is up");
+        report(case, status.nodes[0].applied_index, vec![ArchiveGap::default()]).await;
+    };
+    case.appears_while(Code::ArchiveGap, "vault", SUCCEEDS, resume).await;
+    case.follow("vault").await;
+    case.choose("forget").await;
     case.goes().await
 }

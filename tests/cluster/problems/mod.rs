@@ -73,6 +73,7 @@ const ROWS: &[Row] = rows! {
     ClockWrong => machines::log_time_has_followed_a_wrong_clock;
     ClockJump => machines::the_clock_jumps_by_a_day;
     CertificateExpiring => machines::a_certificate_has_ten_days_left;
+    ArchiveLagging, ArchiveGap => members::an_archiver_stops;
     ServiceWithoutInstances => app::services_lose_their_instances;
     QueryPaused => app::a_query_is_paused;
     NamespaceNearQuota => app::a_namespace_has_many_keys;

@@ -14,6 +14,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from . import pb
 from ._flavor import F, Handle, Stream, T, operation
 from ._status import Code
+from ._history import History
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
 from .errors import QuorateError, StreamNotFound, Trimmed, WrongIdentity
 from .lock import Fenced
@@ -320,7 +321,8 @@ class Events(Handle[F]):
         request = pb.event.SubscribeRequest(
             stream=stream, filters=_filters(filters), cluster_id=cluster_id, **_start(first)
         )
-        batches = self._subscription(request, lambda response: map(_recorded, response.events))
+        cluster = self._core.history.latest if start == "end" else ""
+        batches = self._subscription(request, lambda response: map(_recorded, response.events), cluster)
         return await Stream(self, batches)._opened()
 
     @operation
@@ -353,10 +355,10 @@ class Events(Handle[F]):
         return await Stream(self, self._subscription(request, items))._opened()
 
     async def _subscription(
-        self, request: pb.event.SubscribeRequest, items: Callable[[pb.event.SubscribeResponse], T]
+        self, request: pb.event.SubscribeRequest, items: Callable[[pb.event.SubscribeResponse], T], cluster: str = ""
     ) -> AsyncGenerator[T]:
         """The `items` of each response. Each response advances the request, with which it is resumed."""
-        async with self._core.stream(request, pb.event.SubscribeResponse) as responses:
+        async with self._core.stream(request, pb.event.SubscribeResponse, cluster=cluster) as responses:
             async for response, _ in responses:
                 request.cluster_id = response.cluster_id or request.cluster_id
                 request.from_deletion = max(request.from_deletion, response.next_deletion)
@@ -387,7 +389,8 @@ class Events(Handle[F]):
         is_same = await self._end_of(stream) >= number
         request = pb.event.ReadRequest(stream=stream, limit=1, **_start(number))
         with suppress(Trimmed, StreamNotFound):
-            async with self._core.stream(request, pb.event.ReadResponse, ends=True) as responses:
+            core = replace(self._core, history=History())
+            async with core.stream(request, pb.event.ReadResponse, ends=True) as responses:
                 async for response, _ in responses:
                     for event in response.events:
                         if (event.version if stream else event.position) == number:
@@ -479,6 +482,9 @@ class Events(Handle[F]):
 
     @operation
     async def erasure(self, erasure_id: int) -> pb.event.Erasure:
-        """How far an erasure is, and what it leaves alone. Raises `NotFound` unless it is among the last 1,000."""
+        """How far an erasure is, and what it leaves alone. Raises `NotFound` unless it is among the last 1,000.
+
+        Its `archives` are those that still have the data, each with the time `until` which it keeps them.
+        """
         request = pb.event.DescribeErasureRequest(erasure_id=erasure_id)
         return (await self._core.call(request, pb.event.DescribeErasureResponse)).erasure

@@ -27,6 +27,9 @@ const TABLE: &[(ProblemCode, &str, Severity, &str)] = &[
     (ProblemCode::ClockWrong, "clock_wrong", Severity::Warning, "node"),
     (ProblemCode::ClockJump, "clock_jump", Severity::Critical, "cluster"),
     (ProblemCode::CertificateExpiring, "certificate_expiring", Severity::Warning, "node"),
+    (ProblemCode::ArchiveLagging, "archive_lagging", Severity::Warning, "archive"),
+    (ProblemCode::ArchiveGap, "archive_gap", Severity::Warning, "archive"),
+    (ProblemCode::RestoreHold, "restore_hold", Severity::Warning, "cluster"),
     (
         ProblemCode::ServiceWithoutInstances,
         "service_without_instances",

@@ -71,6 +71,7 @@ pub use call::resume::Resuming;
 pub use client::Client;
 pub use client::retries::RetryStats;
 pub use cluster::ClusterAdmin;
+pub use cluster::archive::LogFollower;
 pub use cluster::backup::SnapshotParts;
 pub use config::{ConfigWatch, Configs};
 pub use discovery::registration::{Registration, RegistrationRequest, RegistrationState};

@@ -17,6 +17,7 @@ pub(super) struct Cluster {
     pub(super) state_bytes: Gauge,
     pub(super) replaceable_bytes: Gauge,
     pub(super) backup: Gauge,
+    pub(super) archive_lag: Gauge,
 }
 
 impl Cluster {
@@ -36,6 +37,11 @@ impl Cluster {
                 "state_replaceable_bytes",
                 "Largest state that a successor on a disk of this size could receive",
                 &self.replaceable_bytes,
+            ),
+            (
+                "archive_lag_seconds",
+                "Age of the oldest change that an archive has not reported; 0 if there is none",
+                &self.archive_lag,
             ),
             (
                 "backup_sent_timestamp_seconds",

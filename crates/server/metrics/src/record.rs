@@ -66,6 +66,11 @@ impl Metrics {
         self.inner.cluster.locks.set(clamp(locks));
     }
 
+    /// Sets the longest lag of an archive, in seconds.
+    pub fn set_archive_lag(&self, seconds: u64) {
+        self.inner.cluster.archive_lag.set(clamp(seconds));
+    }
+
     /// Sets the number of erasures that are not done.
     pub fn set_erasures(&self, running: u64) {
         self.inner.cluster.erasures.set(clamp(running));

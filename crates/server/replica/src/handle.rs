@@ -3,6 +3,7 @@
 mod confirm_grant;
 pub(crate) mod intact;
 mod leadership;
+mod log;
 pub(crate) mod proposal;
 
 use std::{

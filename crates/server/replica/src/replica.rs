@@ -5,6 +5,7 @@
 //! run this code. It never waits, so a stalled store or disk never delays a tick.
 
 mod apply_failure;
+mod archives;
 mod batch;
 mod clocks;
 mod disk_space;
@@ -35,16 +36,17 @@ use crate::{
 use quorate_raft::{HardMark, Held, Input, LogMark, Raft, Ready, RoleKind, Status};
 use quorate_types::{Instant, LogIndex, LogTime};
 
+use self::{
+    archives::Archives,
+    log_compactor::LogCompactor,
+    state::{Batch, Members, OutageState, Purge, WaiterReservations},
+    stored_log::StoredLog,
+};
 pub use self::{
     interface::{
         AppliedReport, Event, Installed, Jobs, Loaded, PurgeJob, Recovered, ReplicaConfig, WalJob,
     },
     state::{Outage, Replica},
-};
-use self::{
-    log_compactor::LogCompactor,
-    state::{Batch, Members, OutageState, Purge, WaiterReservations},
-    stored_log::StoredLog,
 };
 
 impl Replica {
@@ -82,6 +84,7 @@ impl Replica {
             applied,
             compactor,
             stored,
+            archives: Archives::default(),
             log_clock,
             cluster_clock: ClusterClock::new(config.clock_jump_delay),
             levels: Levels::new(config.raft.id, config.support, recovered.feature_level),
@@ -237,6 +240,7 @@ impl Replica {
             Event::Repair(event) => self.on_repair(now, event, jobs),
             Event::Loaded(loaded) => self.on_loaded(loaded),
             Event::PurgeDue(due) => self.purge.due = due,
+            Event::Archives(records) => self.archives.set(&records),
             Event::LogDamaged => self.purge.repairs_log = true,
             Event::LogWiped { through } => self.on_log_wiped(now, through, jobs),
             Event::StatePurged { is_done } => self.on_state_purged(now, is_done),
@@ -344,6 +348,7 @@ impl Replica {
         self.applied = self.applied.max(report.index);
         self.applier_progress_at = now;
         self.compactor.applied(report.index);
+        self.archives.applied(now, report.index);
         self.levels.applied = report.feature_level;
         for effect in &report.sessions {
             self.lessor.apply(now, effect);
@@ -421,7 +426,9 @@ impl Replica {
     fn trim_stored(&mut self, now: Instant, headroom: Option<i64>, jobs: &mut Jobs) {
         if let Some(stored) = &mut self.stored {
             let base = self.repair.log_needed_after(self.raft.stored().0);
-            let through = stored.cut(self.raft.stored(), &self.raft.needs(), base, headroom);
+            let mut needs = self.raft.needs();
+            needs.extend(self.archives.needs(self.raft.stored().0));
+            let through = stored.cut(self.raft.stored(), &needs, base, headroom);
             self.step(now, Input::Purge { through }, jobs);
         }
     }

@@ -225,6 +225,7 @@ async fn metrics(
         if let Ok(counts) = view.counts() {
             api.metrics().set_counts(counts.keys, counts.sessions, counts.locks);
         }
+        api.metrics().set_archive_lag(api.archive_lag().as_secs());
         if let Ok(running) = view.running_erasures() {
             api.metrics().set_erasures(running);
         }

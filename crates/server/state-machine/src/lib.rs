@@ -50,6 +50,7 @@ pub use crate::core::rows::head::{Counts, Head, KvHead};
 pub use crate::core::rows::history::{
     ChangeCollector, ChangeFilter, ChangeList, ChangePosition, RowList,
 };
+pub use crate::core::rows::holds::RestoreHolds;
 pub use crate::core::rows::read::validate_range;
 pub use crate::core::rows::sizes::Size;
 pub use crate::core::rows::tables::{Declaration, Hole, Owner, Quota, Restore, Streams, Table};
@@ -58,8 +59,10 @@ pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic, Shares};
 pub use crate::core::tenant::rows::{ByteQuota, reserved_bytes};
 pub use crate::core::tenant::subject::IssuerRow;
 pub use auth::issuers::REFRESH_ERROR_BYTES_MAX;
+pub use cluster::archives::ArchiveRecord;
 pub use cluster::clock::repair;
 pub use cluster::epochs::Epochs;
+pub use cluster::restores::Ancestor;
 pub use cluster::roster::Roster;
 pub use config::documents::check_document_name;
 pub use core::rows::pending::overlap;
@@ -87,7 +90,9 @@ pub use kv::txn::only_reads;
 pub use lock::{lock_event, lock_rows, revocation};
 pub use machine::authorize::Authorization;
 pub use machine::first_level::check_first_level;
-pub use machine::restore::restore;
+pub use machine::restore::{
+    LEVEL_1_RESTORE, RESTORE_WAIT_MAX, RestoreOptions, restore, restore_lines, restore_with,
+};
 pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};
 pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};

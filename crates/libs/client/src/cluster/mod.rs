@@ -1,5 +1,6 @@
-//! Administration of the cluster, and backups.
+//! Administration of the cluster, backups and archives.
 
+pub(crate) mod archive;
 pub(crate) mod backup;
 mod service;
 

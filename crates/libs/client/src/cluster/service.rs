@@ -1,11 +1,13 @@
 //! Status and administration of the cluster.
 
-use crate::{Client, Error, SnapshotParts, call::Limit};
+use crate::{Client, Error, LogFollower, SnapshotParts, call::Limit};
 use quorate_proto::cluster::v1::{
-    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse,
+    AddMemberRequest, AddMemberResponse, ArchiveStatus, FollowLogRequest, ForgetArchiveRequest,
+    GetRestoreRequest, ListArchivesRequest, ListMembersRequest, ListMembersResponse,
     ListProblemsRequest, ListProblemsResponse, ObserveRequest, ObserveResponse,
-    PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse,
-    RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest, ReplaceMemberResponse,
+    PromoteMemberRequest, PromoteMemberResponse, ReleaseRestoreRequest, ReleaseRestoreResponse,
+    RemoveMemberRequest, RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse,
+    ReplaceMemberRequest, ReplaceMemberResponse, ReportArchiveRequest, RestoreReport,
     SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest, SetPriorityResponse,
     StateHashRequest, StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
     TransferLeadershipResponse,
@@ -136,6 +138,30 @@ impl ClusterAdmin {
         self.client.call(request).await
     }
 
+    /// Describes the restore that has founded the cluster, and what it still holds back; `None` if the
+    /// cluster was founded empty, or restored at feature level 1.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// PERMISSION_DENIED unless the caller is an administrator.
+    pub async fn restore_report(&self) -> Result<Option<RestoreReport>, Error> {
+        Ok(self.client.call(GetRestoreRequest::default()).await?.restore)
+    }
+
+    /// Sets or ends the wait for locks after a restore, or lets deletion by age resume.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT for a new wait after the wait has ended.
+    pub async fn release_restore(
+        &self,
+        request: ReleaseRestoreRequest,
+    ) -> Result<ReleaseRestoreResponse, Error> {
+        self.client.call(request).await
+    }
+
     /// Returns a hash of the state of the node that responds. To choose the node, build a client
     /// with one endpoint.
     ///
@@ -173,6 +199,46 @@ impl ClusterAdmin {
         request: SaveSnapshotRequest,
     ) -> Result<SnapshotParts, Error> {
         SnapshotParts::open(&self.client, request).await
+    }
+
+    /// Follows the committed log after an index, for an archive. `cluster_id` names the cluster that
+    /// the index belongs to; if it is empty, the first one that responds counts. Needs an administrator.
+    pub fn follow_log(&self, cluster_id: &str, after_index: u64) -> LogFollower {
+        let request = FollowLogRequest { after_index, cluster_id: cluster_id.to_owned() };
+        LogFollower::new(self.client.clone(), request)
+    }
+
+    /// Reports what an archive has, so that the members keep the log that it lacks. Call it every few
+    /// seconds: a report without news writes nothing.
+    ///
+    /// Not cancel-safe: if dropped, the report may or may not be recorded. Repeating it is harmless.
+    ///
+    /// # Errors
+    /// FAILED_PRECONDITION for another cluster's archive, or below feature level 2;
+    /// RESOURCE_EXHAUSTED above 16 archives.
+    pub async fn report_archive(&self, request: ReportArchiveRequest) -> Result<(), Error> {
+        self.client.call(request).await.map(drop)
+    }
+
+    /// Lists the archives that have reported, with their lags.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED without a quorum.
+    pub async fn archives(&self) -> Result<Vec<ArchiveStatus>, Error> {
+        Ok(self.client.call(ListArchivesRequest::default()).await?.archives)
+    }
+
+    /// Deletes the record of an archive, but none of its objects. The members release its log.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown name.
+    pub async fn forget_archive(&self, name: &str) -> Result<(), Error> {
+        let request = ForgetArchiveRequest { name: name.to_owned(), ..Default::default() };
+        self.client.call(request).await.map(drop)
     }
 
     /// Transfers leadership. Retried only if the transfer was certainly not started.

@@ -119,7 +119,16 @@ impl Api {
             namespaces.iter().filter(|namespace| namespace.rejects_events).count() as u32;
         let cluster_id = self.node.directory().cluster_id();
         let cluster_id = cluster_id.map(|id| id.to_string()).unwrap_or_default();
-        StatusResponse { cluster_id, node_id, leader_id, term, nodes, namespaces_rejecting_events }
+        let archives = self.surveys.archives();
+        StatusResponse {
+            cluster_id,
+            node_id,
+            leader_id,
+            term,
+            nodes,
+            namespaces_rejecting_events,
+            archives,
+        }
     }
 
     /// Reports what the web page shows of this node, and starts the sampling of requests and

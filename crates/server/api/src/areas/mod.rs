@@ -1,6 +1,7 @@
 //! What is particular to each area: its reads and watches, its renewals, and the checks of its
 //! changes that need more than the state machine.
 
+mod archive;
 mod auth;
 mod backup;
 pub(crate) mod cluster;

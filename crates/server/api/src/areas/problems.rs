@@ -8,7 +8,7 @@ use super::cluster::hide_names;
 use crate::{
     call::Call,
     node::Api,
-    problems::{Found, Survey, cluster_problems, sort},
+    problems::{Found, Survey, archive_problems, cluster_problems, sort},
 };
 use quorate_proto::{
     cluster::v1::{
@@ -67,6 +67,10 @@ impl Api {
         loop {
             let began = Instant::now();
             let nodes = self.nodes(None).await;
+            // A damaged row is a problem of this node, and is repaired.
+            if let Ok(archives) = self.measure_archives().await {
+                self.surveys.set_archives(archives);
+            }
             let roster = self.node.directory().roster();
             let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
             let voters = voters.map(|member| member.node_id).collect();
@@ -87,6 +91,7 @@ impl Api {
             for problem in &mut list.problems {
                 problem.since = survey.since(problem).map(LogTime::to_timestamp);
             }
+            list.problems.extend(archive_problems(&self.surveys.archives(), nodes, survey.time));
         }
         let own = self.node.status();
         if survey.is_none_or(|survey| survey.ended.elapsed() > SURVEY_AGE_MAX) {

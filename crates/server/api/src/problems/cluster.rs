@@ -53,6 +53,7 @@ pub fn cluster_problems(
         found.extend(node.alarms().filter_map(|alarm| of_alarm(node, alarm)));
         found.extend([damage(node), filling(node), expiring(node, now)].into_iter().flatten());
     }
+    found.extend(up.iter().max_by_key(|node| node.applied_index).and_then(|node| holds(node)));
     found.extend(links(&up));
     found.extend(clocks(&up, now));
     let old = up.iter().filter(|node| node.supported_feature_level < REPORTING_LEVEL);
@@ -116,6 +117,21 @@ fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
         );
         Problem::new(Code::QuorumAtRisk, "", summary)
     })
+}
+
+/// What a restore holds back, according to the node with the newest state.
+fn holds(node: &NodeStatus) -> Option<Problem> {
+    let locks = node.restore_lock_wait.map(|wait| {
+        let left = rounded(Duration::try_from(wait).unwrap_or_default());
+        format!("grants no lock, leadership or shard for another {left}")
+    });
+    let retention = node
+        .restore_holds_retention
+        .then(|| "deletes nothing by age until `quorate restore release --retention`".to_owned());
+    let severity = if retention.is_some() { Severity::Warning } else { Severity::Notice };
+    let held = Vec::from_iter(locks.into_iter().chain(retention)).join(", and ");
+    let summary = format!("the restored cluster {held}: see `quorate restore status`");
+    (!held.is_empty()).then(|| Problem::new(Code::RestoreHold, "", summary).with_severity(severity))
 }
 
 fn unfit(node: &NodeStatus, is_led: bool) -> Option<Problem> {
@@ -286,7 +302,7 @@ fn clocks(up: &[&NodeStatus], now: LogTime) -> Vec<Problem> {
 }
 
 /// A span in its largest unit of which it has at least two.
-fn rounded(span: Duration) -> String {
+pub(super) fn rounded(span: Duration) -> String {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
     let unit = units.into_iter().find(|(seconds, _)| span.as_secs() >= 2 * seconds);
     let (seconds, unit) = unit.unwrap_or((1, 's'));

@@ -1,5 +1,6 @@
 //! What needs attention: the problems of the cluster, and the scan for those of applications (decision 71).
 
+mod archives;
 mod board;
 mod cluster;
 mod groups;
@@ -13,6 +14,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use archives::archive_problems;
 pub(crate) use board::Found;
 pub use cluster::cluster_problems;
 pub(crate) use cluster::sort;

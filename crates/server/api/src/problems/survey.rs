@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::cluster::cluster_problems;
-use quorate_proto::cluster::v1::{NodeStatus, Problem};
+use quorate_proto::cluster::v1::{ArchiveStatus, NodeStatus, Problem};
 use quorate_types::{Duration, LogTime};
 
 /// The pause between two surveys if no caller waits.
@@ -56,11 +56,21 @@ impl Survey {
 pub(crate) struct Surveys {
     last: watch::Sender<Option<Arc<Survey>>>,
     wanted: Notify,
+    archives: watch::Sender<Vec<ArchiveStatus>>,
 }
 
 impl Surveys {
     pub(crate) fn last(&self) -> Option<Arc<Survey>> {
         self.last.borrow().clone()
+    }
+
+    /// The archives as the last survey has measured them.
+    pub(crate) fn archives(&self) -> Vec<ArchiveStatus> {
+        self.archives.borrow().clone()
+    }
+
+    pub(crate) fn set_archives(&self, archives: Vec<ArchiveStatus>) {
+        self.archives.send_replace(archives);
     }
 
     /// Waits for a new survey. If that takes half the time until the deadline, returns the last one.

@@ -13,8 +13,11 @@ service! {
         scrub(pb::ScrubRequest) => scrub,
         transfer_leadership(pb::TransferLeadershipRequest) => transfer_leadership,
         repair_time(pb::RepairTimeRequest) => repair_time,
+        report_archive(pb::ReportArchiveRequest) => report_archive,
+        list_archives(pb::ListArchivesRequest) => list_archives,
     }
     watches {
         save_snapshot(pb::SaveSnapshotRequest) => SaveSnapshotStream,
+        follow_log(pb::FollowLogRequest) => FollowLogStream,
     }
 }

@@ -159,6 +159,8 @@ pub enum Event {
     /// The number of the purge that the state now asks of this member, if any; after a start, and when
     /// it changes.
     PurgeDue(Option<u64>),
+    /// The archives in the state; after a start, and when they change.
+    Archives(Vec<quorate_state_machine::ArchiveRecord>),
     /// A read has found damage in the log on disk.
     LogDamaged,
     /// A [`WalJob::Wipe`] has ended.

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use super::{interface::ReplicaConfig, log_compactor::LogCompactor, stored_log::StoredLog};
+use super::{
+    archives::Archives, interface::ReplicaConfig, log_compactor::LogCompactor,
+    stored_log::StoredLog,
+};
 use crate::{
     calls::{Calls, is_internal},
     limits::{disk_space::Shortages, lag::Lag},
@@ -38,6 +41,7 @@ pub struct Replica {
     pub(super) applied: LogIndex,
     pub(super) compactor: LogCompactor,
     pub(super) stored: Option<StoredLog>,
+    pub(super) archives: Archives,
     pub(super) log_clock: LogClock,
     pub(super) cluster_clock: ClusterClock,
     pub(super) levels: Levels,
@@ -147,7 +151,7 @@ pub(super) enum PurgeStage {
     Wiping { through: LogIndex },
     /// The store is being made durable, because no erasure purges it.
     Persisting { through: LogIndex },
-    /// The log is cut once the responsive members have those entries, or at the `latest`.
+    /// The log is cut once the responsive members and archives have those entries, or at the `latest`.
     Cutting { through: LogIndex, latest: Instant },
 }
 

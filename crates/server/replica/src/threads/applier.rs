@@ -137,7 +137,17 @@ impl Applier {
         let read = load(&mut self.machine, &self.shared.directory);
         let Some((loaded, learned)) = self.unless_damaged(read)? else { return Ok(None) };
         self.record(learned)?;
+        self.notify_archives()?;
         Ok(Some(loaded))
+    }
+
+    /// Notifies the replica of the log that archives need.
+    fn notify_archives(&mut self) -> Result<(), StoreError> {
+        let read = View::new(self.machine.store().snapshot()).archives();
+        if let Some(records) = self.unless_damaged(read)? {
+            self.shared.send(Event::Archives(records));
+        }
+        Ok(())
     }
 
     fn hold_or_resume(&mut self, job: HoldJob) -> Result<(), ApplyError> {
@@ -177,6 +187,7 @@ impl Applier {
         self.notify(base);
         let applied = self.machine.apply(run)?;
         self.shared.reached_level(applied.feature_level);
+        self.shared.set_restore_holds(self.machine.restore_holds());
         let through = applied.head.index;
         let (entries, rest) =
             entries.split_at(entries.partition_point(|entry| entry.index <= through));
@@ -189,6 +200,7 @@ impl Applier {
         }
         let marks = StageTimes { committed, settled, ..StageTimes::default() };
         let members = applied.members_changed || applied.head.membership != before.membership;
+        let archives_changed = applied.archives_changed;
         let (own_id, boot) = (self.shared.directory.node_id, self.shared.boot);
         let mut callers = PendingCallers { shared: &self.shared, marks };
         let mut report =
@@ -200,6 +212,9 @@ impl Applier {
                 report.roster = Some(self.shared.directory.roster());
                 self.record(learned)?;
             }
+        }
+        if archives_changed {
+            self.notify_archives()?;
         }
         self.shared.send(Event::Applied(report));
         self.notify_purge_due()?;
@@ -262,6 +277,7 @@ impl Applier {
         self.shared.wants_full_snapshot.store(false, Relaxed);
         self.shared.metrics.record_snapshot_installed(incremental);
         self.shared.reached_level(self.machine.feature_level());
+        self.shared.set_restore_holds(self.machine.restore_holds());
         tracing::info!(index = head.index.value(), incremental, "installed a snapshot");
         let view = View::new(self.machine.store().snapshot());
         let waiting = view.waiting_calls(self.shared.directory.node_id, self.shared.boot);

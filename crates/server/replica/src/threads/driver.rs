@@ -26,7 +26,7 @@ use crate::{
     replica::{Event, Jobs, Outage, PurgeJob, Replica, WalJob},
     threads::{
         clock_monitor::ClockMonitor,
-        shared::{ApplierJob, DriverInput, NodeShared},
+        shared::{ApplierJob, Committed, DriverInput, NodeShared},
         wal_writer::WalJobs,
     },
 };
@@ -163,6 +163,10 @@ impl Driver {
                     let newest = self.replica.raft().entries().rev().take(TAIL_ENTRIES);
                     // The observer may have timed out.
                     let _ = reply.send(newest.cloned().collect());
+                }
+                DriverInput::Committed(from, bytes_max, reply) => {
+                    // The reader may have left.
+                    let _ = reply.send(committed(&self.replica, from, bytes_max));
                 }
                 DriverInput::Wake => {}
                 DriverInput::Stop => return false,
@@ -404,6 +408,26 @@ impl Driver {
             }
         }
     }
+}
+
+/// The committed entries from an index on. Their payloads are shared, not copied.
+fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
+    let (evicted, commit) = (replica.raft().stored().1, replica.status().commit);
+    if from <= evicted {
+        let (term, mut span) = (replica.raft().term_at(from), evicted.since(from));
+        while replica.raft().term_at(from.forward(span)) != term {
+            span /= 2;
+        }
+        return Committed::Evicted(from.forward(span), term);
+    }
+    let skipped = usize::try_from(from.since(evicted.next())).unwrap_or(usize::MAX);
+    let mut bytes = 0;
+    let entries = replica.raft().entries().skip(skipped).take_while(|entry| {
+        let fits = bytes < bytes_max;
+        bytes += entry.payload.len() + 64;
+        fits && entry.index <= commit
+    });
+    Committed::InMemory(entries.cloned().collect())
 }
 
 /// Does a step of the store's purge. A snapshot that is arriving may be older than the erasure, so the

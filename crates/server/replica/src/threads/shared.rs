@@ -31,7 +31,7 @@ use quorate_runtime::Clock;
 use quorate_state_machine::{ApplyFailure, Delta, Head, View};
 use quorate_storage::{DataDir, LogReader, PendingState};
 use quorate_store::Store;
-use quorate_types::{Instant, LogTime, NodeId, Term, lock};
+use quorate_types::{Instant, LogIndex, LogTime, NodeId, Term, lock};
 
 /// The length of the driver's queue from which calls are refused.
 pub(crate) const DRIVER_QUEUE_MAX: usize = 4_096;
@@ -51,10 +51,21 @@ pub(crate) enum DriverInput {
     Synced { hard: HardMark, log: LogMark, batches: u64 },
     /// Requests the last entries of the log, newest first.
     Tail(oneshot::Sender<Vec<Entry>>),
+    /// Requests the committed entries from an index on, up to the one that reaches a size in bytes.
+    Committed(LogIndex, usize, oneshot::Sender<Committed>),
     /// Only causes a turn.
     Wake,
     /// Ends the task.
     Stop,
+}
+
+/// Where committed entries are.
+#[derive(Debug)]
+pub(crate) enum Committed {
+    /// Here; empty if the first is not committed yet.
+    InMemory(Vec<Entry>),
+    /// Only on disk. Up to this index they have this term; `None` if they were removed.
+    Evicted(LogIndex, Option<Term>),
 }
 
 /// Work for the applier, in order.
@@ -147,6 +158,8 @@ pub(crate) struct NodeShared {
     pub(crate) draining: AtomicBool,
     /// The level of the state.
     pub(crate) feature_level: AtomicU32,
+    /// What a restore holds back in the state.
+    pub(crate) restore_holds: std::sync::Mutex<quorate_state_machine::RestoreHolds>,
     /// The cluster's feature level is not raised above this. A reload can change it.
     pub(crate) feature_level_max: AtomicU32,
     pub(crate) space: SpaceStatus,
@@ -205,6 +218,11 @@ impl NodeShared {
             tracing::info!(feature_level = level, "feature level raised");
             self.record_draft(level);
         }
+    }
+
+    /// Publishes what a restore holds back.
+    pub(crate) fn set_restore_holds(&self, holds: quorate_state_machine::RestoreHolds) {
+        *lock(&self.restore_holds) = holds;
     }
 
     /// A full disk must not stop the node here; the next start tries again.
@@ -306,8 +324,11 @@ impl NodeShared {
         let certificates = self.directory.certificates.get().into_iter().flatten();
         let expiry = certificates.map(|tls| tls.first_expiry()).min();
         let cannot_commit = matches!(*self.outage.borrow(), Some((Outage::CannotCommit, _)));
+        let holds = *lock(&self.restore_holds);
         NodeStatus {
             cannot_commit,
+            restore_lock_wait: holds.lock_wait().and_then(|wait| wait.try_into().ok()),
+            restore_holds_retention: holds.holds_retention(),
             certificate_expiry: expiry.map(|(seconds, _)| {
                 let seconds = u64::try_from(seconds).unwrap_or(0);
                 LogTime::from_millis(seconds.saturating_mul(1_000)).to_timestamp()

@@ -59,6 +59,9 @@ requirements! {
     auth::CanRequest => |request, require| require_in_any_mode(Requirement::SelfOrManager(&request.user), require);
     auth::ListBindingsRequest => |_, require| require_in_any_mode(Requirement::ADMINISTRATOR, require);
     auth::ListIssuersRequest => |_, require| require_in_any_mode(Requirement::ADMINISTRATOR, require);
+    cluster::FollowLogRequest => |_, require| require(Requirement::ADMINISTRATOR);
+    cluster::ListArchivesRequest => |_, require| require(Requirement::ADMINISTRATOR);
+    cluster::GetRestoreRequest => |_, require| require(Requirement::ADMINISTRATOR);
     cluster::SaveSnapshotRequest => |_, require| require(Requirement::ADMINISTRATOR);
     config::GetRequest => |request, require| require(Requirement::read(Kind::Document, &request.name));
     config::HistoryRequest => |request, require| require(Requirement::read(Kind::Document, &request.name));

@@ -22,7 +22,7 @@ impl Command for RecordCall {
             Some(Call::TransferLeadership(_)) => {
                 Requirement::write(Kind::Cluster, cluster_names::LEADERSHIP)
             }
-            Some(Call::SaveSnapshot(_) | Call::AcceptClockJump(_)) | None => {
+            Some(Call::SaveSnapshot(_) | Call::AcceptClockJump(_) | Call::FollowLog(_)) | None => {
                 Requirement::ADMINISTRATOR
             }
         });
@@ -34,12 +34,13 @@ impl Command for RecordCall {
                 vec![Record::new("TransferLeadership", transfer.target_id, "")]
             }
             Some(Call::AcceptClockJump(_)) => vec![Record::new("AcceptClockJump", "", "")],
+            Some(Call::FollowLog(follow)) => vec![Record::new("FollowLog", follow.after_index, "")],
             Some(Call::SaveSnapshot(_)) | None => vec![Record::new("SaveSnapshot", "", "")],
         }
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        self.call.map(drop).ok_or_else(|| invalid("`call` is missing"))
+        self.call.as_ref().map(drop).ok_or_else(|| invalid("`call` is missing"))
     }
 
     fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {

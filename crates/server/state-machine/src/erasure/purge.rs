@@ -86,6 +86,9 @@ pub(crate) fn finish_erasures(
         }
         row.summary.set_state(ErasureState::Done);
         row.summary.end_time = Some(buffer.time_of_day().to_timestamp());
+        if buffer.has_level(2) {
+            row.summary.end_index = buffer.index.value();
+        }
         buffer.save(key, &row);
         if !row.is_unaudited {
             let detail = format!("erasure {id}");
@@ -118,6 +121,11 @@ pub(crate) fn forget_purges(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreErr
     Ok(())
 }
 
+/// The id of the last erasure; 0 if there was none.
+pub(crate) fn last_id(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
+    Ok(Erasures::load(buffer)?.last_id)
+}
+
 /// Hides the name of an object, and what it leads to, from a caller that may not read it.
 fn restrict(remainder: &mut Remainder, rights: &Rights) {
     let kind = match remainder.kind.as_str() {
@@ -138,6 +146,16 @@ impl View {
     pub fn purge_due(&self, node_id: u64) -> Result<Option<u64>, StoreError> {
         let all = Erasures::load(self.reader().as_ref())?;
         Ok((all.purge > all.purged.max(all.reported(node_id))).then_some(all.purge))
+    }
+
+    /// The number of the last purge that was asked for, whether or not the members have executed it.
+    pub fn last_purge(&self) -> Result<u64, StoreError> {
+        Ok(Erasures::load(self.reader().as_ref())?.purge)
+    }
+
+    /// The id of the last erasure that was started; 0 before the first.
+    pub fn newest_erasure(&self) -> Result<u64, StoreError> {
+        Ok(Erasures::load(self.reader().as_ref())?.last_id)
     }
 
     /// How many erasures are not done.
@@ -191,7 +209,12 @@ impl View {
             let waiting = members(&roster).filter(waits).collect();
             row.summary.waiting_node_ids = waiting;
         }
+        let archives = self.archives()?;
+        let copies = archives.iter().filter_map(|archive| archive.copy_of(&row.summary)).collect();
+        row.summary.archives = copies;
         if let Some(rights) = viewer {
+            // A name may be the URL of a bucket.
+            row.summary.archives.iter_mut().for_each(|copy| copy.archive.clear());
             row.summary.remainders.iter_mut().for_each(|remainder| restrict(remainder, rights));
         }
         Ok(row.summary)

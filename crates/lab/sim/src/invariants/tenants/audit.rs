@@ -87,6 +87,7 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
                 | Op::SetPriority(_)
                 | Op::SetTimeOffset(_)
                 | Op::RecordCall(_)
+                | Op::ForgetArchive(_)
                 | Op::InitAuth(_)
                 | Op::RecoverAdmin(_)
                 | Op::SetAuthMode(_)

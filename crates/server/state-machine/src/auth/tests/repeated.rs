@@ -32,7 +32,7 @@ const UNRECORDED: &str = "Put OpenSession Acquire CancelAcquire Register Deregis
     SetInstanceHealth ReportProbe CreateGroup Fetch Settle Extend RaiseStateFormat TestCommand \
     Proclaim CreateDefinition PauseQuery ResumeQuery AssignQueries CommitQuery Join RetireMembers \
     FinishBranches ReportScan JoinShards ReportShards InitProducer Produce SaveKafkaGroup \
-    CommitOffsets";
+    CommitOffsets ReportArchive";
 
 /// Each of these has an effect again: a backup, a purge, a fetch of keys. An erasure and the commands of
 /// nodes have tests of their own.
@@ -240,6 +240,9 @@ impl Walk {
         ] {
             self.twice(op);
         }
+        let archive = Some(member::Archive { name: "a".to_owned(), ..Default::default() });
+        self.h.ok(member::ReportArchiveRequest { archive, ..Default::default() }.into());
+        self.twice(op!(member::ForgetArchiveRequest { name: "a" }));
         let rights = self.h.view().rights_of_token(&secret("token").unwrap().sha256).unwrap();
         for op in [
             op!(auth::RevokeTokenRequest { user: "u", token_id: rights.actor().credential_id }),

@@ -41,4 +41,6 @@ pub struct Applied {
     pub leapt: bool,
     /// Whether the roster or a member's registration was written.
     pub members_changed: bool,
+    /// Whether the record of an archive was written or deleted.
+    pub archives_changed: bool,
 }

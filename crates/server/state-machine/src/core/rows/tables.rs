@@ -111,14 +111,8 @@ pub enum Hole {
     /// An erasure neither removes nor lists the name of a topic with several partitions, and the
     /// subscriptions of a group's members.
     KafkaNames,
-    /// Kafka's clients do not notice a restore: consumers skip records, and producers fail.
-    KafkaClients,
     /// Versions are assigned again after a restore, so an expected version can match another history.
     ReusedVersions,
-    /// Nothing delays grants after a restore, although a holder from after the backup may still work.
-    GrantsAfterBackup,
-    /// The time since the backup counts as age, so a restored cluster drops old rows at once.
-    RetentionAtRestore,
 }
 
 /// Defines an enum from lines of the form `Name = byte: Owner, Quota, Streams, Restore, [Holes];`.
@@ -176,6 +170,8 @@ declare! {
     Head = 0x01: Internal, Exempt, Free, Changed, [];
     /// The identity of the cluster (`cluster/identity.rs`).
     Cluster = 0x08: Cluster, Exempt, Free, Changed, [];
+    /// One row: what the archives of the log have (`cluster/archives.rs`).
+    Archives = 0x0c: Internal, Exempt, Free, Cleared, [];
     /// `keyspace, key` -> the position of the newest version, and what else a write needs to know
     /// of it.
     Current = INDEX_TABLE: Part, Bytes(Size::Indexed), Free, Changed, [];
@@ -204,7 +200,7 @@ declare! {
     /// `session` -> the number and size of the keys of a lease that has any (`keyspace.rs`).
     LeaseSize = 0x25: Internal, With(Table::Current), Free, Released, [];
     /// Locks (`lock/`).
-    Lock = 0x30: Raw(Lock), Overhead(Size::Rows(2)), Free, Changed, [GrantsAfterBackup];
+    Lock = 0x30: Raw(Lock), Overhead(Size::Rows(2)), Free, Changed, [];
     /// Waiters in queues (`lock/`).
     Waiter = 0x31: Escaped(Lock), Overhead(Size::Rows(6)), Free, Cleared, [];
     /// Waiters by request id (`lock/`).
@@ -225,7 +221,7 @@ declare! {
     LostService = 0x3b: Raw(Service), Overhead(Size::Rows(2)), Free, Released, [];
     /// `last position` -> a block of events (`core/rows/block.rs`). Of `$audit`, each namespace has a
     /// share (`core/tenant/audit.rs`).
-    Event = EVENT_TABLE: Event, With(Table::Stream), Both("record"), Kept, [RetentionAtRestore];
+    Event = EVENT_TABLE: Event, With(Table::Stream), Both("record"), Kept, [];
     /// Streams (`event/stream.rs`).
     Stream = 0x41: Raw(Stream), Bytes(Size::Stream), Name, Kept, [ReusedVersions];
     /// `stream id, last version` -> the span of a block (`event/span.rs`).
@@ -258,7 +254,9 @@ declare! {
     /// `hash of a prefix` -> when its streams last lost events (`event/removals.rs`).
     Removals = 0x4c: Internal, Share, Free, Kept, [];
     /// `deadline, kind, key` of timers.
-    Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [RetentionAtRestore];
+    Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [];
+    /// The same for timers of age that were due while a restore held them (`machine/restore/holds.rs`).
+    HeldTimer = 0x51: Internal, Exempt, Name("prefix"), Kept, [];
     /// `number` -> a request with a UUID and its outcome, in each window's eviction order.
     Request = 0x60: Internal, Share, Name("group"), Kept, [];
     /// `window` -> the extent of a namespace's requests (`dedup/windows.rs`).
@@ -349,13 +347,13 @@ declare! {
     /// `name` -> a topic that was created (`kafka/rows.rs`).
     KafkaTopic = 0xd0: Internal, Bytes(Size::Rows(1)), Name("topic"), Kept, [KafkaNames];
     /// `name` -> a group of Kafka's clients (`kafka/groups.rs`).
-    KafkaGroup = 0xd1: Raw(Group), Bytes(Size::AtLeast(4_096)), Name, Kept, [KafkaNames, KafkaClients];
+    KafkaGroup = 0xd1: Raw(Group), Bytes(Size::AtLeast(4_096)), Name, Changed, [KafkaNames];
     /// `name(topic), group` -> its committed offsets (`kafka/offsets.rs`).
-    KafkaOffsets = 0xd2: Internal, Bytes(Size::AtLeast(1_024)), Name("topic"), Kept, [KafkaClients, RetentionAtRestore];
+    KafkaOffsets = 0xd2: Internal, Bytes(Size::AtLeast(1_024)), Name("topic"), Kept, [];
     /// `name(group), topic` -> the size of those offsets.
     KafkaGroupTopic = 0xd3: Internal, With(Table::KafkaOffsets), Name("topic"), Kept, [];
     /// `stream id, base, producer` -> its last batches (`kafka/producers.rs`).
-    KafkaProducer = 0xd4: Internal, Share, Free, Kept, [KafkaClients];
+    KafkaProducer = 0xd4: Internal, Share, Free, Kept, [];
     /// `time, key` of those rows, in the eviction order.
     KafkaProducerQueue = 0xd5: Internal, With(Table::KafkaProducer), Free, Kept, [];
     /// `namespace` -> the number of its producer rows; the name is empty for all other callers.
@@ -381,7 +379,7 @@ declare! {
     User = 0: Raw(Key), Bytes(Size::Indexed), Free, Released, [];
     /// Grants of locks: key is the name, or `name \0 token` unless the grant is exclusive; value is
     /// an encoded `lock.v1.Lock` with that one holder.
-    Locks = 1: Raw(Lock), Bytes(Size::Indexed), Free, Changed, [GrantsAfterBackup];
+    Locks = 1: Raw(Lock), Bytes(Size::Indexed), Free, Changed, [];
     /// Instances: key is `service \0 instance_id`, value an encoded `discovery.v1.Instance`.
     Instances = 2: Raw(Service), Bytes(Size::Indexed), Free, Changed, [];
     /// Members: key is the node id (8 bytes, big endian), value an encoded
@@ -391,7 +389,7 @@ declare! {
     Configs = 5: Raw(Document), With(Table::DocumentBytes), Free, Kept, [];
     /// Shard sets with their members and shards: [`shard_rows`](crate::shard_rows) has the keys of
     /// one, and [`shard_event`](crate::shard_event) decodes a change.
-    Shards = 6: Raw(Shards), Bytes(Size::Indexed), Free, Changed, [GrantsAfterBackup];
+    Shards = 6: Raw(Shards), Bytes(Size::Indexed), Free, Changed, [];
 }
 
 impl Keyspace {
