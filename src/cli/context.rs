@@ -103,7 +103,10 @@ impl Context {
         let timeout = globals.timeout.or(file.timeout).unwrap_or(TIMEOUT_DEFAULT);
         let reconnect_timeout = globals.reconnect_timeout.or(file.reconnect_timeout);
         let client = dial(&endpoints, timeout, reconnect_timeout, &credentials, up_dir.is_some());
-        let client = client.map_err(|error| Error::Usage(error.to_string()))?;
+        let mut client = client.map_err(|error| Error::Usage(error.to_string()))?;
+        if let Some(id) = &globals.cluster_id {
+            client = client.with_cluster_id(id);
+        }
         let show = Show::new(globals.output.or(file.output).unwrap_or_default());
         Ok(Self { client, show, endpoints, found_ca, ca, up_dir, credentials, reconnect_timeout })
     }

@@ -41,6 +41,7 @@ impl Cli {
         command
             .args(args)
             .env("QUORATE_ENDPOINTS", &self.endpoints)
+            .env_remove("QUORATE_CLUSTER_ID")
             .env_remove("QUORATE_CONFIG")
             .env_remove("QUORATE_OUTPUT")
             .env_remove("QUORATE_RECONNECT_TIMEOUT")

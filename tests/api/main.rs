@@ -25,6 +25,7 @@ mod outages;
 mod ports;
 mod raw_grpc;
 mod reload;
+mod restored;
 mod retention;
 mod sagas;
 mod search;

@@ -39,6 +39,10 @@ pub struct Globals {
     #[arg(long, global = true, env = "QUORATE_RECONNECT_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "forever|D", value_parser = parse_limit)]
     pub reconnect_timeout: Option<Duration>,
+    /// The cluster from which you have the versions and positions; refuses those that a restore has lost
+    #[arg(long, global = true, env = "QUORATE_CLUSTER_ID", hide_env_values = true)]
+    #[arg(value_name = "ID", value_parser = parse_cluster_id)]
+    pub cluster_id: Option<String>,
     /// Output format: table, json, jsonl, csv or proto-json [default: table]
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
     #[arg(value_name = "FORMAT", hide_possible_values = true)]
@@ -73,4 +77,9 @@ pub enum OutputFormat {
     Csv,
     /// The canonical proto3 JSON of each response on one line, as grpcurl has it
     ProtoJson,
+}
+
+fn parse_cluster_id(text: &str) -> Result<String, &'static str> {
+    let id = quorate_types::ClusterId::parse(text).map(|id| id.to_string());
+    id.ok_or("use the UUID that `quorate status` prints")
 }

@@ -35,12 +35,13 @@ fn names(setting: &Arg) -> String {
     format!("--{flag}: `{}`, key `{key}`", variable.to_string_lossy())
 }
 
-/// The settings among a command's own flags. `--config` names the file and cannot be in it, and `--check`
-/// starts no node.
+/// The settings among a command's own flags. `--config` names the file and cannot be in it, `--check`
+/// starts no node, `--identity` is used before a node exists, and `--cluster-id` belongs to a script's numbers.
 fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     let flags = command.get_arguments();
     flags.filter(|flag| {
-        !flag.is_hide_set() && !["config", "check"].contains(&flag.get_id().as_str())
+        !flag.is_hide_set()
+            && !["config", "check", "identity", "cluster_id"].contains(&flag.get_id().as_str())
     })
 }
 

@@ -2,4 +2,4 @@
 
 mod cloudevents;
 mod flags;
-mod xds;
+pub(crate) mod xds;

@@ -29,7 +29,7 @@ use tonic::{Code, Status, Streaming};
 use crate::{LIMIT, PROGRAM, eventually, limits::shares, tls::metrics};
 
 /// The stream of a client in zone `a`.
-struct Xds {
+pub(crate) struct Xds {
     requests: mpsc::UnboundedSender<DiscoveryRequest>,
     responses: Streaming<DiscoveryResponse>,
     /// Of the last response.
@@ -43,7 +43,11 @@ fn request(kind: Kind, names: &[&str]) -> DiscoveryRequest {
 
 impl Xds {
     /// Subscribes to assignments at node 1.
-    async fn open(cluster: &Cluster, token: &str, names: &[&str]) -> Result<Self, Status> {
+    pub(crate) async fn open(
+        cluster: &Cluster,
+        token: &str,
+        names: &[&str],
+    ) -> Result<Self, Status> {
         let fields = [(TOKEN_FIELD.to_owned(), pb::Value { string_value: token.into() })].into();
         let node = pb::Node {
             id: "the-client".into(),
@@ -87,7 +91,7 @@ impl Xds {
     }
 
     /// The next assignments, as `NAME PRIORITY/IP:PORT ...`.
-    async fn endpoints(&mut self) -> String {
+    pub(crate) async fn endpoints(&mut self) -> String {
         let mut words = Vec::new();
         for assignment in self.next::<pb::ClusterLoadAssignment>(Kind::Assignment).await {
             words.push(assignment.cluster_name);
@@ -121,7 +125,13 @@ impl Xds {
     }
 }
 
-async fn register(client: &Client, service: &str, address: &str, zone: &str, version: &str) {
+pub(crate) async fn register(
+    client: &Client,
+    service: &str,
+    address: &str,
+    zone: &str,
+    version: &str,
+) {
     let [service, address, zone, version] = [service, address, zone, version].map(str::to_owned);
     let request = RegisterRequest { service, address, zone, version, ..Default::default() };
     client.discovery().register_instance(request).await.expect("it is valid");

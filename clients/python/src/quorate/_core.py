@@ -17,6 +17,7 @@ from typing import Any, Literal, ParamSpec, TypeVar
 from google.protobuf.descriptor_pb2 import MethodOptions
 from google.protobuf.message import Message
 
+from ._history import History, kept
 from ._nodes import Node, Nodes
 from ._runner import Runner, log, spawn
 from ._settings import Settings, Token
@@ -31,6 +32,8 @@ T = TypeVar("T")
 
 # A read changes nothing. A write takes effect at most once, even if it is sent several times.
 Effect = Literal["read", "write", "once"]
+# An encoded response, and the cluster that it names.
+Answer = tuple[bytes, str]
 
 _IDS_MAX = 4
 # Another node is asked too if there is no response in this share of the remaining time.
@@ -83,6 +86,7 @@ class Core:
     timeout: float
     reconnect_timeout: float
     ids: RequestIds = field(default_factory=RequestIds)
+    history: History = field(default_factory=History)
 
     @staticmethod
     def of(settings: Settings) -> "Core":
@@ -99,10 +103,14 @@ class Core:
             if draws:
                 fields.request_id = self.ids.draw()
             try:
-                return response.FromString(await _Call(self, request, wait_ends, deadline).run())
+                encoded, cluster = await _Call(self, request, wait_ends, deadline).run()
             except QuorateError as error:
                 if not draws or drawn == _IDS_MAX or not self.may_draw_again(error):
                     raise
+            else:
+                decoded = response.FromString(encoded)
+                self.history.record(cluster, request, decoded)
+                return decoded
         raise AssertionError("the last round returns or raises")
 
     def may_draw_again(self, error: QuorateError) -> bool:
@@ -129,27 +137,38 @@ class Core:
         ends: bool = False,
         resumes: bool | Callable[[QuorateError], bool] = True,
         has_snapshot: bool = False,
+        cluster: str = "",
     ) -> AsyncGenerator[tuple[R, bool]]:
         """Yields each response, and whether it is the first of its connection.
 
         After an interruption `request` is sent again, so the caller keeps its position in it. A stream
         that `has_snapshot` also starts again if its reader has fallen behind the stored history. Unless
         it `resumes`, always or after the error at hand, it is retried only until its first response.
+        `cluster` is the one that has just reported the request's start.
         """
         path = method_of(request)[0]
         outage_max, failures, faults = self.timeout, 0, 0
         outage_began: float | None = None
+        origins = self.history.origins(request)
         while True:
             node, began, is_first = None, now(), True
             try:
                 left = (outage_began or began) + outage_max - began
                 node = await self.pick_within(left, to_leader=False)
-                async with aclosing(node.stream(path, request.SerializeToString())) as responses:
-                    async for encoded in responses:
+                if cluster:
+                    origins = cluster if kept(request) else ""
+                async with aclosing(node.stream(path, request.SerializeToString(), origins)) as responses:
+                    async for encoded, named in responses:
+                        cluster = named or cluster
+                        if encoded is None:
+                            self.history.record(named, request)
+                            continue
                         outage_max, outage_began = self.reconnect_timeout, None
                         if not is_first:
                             failures = faults = 0
-                        yield response.FromString(encoded), is_first
+                        decoded = response.FromString(encoded)
+                        self.history.record(named, request, decoded)
+                        yield decoded, is_first
                         is_first = False
                 if ends or not resumes:
                     return
@@ -214,18 +233,19 @@ class _Call:
         self._core = core
         self._request: Any = request
         self._path, self._effect, _ = method_of(request)
+        self._origins = core.history.origins(request)
         self._wait_ends = wait_ends
         self._deadline = deadline
         # A call without a deadline gives up if an outage lasts until this time.
         self._gives_up_at = deadline if deadline < math.inf else now() + core.timeout
         # The node of each attempt in flight and the time of sending; None while it looks for a node.
-        self._flying: dict[asyncio.Task[bytes], tuple[Node, float] | None] = {}
+        self._flying: dict[asyncio.Task[Answer], tuple[Node, float] | None] = {}
         self._in_doubt = False
         self._last: QuorateError | None = None
         self._failures = 0
         self._faults = 0
 
-    async def run(self) -> bytes:
+    async def run(self) -> Answer:
         try:
             return await self._run()
         except asyncio.CancelledError:
@@ -236,7 +256,7 @@ class _Call:
             for task in self._flying:
                 task.cancel()
 
-    async def _run(self) -> bytes:
+    async def _run(self) -> Answer:
         next_attempt = now()
         while True:
             if now() >= next_attempt:
@@ -269,7 +289,7 @@ class _Call:
         silence = min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX)
         return now() + max(silence, 0.05)
 
-    async def _attempt(self) -> bytes:
+    async def _attempt(self) -> Answer:
         nodes, task = self._core.nodes, asyncio.current_task()
         assert task
         silent = [sent[0] for sent in self._flying.values() if sent]
@@ -282,7 +302,7 @@ class _Call:
             return await self._across_tokens(node, token)
         return await self._send(node)
 
-    async def _across_tokens(self, node: Node, token: Token) -> bytes:
+    async def _across_tokens(self, node: Node, token: Token) -> Answer:
         """Repeats a waiting call with each new JWT, and so keeps the position that it would lose at the expiry."""
         sent = token.header()
         old = new = spawn(self._send(node))
@@ -304,11 +324,11 @@ class _Call:
             old.cancel()
             new.cancel()
 
-    async def _send(self, node: Node) -> bytes:
+    async def _send(self, node: Node) -> Answer:
         if math.isfinite(self._wait_ends):
             self._request.wait.CopyFrom(duration(max(self._wait_ends - now(), 0)))
         left = None if self._deadline == math.inf else self._deadline - now()
-        return await node.unary(self._path, self._request.SerializeToString(), left)
+        return await node.unary(self._path, self._request.SerializeToString(), left, self._origins)
 
     def _may_have_changed(self) -> bool:
         return self._effect != "read" and (self._in_doubt or any(self._flying.values()))

@@ -15,6 +15,7 @@ from typing import Any
 
 import grpc
 
+from ._history import KEY as CLUSTER_KEY
 from ._runner import process, resolver, spawn
 from ._settings import Settings
 from ._status import Code, from_rpc
@@ -69,9 +70,10 @@ class Node:
         self._nodes = nodes
         self.channel = open_channel(nodes.settings, address)
 
-    def metadata(self) -> tuple[tuple[str, str], ...]:
+    def metadata(self, origins: str = "") -> tuple[tuple[str, str], ...]:
         token = self._nodes.settings.token
-        return (("authorization", token.header()),) if token else ()
+        credential = (("authorization", token.header()),) if token else ()
+        return (*credential, (CLUSTER_KEY, origins)) if origins else credential
 
     def _failed(self, failure: grpc.RpcError, sent: tuple[tuple[str, str], ...]) -> QuorateError:
         error, token = from_rpc(failure), self._nodes.settings.token
@@ -82,23 +84,28 @@ class Node:
             self.error = str(error)
         return error
 
-    async def unary(self, path: str, request: bytes, timeout: float | None) -> bytes:
+    async def unary(self, path: str, request: bytes, timeout: float | None, origins: str = "") -> tuple[bytes, str]:
+        """The response, and the cluster that it names. `origins` are those of the request's numbers."""
         method: Any = self.channel.unary_unary(path)
-        metadata = self.metadata()
+        metadata = self.metadata(origins)
         try:
             if process.is_exiting:
                 # A future needs a new thread, which Python 3.12 refuses at exit.
-                return bytes(method(request, _EXIT_ATTEMPT_SECONDS, metadata))
+                return bytes(method(request, _EXIT_ATTEMPT_SECONDS, metadata)), ""
             call = method.future(request, timeout, metadata)
             response = await response_of(call)
         except grpc.RpcError as failure:
             raise self._failed(failure, metadata) from None
-        self._nodes.leader = dict(call.initial_metadata() or ()).get("quorate-leader", self._nodes.leader)
-        return response
+        headers = dict(call.initial_metadata() or ())
+        self._nodes.leader = headers.get("quorate-leader", self._nodes.leader)
+        return response, headers.get(CLUSTER_KEY, "")
 
-    async def stream(self, path: str, request: bytes) -> AsyncGenerator[bytes]:
-        """Reads a response only on demand, so that flow control holds back what a slow reader has left."""
-        metadata = self.metadata()
+    async def stream(self, path: str, request: bytes, origins: str = "") -> AsyncGenerator[tuple[bytes | None, str]]:
+        """Reads a response only on demand, so that flow control holds back what a slow reader has left.
+
+        Each response comes with the cluster that the node has named. So does None at the regular end.
+        """
+        metadata, cluster = self.metadata(origins), None
         method: Any = self.channel.unary_stream(path)
         call = method(request, metadata=metadata)
         demands: queue.SimpleQueue[Callable[[Callable[[], bytes | None]], None] | None] = queue.SimpleQueue()
@@ -112,9 +119,12 @@ class Node:
             while True:
                 future: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
                 demands.put(resolver(future))
-                if (response := await future) is None:
+                response = await future
+                if cluster is None:
+                    cluster = dict(call.initial_metadata() or ()).get(CLUSTER_KEY, "")
+                yield response, cluster
+                if response is None:
                     return
-                yield response
         except grpc.RpcError as failure:
             raise self._failed(failure, metadata) from None
         finally:

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from . import pb
 from ._core import Core, method_of
 from ._flavor import Async, Blocking, F, Handle, Stream, T, operation
+from ._history import History
 from ._nodes import open_channel
 from ._runner import Work
 from ._settings import File, resolve
@@ -316,6 +317,23 @@ class BaseClient(Handle[F]):
         view = copy.copy(self)
         view._core = dataclasses.replace(self._core, timeout=seconds(timeout))
         return view
+
+    def with_cluster_id(self: C, cluster_id: str) -> C:
+        """The same client for versions and positions that come from this cluster, such as stored ones.
+
+        If it was restored since, a call with a number that the restore has lost raises `WrongIdentity`.
+        `events.cluster_id()` returns the id. Closing one client closes both.
+        """
+        view = copy.copy(self)
+        view._core = dataclasses.replace(self._core, history=History(cluster_id))
+        return view
+
+    def accept_restore(self) -> None:
+        """Declares that the program keeps no version or position from before a restore any more.
+
+        The client then accepts all numbers of the cluster that has responded last, also those that it has not read.
+        """
+        self._core.history.accept()
 
     @overload
     def close(self: "BaseClient[Blocking]") -> None: ...

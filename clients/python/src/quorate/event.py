@@ -4,7 +4,7 @@ import json
 import uuid
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Literal
@@ -13,8 +13,8 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from . import pb
 from ._flavor import F, Handle, Stream, T, operation
-from ._status import Code
 from ._history import History
+from ._status import Code
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
 from .errors import QuorateError, StreamNotFound, Trimmed, WrongIdentity
 from .lock import Fenced

@@ -203,7 +203,7 @@ pub(crate) async fn search(client: &Client, mut body: Value) -> Result<Vec<u8>, 
     let limit = page_size(usize::try_from(request.limit).unwrap_or(PAGE_MAX));
     // A node that ignores the key would count other events.
     request.limit = if request.key.is_some() { 0 } else { limit as u64 + 1 };
-    let responses = client.events().read(request.clone());
+    let responses = client.without_restore_check().events().read(request.clone());
     let (events, next) = Search { request, limit, after }.run(responses).await?;
     let page = print(&ReadResponse { events, through: None })?;
     let mut page: Value = serde_json::from_slice(&page).map_err(Failure::internal)?;

@@ -69,7 +69,9 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
             print(&client.events().list_topics(parse(body)?).await?)
         }
         "event.v1.EventService/Read" => {
-            collect(client.events().read(parse::<ReadRequest>(body)?), FINITE_LIMIT).await
+            // A viewer may jump to any event.
+            let events = client.without_restore_check().events();
+            collect(events.read(parse::<ReadRequest>(body)?), FINITE_LIMIT).await
         }
         "group.v1.GroupService/Describe" => print(&client.groups().describe(parse(body)?).await?),
         "group.v1.GroupService/DescribeKafka" => {

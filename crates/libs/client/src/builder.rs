@@ -423,6 +423,8 @@ impl ClientBuilder {
             ids,
             stack,
             withdrawals: Arc::default(),
+            history: Arc::default(),
+            checks_history: true,
         })
     }
 }

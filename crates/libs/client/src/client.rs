@@ -3,13 +3,16 @@
 //! The handles are in files of their own, each with the method of [`Client`] that creates it.
 
 pub(crate) mod credential;
+pub(crate) mod history;
 pub(crate) mod request_ids;
 pub(crate) mod retries;
 pub(crate) mod router;
+mod shown;
 pub(crate) mod stack;
 mod withdrawals;
 
 use std::{
+    any::Any,
     fmt,
     sync::{Arc, OnceLock},
 };
@@ -22,6 +25,7 @@ use crate::{
     Error,
     client::{
         credential::Credential,
+        history::History,
         request_ids::RequestIds,
         retries::{Retries, RetryStats},
         router::Router,
@@ -30,7 +34,7 @@ use crate::{
     },
 };
 use quorate_balance::{Balancer, BalancerView, Endpoint, Interceptors};
-use quorate_proto::TraceParent;
+use quorate_proto::{CLUSTER_ID_KEY, TraceParent};
 use quorate_resilience::layers::{CircuitBreakerHandle, ConcurrencyLimitHandle};
 use quorate_types::Duration;
 
@@ -51,6 +55,9 @@ pub struct Client {
     pub(super) ids: Arc<RequestIds>,
     pub(super) stack: Arc<Stack>,
     pub(super) withdrawals: Arc<Withdrawals>,
+    pub(super) history: Arc<History>,
+    /// Whether requests name the clusters that their versions and positions come from.
+    pub(super) checks_history: bool,
 }
 
 impl Client {
@@ -103,6 +110,65 @@ impl Client {
         interceptor: impl Interceptor + Clone + Send + Sync + 'static,
     ) -> Self {
         Self { interceptors: self.interceptors.clone().with(interceptor), ..self.clone() }
+    }
+
+    /// The id of the cluster that has responded last; `None` before the first response, and with nodes of
+    /// release 0.1. A restore changes it. Store it with each version or position that outlives the
+    /// program, and pass it to [`Client::with_cluster_id`].
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        self.history.latest().map(|id| id.to_string())
+    }
+
+    /// The same client with the same connections, for versions and positions that come from this cluster.
+    /// If it was restored since, a call with a number that the restore has lost fails with
+    /// `WRONG_IDENTITY`. Only the reads of the new client and its clones count as reading a number again.
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), quorate_client::Error> {
+    /// # let cluster = quorate::testing::Cluster::start(1).await;
+    /// # let client = cluster.client();
+    /// use quorate_client::Append;
+    ///
+    /// let appended = client.events().append(Append::to("order-1").event("Placed", "{}")).await?;
+    /// let (cluster_id, version) = (client.cluster_id().unwrap_or_default(), appended.last_version);
+    /// // Later, perhaps in another program:
+    /// let paid = Append::to("order-1").event("Paid", "{}").expected_version(version);
+    /// client.with_cluster_id(&cluster_id).events().append(paid).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_cluster_id(&self, cluster_id: &str) -> Self {
+        Self { history: Arc::new(History::of(cluster_id)), checks_history: true, ..self.clone() }
+    }
+
+    /// The same client with the same connections, whose versions and positions are not checked after a
+    /// restore. Use it for numbers that you verify yourself, such as by the id of an event. A stream that
+    /// has begun is still checked when it resumes.
+    #[must_use]
+    pub fn without_restore_check(&self) -> Self {
+        Self { checks_history: false, ..self.clone() }
+    }
+
+    /// Declares that the program keeps no version or position from before a restore any more. This client
+    /// and its clones then accept all numbers of the cluster that has responded last, also those that
+    /// they have not read themselves.
+    pub fn accept_restore(&self) {
+        self.history.accept();
+    }
+
+    /// The clusters that the numbers of a request may come from; `None` if there is nothing to check.
+    pub(super) fn origins(&self, request: &dyn Any) -> Option<Arc<str>> {
+        self.checks_history.then(|| self.history.origins(request))?
+    }
+
+    /// The same client, whose requests name these clusters.
+    pub(super) fn naming(&self, origins: &str) -> Self {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(CLUSTER_ID_KEY, origins.parse().expect("ids are visible ASCII"));
+        self.with_metadata(metadata)
     }
 
     /// A client for calls to the node at `address` (`host:port`), with the same TLS settings, token,

@@ -1,13 +1,12 @@
 //! Configuration documents: publishing, history and watching.
 
 use bytes::Bytes;
-use tonic::{Status, Streaming};
 
 use crate::{
     Client, Error,
     call::{
         reconcile::{Entry, Reconciling, Watched, is_compacted},
-        resume::{Disposition, Resume, Resuming},
+        resume::{Disposition, Opened, Resume, Resuming},
     },
     client::stack::Node,
 };
@@ -124,8 +123,8 @@ impl Watched for WatchRequest {
 impl Resume for Reconciling<WatchRequest> {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
-        Ok(ConfigServiceClient::new(node).watch(self.request).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<WatchResponse> {
+        ConfigServiceClient::new(node).watch(self.request).await
     }
 
     fn reopened(&mut self) {

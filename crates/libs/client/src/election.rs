@@ -2,13 +2,11 @@
 
 use std::ops::Deref;
 
-use tonic::{Status, Streaming};
-
 use crate::{
     Client, Error, LockGuard, LockRequest, Resuming,
     call::{
         reconcile::is_compacted,
-        resume::{Disposition, Resume},
+        resume::{Disposition, Opened, Resume},
     },
     client::stack::Node,
     lease::renewal::awaited,
@@ -207,8 +205,8 @@ pub struct Observing {
 impl Resume for Observing {
     type Response = ObserveResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<ObserveResponse>, Status> {
-        Ok(ElectionServiceClient::new(node).observe(self.request).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<ObserveResponse> {
+        ElectionServiceClient::new(node).observe(self.request).await
     }
 
     fn begins_anew(&self, error: &Error) -> bool {

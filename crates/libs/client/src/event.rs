@@ -3,13 +3,13 @@
 #[cfg(feature = "serde")]
 pub mod cloudevents;
 
-use tonic::{Status, Streaming};
+use std::mem;
 
 use crate::{
     Client, Error, Resuming,
     call::{
         RESPONSE_BYTES_MAX,
-        resume::{Disposition, Resume},
+        resume::{Disposition, Opened, Resume},
     },
     client::stack::Node,
 };
@@ -111,8 +111,8 @@ impl Events {
         } else if request.from_end {
             request.from = self.end_of(&request.stream).await? + 1;
         }
-        request.from_end = false;
-        Ok(Resuming::new(self.client.clone(), request))
+        let cluster = mem::take(&mut request.from_end).then(|| self.client.history.latest());
+        Ok(Resuming::new(self.client.clone(), request).starting_in(cluster.flatten()))
     }
 
     /// Lists one page of the streams.
@@ -315,8 +315,8 @@ impl Resume for ReadRequest {
 
     const ENDS: bool = true;
 
-    async fn open(self, node: Node) -> Result<Streaming<ReadResponse>, Status> {
-        Ok(stub(node).read(self).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<ReadResponse> {
+        stub(node).read(self).await
     }
 
     fn is_complete(&self, refusal: &Error) -> bool {
@@ -345,8 +345,8 @@ impl Resume for ReadRequest {
 impl Resume for SubscribeRequest {
     type Response = SubscribeResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<SubscribeResponse>, Status> {
-        Ok(stub(node).subscribe(self).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<SubscribeResponse> {
+        stub(node).subscribe(self).await
     }
 
     fn advance(&mut self, response: &mut SubscribeResponse) -> Disposition {

@@ -4,14 +4,12 @@
 
 use std::mem;
 
-use tonic::{Status, Streaming};
-
 use crate::{
     Client, Error, Resuming,
     call::{
         RESPONSE_BYTES_MAX,
         reconcile::is_compacted,
-        resume::{Disposition, Resume},
+        resume::{Disposition, Opened, Resume},
     },
     client::stack::Node,
 };
@@ -168,9 +166,9 @@ impl ShardWatch {
 impl Resume for WatchRequest {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
+    async fn open(self, node: Node) -> Opened<WatchResponse> {
         let mut stub = ShardServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        Ok(stub.watch(self).await?.into_inner())
+        stub.watch(self).await
     }
 
     fn begins_anew(&self, error: &Error) -> bool {

@@ -15,13 +15,13 @@ use std::{
 
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use crate::{
     Client, Error,
     call::{
         Attempts, Limit, RESPONSE_BYTES_MAX,
-        resume::{Disposition, Resume, Resuming},
+        resume::{Disposition, Opened, Resume, Resuming},
     },
     client::stack::Node,
 };
@@ -187,7 +187,7 @@ impl Execution {
         node: Node,
         at: Arc<str>,
     ) -> Result<SqlResult, Status> {
-        let mut responses = self.clone().open(node).await?;
+        let mut responses = self.clone().open(node).await?.into_inner();
         let first = responses.message().await?.filter(|response| response.part.is_some());
         let first = first.ok_or_else(|| Status::internal("malformed response: it is empty"))?;
         let responses = if let Some(Part::Header(header)) = &first.part {
@@ -207,9 +207,9 @@ impl Resume for Execution {
 
     const ENDS: bool = true;
 
-    async fn open(self, node: Node) -> Result<Streaming<ExecuteResponse>, Status> {
+    async fn open(self, node: Node) -> Opened<ExecuteResponse> {
         let mut stub = SqlServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        Ok(stub.execute(self.0).await?.into_inner())
+        stub.execute(self.0).await
     }
 
     fn survives(&self, error: &Error) -> bool {

@@ -140,11 +140,19 @@ pub(crate) async fn first_event(
 #[async_trait]
 impl Store for Client {
     async fn append(&self, request: AppendRequest) -> Result<AppendResponse, StoreError> {
-        Ok(self.events().append(request).await?)
+        self.events().append(request).await.map_err(|error| match error.reason() {
+            // A restore has lost what the command has read, so it is decided again.
+            Some(Reason::WrongIdentity) if !error.outcome_unknown() => {
+                StoreError::Conflict(error.message().to_owned())
+            }
+            _ => error.into(),
+        })
     }
 
     fn read(&self, request: ReadRequest) -> Batches<Vec<RecordedEvent>> {
-        let batches = self.events().read(request).filter_map(async |response| match response {
+        // Snapshots and views verify their last event, wherever they were stored.
+        let events = self.without_restore_check().events();
+        let batches = events.read(request).filter_map(async |response| match response {
             Ok(response) => Some(Ok(response.events)),
             Err(error) if error.reason() == Some(Reason::StreamNotFound) => None,
             Err(error) => Some(Err(error.into())),
@@ -209,7 +217,8 @@ impl Store for Client {
             from_deletion: u64::from(after == 0),
             ..SubscribeRequest::default()
         };
-        let (mut responses, mut deletions) = (self.events().subscribe(request).await?, Vec::new());
+        let mut responses = self.without_restore_check().events().subscribe(request).await?;
+        let mut deletions = Vec::new();
         while let Some(response) = responses.next().await? {
             let is_wanted = |notice: &Deletion| !notice.redacted && notice.position > after;
             deletions.extend(response.deletions.into_iter().filter(is_wanted));

@@ -45,6 +45,12 @@ impl Session {
         Ok(Arc::new(Self { guard, cluster, last_number: AtomicU64::new(0) }))
     }
 
+    /// Whether a transaction can begin. The session may outlive a restore, but the cluster's id does not.
+    fn is_usable(&self, client: &Client) -> bool {
+        let latest = client.cluster_id().and_then(|id| ClusterId::parse(&id));
+        self.guard.is_alive() && latest.is_none_or(|id| id == self.cluster)
+    }
+
     pub(crate) fn next_id(&self) -> TransactionId {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         TransactionId { cluster: self.cluster, session: self.guard.id(), number }
@@ -79,7 +85,7 @@ impl Context {
     pub(crate) fn session(&self) -> Opening {
         let mut slot = self.slot();
         if let Some(opened) = slot.as_ref().and_then(Shared::peek)
-            && !opened.as_ref().is_ok_and(|session| session.guard.is_alive())
+            && !opened.as_ref().is_ok_and(|session| session.is_usable(&self.settings.client))
         {
             *slot = None;
         }

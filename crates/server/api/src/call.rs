@@ -19,6 +19,9 @@ use quorate_net::{Caller, Permit, Share, Tenant};
 use quorate_proto::command::v1::Refusal;
 use quorate_state_machine::Rights;
 
+/// The longest list of clusters that a request may name.
+const ORIGINS_BYTES_MAX: usize = 1024;
+
 /// A call that [`Admission`](crate::Admission) has admitted. The request layer does nothing for it
 /// until [`Api::authenticate`](crate::Api::authenticate) has made a [`Call`] of it:
 ///
@@ -80,6 +83,8 @@ pub struct Call {
     pub(crate) outline_view: Option<Arc<std::sync::Mutex<Option<quorate_state_machine::View>>>>,
     /// For a login, the name that the client has sent.
     pub(crate) login: Option<Arc<str>>,
+    /// The clusters from which the request has its versions and positions, separated by commas.
+    pub(crate) origins: Option<Arc<str>>,
 }
 
 impl Call {
@@ -92,6 +97,13 @@ impl Call {
     /// Changes the deadline of the call's further steps. That of its [`Ticket`](crate::Ticket) stays.
     pub const fn set_deadline(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline;
+    }
+
+    /// Sets the clusters from which the request has its versions and positions, as its header names them.
+    /// A header that is too long or no text stands for an unknown cluster.
+    pub fn set_origins(&mut self, header: &[u8]) {
+        let text = str::from_utf8(header).ok().filter(|text| text.len() <= ORIGINS_BYTES_MAX);
+        self.origins = Some(text.unwrap_or("unknown").into()).filter(|_| !header.is_empty());
     }
 
     /// Whether others cannot read the call: it uses TLS, or comes from this machine.

@@ -109,6 +109,9 @@ impl Api {
         validate(&op)?;
         check_addresses(&op)?;
         // The rare cases are boxed, so that the future of a put stays small.
+        if self.may_be_lost(&op, &call) {
+            Box::pin(self.check_history(&op, &call)).await?;
+        }
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
             return Box::pin(self.read_txn(op, &call)).await;
         }

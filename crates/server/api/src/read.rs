@@ -2,6 +2,7 @@
 
 mod intact;
 pub(crate) mod large;
+mod restored;
 
 use std::sync::Arc;
 
@@ -121,6 +122,9 @@ impl Api {
     /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
     pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
         request.check(&call)?;
+        if call.origins.is_some() && self.may_be_lost(&request, &call) {
+            Box::pin(self.check_history(&request, &call)).await?;
+        }
         if !request.is_stale() {
             // The local read keeps waiting if this node's state has stalled, because another node
             // responds.

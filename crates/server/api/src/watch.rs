@@ -43,6 +43,9 @@ impl Api {
             call.guard =
                 Some(Arc::new(self.guard(&call, Some(rights), required_accesses(&*request))));
         }
+        if self.may_be_lost(&*request, &call) {
+            self.check_history(&*request, &call).await?;
+        }
         let opened = loop {
             let refusal = match Arc::clone(&request).open(self, call.clone()).await {
                 Ok(updates) => break Ok(updates),

@@ -1,7 +1,7 @@
 //! The pipeline of every call: the request layer admits it and authenticates its caller, and it is
 //! measured.
 //!
-//! Every native response names the leader. A response that is still being sent when the node drains
+//! Every native response names the leader and the cluster. A response that is still being sent when the node drains
 //! ends with a status that makes the client continue at another node.
 
 use std::{
@@ -9,12 +9,12 @@ use std::{
     fmt,
     future::ready,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{self, Context, Poll},
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
@@ -36,12 +36,16 @@ use quorate_api::{
 };
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
-use quorate_proto::{TRACEPARENT, TraceParent, UNSAMPLED_KEY, cluster::v1::ObservedRequest};
+use quorate_proto::{
+    CLUSTER_ID_KEY, TRACEPARENT, TraceParent, UNSAMPLED_KEY, cluster::v1::ObservedRequest,
+};
 use quorate_resilience::layers::{BoxFuture, code_in, timeout_in};
 use quorate_types::Duration;
 
 /// The header that carries a request's outcome.
 const GRPC_STATUS: &str = "grpc-status";
+
+const CLUSTER_ID: HeaderName = HeaderName::from_static(CLUSTER_ID_KEY);
 
 /// The services, and what happens to each call before and after them.
 #[derive(Debug)]
@@ -56,6 +60,7 @@ pub struct Requests {
     rejections: [[HeaderMap; 2]; 4],
     /// The address that responses name as the leader's. They name none until it is set.
     pub leader: LeaderHint,
+    cluster_id: OnceLock<HeaderValue>,
     reporters: Arc<Reporters>,
 }
 
@@ -131,6 +136,7 @@ impl Requests {
                 [headers(OverloadCause::Limit, class), headers(OverloadCause::Shed, class)]
             }),
             leader: LeaderHint::default(),
+            cluster_id: OnceLock::new(),
             reporters,
         }
     }
@@ -185,11 +191,17 @@ impl Requests {
                     let received = ticket.receive(&mut call, request.body_mut().receive());
                     received.await.map_err(protocol.status)??;
                 }
+                if let Some(origins) = request.headers().get(CLUSTER_ID) {
+                    call.set_origins(origins.as_bytes());
+                }
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
                 let Ok(mut response) = run.await.map_err(protocol.status)?;
                 responses::restore(&mut response);
+                if operation.name.starts_with("/quorate.") {
+                    this.name_cluster(response.headers_mut());
+                }
                 Ok(response)
             };
             let mut response =
@@ -208,6 +220,17 @@ impl Requests {
                 Body::new(DrainingBody { protocol, body, end, is_finished: false, open, _held })
             }))
         })
+    }
+
+    /// Adds the cluster's id, by which a client notices a restore.
+    fn name_cluster(&self, headers: &mut HeaderMap) {
+        let known = self.cluster_id.get().or_else(|| {
+            let id = self.api.as_ref()?.cluster_id()?.to_string().try_into().ok()?;
+            Some(self.cluster_id.get_or_init(|| id))
+        });
+        if let Some(id) = known {
+            headers.insert(CLUSTER_ID, id.clone());
+        }
     }
 
     fn principal(&self, headers: &HeaderMap, connection: &Caller) -> Principal {

@@ -71,6 +71,10 @@ class Owner(Session[Any]):
         self._cluster = cluster
         self._numbers = itertools.count(1)
 
+    def is_usable(self) -> bool:
+        """Whether a transaction can begin. The session may outlive a restore, but the cluster's id does not."""
+        return self.held and self._core.history.latest in ("", str(self._cluster))
+
     def draw_id(self) -> str:
         return f"{self._cluster.hex}-{self.id:x}-{next(self._numbers):x}"
 
@@ -120,7 +124,7 @@ class Coordinator(Handle[Any]):
         if opening and opening.done():
             if opening.cancelled() or opening.exception():
                 opening = None
-            elif not opening.result().held:
+            elif not opening.result().is_usable():
                 opening.result().retire("")
                 opening = None
         # A task of its own, because several callers wait for it, and each may be cancelled.

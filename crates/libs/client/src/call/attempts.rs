@@ -53,6 +53,9 @@ pub(crate) const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 /// Decodes a response. An error counts as one of the node that sent it.
 type DecodeResponse<'a> = dyn FnMut(Bytes) -> Result<(), Status> + Send + 'a;
 
+/// The id of the cluster that has responded, if it has named one.
+type Responder = Option<Arc<str>>;
+
 /// Encodes the request for an attempt.
 type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 
@@ -94,7 +97,7 @@ impl Client {
         request: &impl prost::Message,
     ) -> Result<R, Error> {
         let request = Bytes::from(request.encode_to_vec());
-        self.call_encoded(method, limit, &mut || request.clone()).await
+        Ok(self.call_encoded(method, limit, &mut || request.clone()).await?.0)
     }
 
     /// Calls a method whose request may wait. A repeated attempt waits only for the
@@ -106,6 +109,7 @@ impl Client {
         wait: Wait<Q>,
         sending: &mut OnAttempt<'_, Q>,
     ) -> Result<Q::Response, Error> {
+        let naming = self.origins(&*request).map(|origins| Box::new(self.naming(&origins)));
         let mut sent_at = None;
         let mut encode = || {
             let now = Instant::now();
@@ -117,7 +121,10 @@ impl Client {
             sending(request);
             Bytes::from(request.encode_to_vec())
         };
-        self.call_encoded(Q::METHOD, limit, &mut encode).await
+        let client = naming.as_deref().unwrap_or(self);
+        let (response, cluster) = client.call_encoded(Q::METHOD, limit, &mut encode).await?;
+        cluster.inspect(|cluster| self.history.record(cluster, &*request, &response));
+        Ok(response)
     }
 
     async fn call_encoded<R: prost::Message + Default>(
@@ -125,15 +132,15 @@ impl Client {
         method: Method,
         limit: Limit,
         request: &mut Encode<'_>,
-    ) -> Result<R, Error> {
+    ) -> Result<(R, Responder), Error> {
         let mut response = R::default();
         let mut take = |encoded: Bytes| {
             response = R::decode(encoded)
                 .map_err(|error| Status::internal(format!("malformed response: {error}")))?;
             Ok(())
         };
-        self.exchange(limit, method, request, &mut take).await?;
-        Ok(response)
+        let cluster = self.exchange(limit, method, request, &mut take).await?;
+        Ok((response, cluster))
     }
 
     /// Sends an encoded request until `take` accepts an encoded response.
@@ -145,7 +152,7 @@ impl Client {
         method: Method,
         request: &'a mut Encode<'a>,
         take: &'a mut DecodeResponse<'a>,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Responder, Error>> + Send + 'a>> {
         Box::pin(self.attempts(limit, method, request, take))
     }
 
@@ -155,7 +162,7 @@ impl Client {
         method: Method,
         encode: &mut Encode<'_>,
         take: &mut DecodeResponse<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Responder, Error> {
         self.retries.called();
         let mut attempts = Attempts::new(self, method.effect, limit);
         loop {
@@ -209,8 +216,9 @@ impl Client {
             match response {
                 Ok(response) => {
                     self.router.record_leader(response.metadata());
+                    let cluster = self.history.responded(response.metadata());
                     match take(response.into_inner()) {
-                        Ok(()) => return Ok(()),
+                        Ok(()) => return Ok(cluster),
                         Err(status) => {
                             attempts.failed(Some(at.address()), started, status.into()).await?;
                         }

@@ -15,14 +15,14 @@ use std::{
 
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use crate::{
     Client, Error,
     call::{Attempts, Limit},
     client::stack::Node,
 };
-use quorate_proto::Effect;
+use quorate_proto::{Effect, kept::kept};
 use quorate_resilience::layers::BoxFuture;
 
 /// What to do with a response.
@@ -36,6 +36,9 @@ pub enum Disposition {
     Last,
 }
 
+/// A stream with the metadata of its response, or the reason why it was not opened.
+pub(crate) type Opened<R> = Result<Response<Streaming<R>>, Status>;
+
 /// A request for a stream that can be resumed.
 pub trait Resume: Clone + Send + Unpin + 'static {
     /// The type of its responses.
@@ -45,10 +48,7 @@ pub trait Resume: Clone + Send + Unpin + 'static {
     const ENDS: bool = false;
 
     /// Opens the stream at the request's position.
-    fn open(
-        self,
-        node: Node,
-    ) -> impl Future<Output = Result<Streaming<Self::Response>, Status>> + Send;
+    fn open(self, node: Node) -> impl Future<Output = Opened<Self::Response>> + Send;
 
     /// Called when the stream was opened again.
     fn reopened(&mut self) {}
@@ -105,6 +105,8 @@ pub struct Resuming<Q: Resume> {
     state: StreamState<Q::Response>,
     /// Whether the stream was connected before.
     opened: bool,
+    /// The cluster whose numbers the request has, once one has accepted it.
+    cluster: Option<Arc<str>>,
     breaks: u64,
     /// How often it was resumed because its JWT had expired.
     renewals: u64,
@@ -121,6 +123,7 @@ struct Connected<R> {
     address: Arc<str>,
     since: Instant,
     responses: Streaming<R>,
+    cluster: Option<Arc<str>>,
 }
 
 /// The end of a connection: the node, the time at which the connection was opened, and the reason.
@@ -133,9 +136,15 @@ impl<Q: Resume> Resuming<Q> {
             request,
             state: StreamState::Disconnected,
             opened: false,
+            cluster: None,
             breaks: 0,
             renewals: 0,
         }
+    }
+
+    /// The same stream, whose start this cluster has just reported.
+    pub(crate) fn starting_in(self, cluster: Option<Arc<str>>) -> Self {
+        Self { cluster, ..self }
     }
 
     /// Takes over a stream that was opened at this address.
@@ -145,12 +154,13 @@ impl<Q: Resume> Resuming<Q> {
         address: Arc<str>,
         responses: Streaming<Q::Response>,
     ) -> Self {
-        let connected = Connected { address, since: Instant::now(), responses };
+        let connected = Connected { address, since: Instant::now(), responses, cluster: None };
         Self {
             client,
             request,
             state: StreamState::Connected(Box::new(connected)),
             opened: true,
+            cluster: None,
             breaks: 0,
             renewals: 0,
         }
@@ -179,7 +189,12 @@ impl<Q: Resume> Resuming<Q> {
     }
 
     fn connect(&mut self, broken: Option<Broken>) {
-        let (client, request) = (self.client.clone(), self.request.clone());
+        let origins = match &self.cluster {
+            Some(cluster) => (!kept(&self.request).is_empty()).then(|| Arc::clone(cluster)),
+            None => self.client.origins(&self.request),
+        };
+        let client = origins.map_or_else(|| self.client.clone(), |ids| self.client.naming(&ids));
+        let request = self.request.clone();
         self.state =
             StreamState::Connecting(Box::pin(connect(client, request, self.opened, broken)));
     }
@@ -222,6 +237,7 @@ impl<Q: Resume> Stream for Resuming<Q> {
                             if mem::replace(&mut this.opened, true) {
                                 this.request.reopened();
                             }
+                            this.cluster = connected.cluster.clone().or(this.cluster.take());
                             this.state = StreamState::Connected(Box::new(connected));
                         }
                         Err(error) if this.opened && this.request.is_complete(&error) => {
@@ -236,14 +252,17 @@ impl<Q: Resume> Stream for Resuming<Q> {
                 StreamState::Connected(connected) => {
                     let responses = Pin::new(&mut connected.responses);
                     let error = match ready!(responses.poll_next(context)) {
-                        Some(Ok(mut response)) => match this.request.advance(&mut response) {
-                            Disposition::Skip => continue,
-                            Disposition::Deliver => return Poll::Ready(Some(Ok(response))),
-                            Disposition::Last => {
-                                this.state = StreamState::Ended;
-                                return Poll::Ready(Some(Ok(response)));
+                        Some(Ok(mut response)) => {
+                            if let Some(cluster) = &connected.cluster {
+                                this.client.history.record(cluster, &this.request, &response);
                             }
-                        },
+                            match this.request.advance(&mut response) {
+                                Disposition::Skip => continue,
+                                Disposition::Deliver => {}
+                                Disposition::Last => this.state = StreamState::Ended,
+                            }
+                            return Poll::Ready(Some(Ok(response)));
+                        }
                         None if Q::ENDS => {
                             this.state = StreamState::Ended;
                             continue;
@@ -289,8 +308,12 @@ async fn connect<Q: Resume>(
         let since = Instant::now();
         let opening = request.clone().open(Node::Right(node.clone()));
         let error = match timeout_at(since + client.timeout, opening).await {
-            Ok(Ok(responses)) => {
-                return Ok(Connected { address: node.address().into(), since, responses });
+            Ok(Ok(response)) => {
+                let cluster = client.history.responded(response.metadata());
+                // A stream may end without a response, and has still confirmed its start.
+                cluster.iter().for_each(|cluster| client.history.record(cluster, &request, &()));
+                let (address, responses) = (node.address().into(), response.into_inner());
+                return Ok(Connected { address, since, responses, cluster });
             }
             Ok(Err(status)) => client.review_token(status.into(), since),
             Err(_) if opened => Error::broken("no response"),

@@ -1,14 +1,13 @@
 //! Services and their instances: register, renew, resolve, watch.
 
 use bytes::Bytes;
-use tonic::{Status, Streaming};
 
 use crate::{
     Client, Error, Resuming,
     call::{
         Limit, RESPONSE_BYTES_MAX,
         reconcile::{Entry, Reconciling, is_compacted},
-        resume::{Disposition, Resume},
+        resume::{Disposition, Opened, Resume},
         withdraw::Withdraw,
     },
     client::stack::Node,
@@ -197,8 +196,8 @@ fn stub(node: Node) -> DiscoveryServiceClient<Node> {
 impl Resume for Reconciling<WatchRequest> {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
-        Ok(stub(node).watch(self.request).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<WatchResponse> {
+        stub(node).watch(self.request).await
     }
 
     fn reopened(&mut self) {

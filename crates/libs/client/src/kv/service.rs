@@ -1,13 +1,12 @@
 //! The key-value store: reads, writes, transactions and watches.
 
 use bytes::Bytes;
-use tonic::{Status, Streaming};
 
 use crate::{
     Client, Delete, Error, Put, PutStream, Range, Resuming,
     call::{
         RESPONSE_BYTES_MAX,
-        resume::{Disposition, Resume},
+        resume::{Disposition, Opened, Resume},
     },
     client::stack::Node,
 };
@@ -308,8 +307,8 @@ impl Watching {
 impl Resume for Watching {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
-        Ok(stub(node).watch(self.request).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<WatchResponse> {
+        stub(node).watch(self.request).await
     }
 
     fn reopened(&mut self) {

@@ -1,14 +1,13 @@
 //! Locks: acquire, renew, release and watch.
 
 use bytes::Bytes;
-use tonic::{Status, Streaming};
 
 use crate::{
     Client, Error, Resuming,
     call::{
         Limit, Wait,
         reconcile::{Entry, Reconciling, is_compacted},
-        resume::{Disposition, Resume},
+        resume::{Disposition, Opened, Resume},
         withdraw::Withdraw,
     },
     client::{bounded, stack::Node},
@@ -166,8 +165,8 @@ fn stub(node: Node) -> LockServiceClient<Node> {
 impl Resume for Reconciling<WatchRequest> {
     type Response = WatchResponse;
 
-    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
-        Ok(stub(node).watch(self.request).await?.into_inner())
+    async fn open(self, node: Node) -> Opened<WatchResponse> {
+        stub(node).watch(self.request).await
     }
 
     fn reopened(&mut self) {

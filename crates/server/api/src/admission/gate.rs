@@ -158,6 +158,7 @@ impl Admission {
             tenant,
             outline_view: None,
             login: None,
+            origins: None,
             guard: None,
         };
         Ok((AdmittedCall(call), ticket))

@@ -114,6 +114,9 @@ impl Ranges for TxnRequest {
         api.outlast_outage().await?;
         validate(&self.clone().into_command())?;
         call.admit_list()?;
+        if api.may_be_lost(self, call) {
+            Box::pin(api.check_history(self, call)).await?;
+        }
         api.barrier(call.deadline).await
     }
 

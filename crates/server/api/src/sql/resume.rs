@@ -30,6 +30,9 @@ struct ResumeToken {
     last_late: u64,
     #[prost(message, required, tag = "4")]
     mark: BatchMark,
+    /// A hash of the cluster's id, because a restore uses positions again; 0 in a token of release 0.1.
+    #[prost(fixed64, tag = "5")]
+    cluster: u64,
 }
 
 /// The number and a hash of the first changes of a result.
@@ -99,13 +102,18 @@ impl Delivery {
     ) -> Result<Self, Refusal> {
         let texts = query.definitions().iter().map(String::as_str).chain([sql]);
         let plan = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
+        let cluster = view.cluster_id().map_err(to_refusal)?;
+        let cluster = cluster.map_or(0, |id| xxh3_64_with_seed(id.uuid().as_bytes(), 0));
         let sent = if token.is_empty() {
-            Ok(ResumeToken { plan, ..ResumeToken::default() })
+            Ok(ResumeToken { plan, cluster, ..ResumeToken::default() })
         } else {
             ResumeToken::decode(token)
         };
         let foreign = || cannot_resume(Reason::QueryFailed, "`resume_token` is not from this log");
         let sent = sent.map_err(|_| foreign())?;
+        if sent.cluster != 0 && sent.cluster != cluster {
+            return Err(cannot_resume(Reason::QueryFailed, "the cluster was restored or replaced"));
+        }
         if sent.plan != plan {
             return Err(cannot_resume(
                 Reason::QueryFailed,
