@@ -27,10 +27,14 @@ use crate::{
     accounts,
     certificate::{self, Kept},
     manifests::Manifests,
-    names::{APPLIED, CA, CA_KEY, ISSUED, MEMBER, NEXT_TOKEN, OPERATOR, REVISION, TOKEN},
+    names::{
+        APPLIED, ARCHIVE_TOKEN, CA, CA_KEY, ISSUED, MEMBER, NEXT_TOKEN, OPERATOR, REVISION, TOKEN,
+    },
     nodes::Nodes,
     observe::{Snapshot, annotation, replicas, text},
 };
+
+const VALIDITY: Duration = Duration::from_secs(TOKEN_VALIDITY_SECONDS);
 
 pub struct Actor<'a> {
     snapshot: &'a Snapshot,
@@ -52,18 +56,24 @@ impl<'a> Actor<'a> {
         let ca = || text(snapshot.tls.as_ref(), CA).unwrap_or_default().to_owned();
         match *action {
             Action::Apply(ref object) => self.apply(object).await?,
-            Action::DeleteBackupJob => {
-                let (api, name) = snapshot.object_api(Kind::BackupJob);
-                let uid = snapshot.objects.get(&Kind::BackupJob).and_then(ResourceExt::uid);
+            Action::Delete(kind) => {
+                let (api, name) = snapshot.object_api(kind);
+                let uid = snapshot.objects.get(&kind).and_then(ResourceExt::uid);
                 api.delete(&name, &only(uid)).await?;
+            }
+            Action::StageArchiveToken => self.write_admin([(ARCHIVE_TOKEN, new_token())]).await?,
+            Action::RegisterArchiveToken => nodes?.register_archive_token(VALIDITY).await?,
+            Action::ForgetArchive => {
+                nodes?.forget_archive().await?;
+                let mut secret = snapshot.admin.clone().context("the Secret is missing")?;
+                secret.data.get_or_insert_default().remove(ARCHIVE_TOKEN);
+                write(snapshot.api(), secret).await?;
             }
             Action::Issue(ref certificate) => self.issue(certificate).await?,
             Action::CreateAdmin => self.write_admin([(TOKEN, new_token()), (CA, ca())]).await?,
             Action::PublishCa => self.write_admin([(CA, ca())]).await?,
             Action::StageToken => self.write_admin([(NEXT_TOKEN, new_token())]).await?,
-            Action::RegisterToken => {
-                nodes?.register_next_token(Duration::from_secs(TOKEN_VALIDITY_SECONDS)).await?;
-            }
+            Action::RegisterToken => nodes?.register_next_token(VALIDITY).await?,
             Action::PromoteToken => {
                 let mut secret = snapshot.admin.clone().context("the Secret is missing")?;
                 let data = secret.data.get_or_insert_default();
@@ -142,6 +152,7 @@ impl<'a> Actor<'a> {
         };
         let template = match kind {
             Kind::BackupJob => &new.data["spec"]["jobTemplate"]["spec"]["template"],
+            Kind::Archiver => &new.data["spec"]["template"],
             Kind::StatefulSet
                 if self.snapshot.objects.get(&kind).map(revision) != Some(revision(new)) =>
             {

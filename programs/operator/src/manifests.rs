@@ -4,13 +4,14 @@
 //! the claims and the data directories must stay as they are.
 
 use quorate_operator_plan::{
-    Backup, Kind, Listener, Object, Record, Restore, SHUTDOWN_DELAY_SECONDS, Spec, Template, merged,
+    ARCHIVER, Archive, Backup, Kind, Listener, Object, Record, Restore, SHUTDOWN_DELAY_SECONDS,
+    Spec, Template, merged,
 };
 use serde_json::{Value, json};
 
 use crate::names::{
-    ADMIN_PORT, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, CONTAINER, FOUNDING, IMAGE, KEY, Names,
-    PEER_PORT, RECORD, REVISION, TOKEN, VERSION,
+    ADMIN_PORT, ARCHIVE_TOKEN, ARCHIVER_OF, CA, CERTIFICATE, CLIENT_PORT, CLUSTER, CONTAINER,
+    FOUNDING, IDENTITY, IMAGE, KEY, Names, PEER_PORT, RECORD, REVISION, TOKEN, VERSION,
 };
 use crate::platform::{UserIds, address, api_origin};
 
@@ -20,6 +21,7 @@ const SETTINGS: &str = "/etc/quorate/settings";
 const TLS: &str = "/etc/quorate/tls";
 const ADMIN: &str = "/etc/quorate/admin";
 const ACCOUNT: &str = "/etc/quorate/account";
+const RESTORE: &str = "/etc/quorate/restore";
 const BACKUPS: &str = "/backups";
 
 /// The user and group of the images.
@@ -83,6 +85,13 @@ impl Manifests<'_> {
                     "activeDeadlineSeconds": BACKUP_DEADLINE_SECONDS,
                     "template": self.backup_pod(backup, template, image),
                 }},
+            }}),
+            Object::Archiver { archive, size, template, image } => json!({ "spec": {
+                "replicas": 1,
+                // After a change of the URL, two archivers would report different archives under one name.
+                "strategy": { "type": "Recreate" },
+                "selector": { "matchLabels": { ARCHIVER_OF: self.names.name } },
+                "template": self.archiver_pod(archive, *size, template, image),
             }}),
         }
     }
@@ -193,7 +202,12 @@ impl Manifests<'_> {
         volumes.extend(template.service_accounts.is_some().then_some(("account", ACCOUNT, token)));
         // The founder verifies the backup in a temporary file beside it.
         volumes.extend(restore.map(|restore| ("backups", BACKUPS, claim(&restore.claim_name))));
-        let mut pod = self.pod(template, image, self.node_flags(template), volumes);
+        let mut flags = self.node_flags(template);
+        if let Some(name) = restore.and_then(|restore| restore.identity_secret_name.as_ref()) {
+            volumes.push(("restore", RESTORE, secret(name, &[IDENTITY])));
+            flags.push(format!("--identity={RESTORE}/{IDENTITY}"));
+        }
+        let mut pod = self.pod(template, image, flags, volumes);
         let delay = template.shutdown_delay_seconds().expect("the settings were checked");
         pod["terminationGracePeriodSeconds"] = (delay + STOP_SECONDS).into();
         pod["topologySpreadConstraints"] = self.spread(&template.pod.topology_spread_constraints);
@@ -253,7 +267,7 @@ impl Manifests<'_> {
 
     /// It has only the user's labels, so that no Service or budget of the operator selects it.
     fn backup_pod(&self, backup: &Backup, template: &Template, image: &str) -> Value {
-        let args = vec![
+        let mut args = vec![
             "backup".to_owned(),
             "save".to_owned(),
             format!("--keep={}", backup.keep),
@@ -262,15 +276,52 @@ impl Manifests<'_> {
             format!("--token-file={ADMIN}/{TOKEN}"),
             format!("{BACKUPS}/{}", self.names.name),
         ];
-        let volumes = vec![
+        let mut volumes = vec![
             ("admin", ADMIN, secret(&self.names.admin(), &[TOKEN, CA])),
             ("backups", BACKUPS, claim(&backup.claim_name)),
         ];
+        args.extend(backup.encrypt_to.iter().map(|key| format!("--encrypt-to={key}")));
+        // The image's temporary directory, for the plaintext.
+        let temporary = ("temporary", DATA, json!({ "emptyDir": {} }));
+        volumes.extend((!backup.encrypt_to.is_empty()).then_some(temporary));
         let mut pod = self.pod(template, image, args, volumes);
         pod["restartPolicy"] = "Never".into();
         let options = &template.pod;
         let metadata =
             json!({ "labels": options.pod_labels, "annotations": options.pod_annotations });
+        json!({ "metadata": metadata, "spec": pod })
+    }
+
+    /// It lacks the label of the nodes too, and gets only its own token.
+    fn archiver_pod(
+        &self,
+        archive: &Archive,
+        size: u32,
+        template: &Template,
+        image: &str,
+    ) -> Value {
+        let names = self.names;
+        // Only some nodes may still have the entries that it needs, so it must reach each.
+        let nodes = (0..size).map(|index| format!("{}:{CLIENT_PORT}", names.host(index)));
+        let service = format!("{}:{CLIENT_PORT}", names.service_host());
+        let mut args = vec![
+            "archive".to_owned(),
+            "run".to_owned(),
+            format!("--endpoints={}", Vec::from_iter(nodes.chain([service])).join(",")),
+            format!("--tls-ca={ADMIN}/{CA}"),
+            format!("--token-file={ADMIN}/{ARCHIVE_TOKEN}"),
+            format!("--to={}", archive.url),
+            format!("--name={ARCHIVER}"),
+        ];
+        args.extend(archive.retention.iter().map(|time| format!("--retention={time}")));
+        args.extend(archive.encrypt_to.iter().map(|key| format!("--recipient={key}")));
+        let volumes = vec![("admin", ADMIN, secret(&names.admin(), &[ARCHIVE_TOKEN, CA]))];
+        let mut pod = self.pod(template, image, args, volumes);
+        if let Some(name) = &archive.secret_name {
+            pod["containers"][0]["envFrom"] = json!([{ "secretRef": { "name": name } }]);
+        }
+        let labels = merged(template.pod.pod_labels.clone(), &json!({ ARCHIVER_OF: names.name }));
+        let metadata = json!({ "labels": labels, "annotations": template.pod.pod_annotations });
         json!({ "metadata": metadata, "spec": pod })
     }
 

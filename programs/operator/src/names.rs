@@ -2,7 +2,7 @@
 
 use k8s_openapi::{
     api::{
-        apps::v1::StatefulSet,
+        apps::v1::{Deployment, StatefulSet},
         batch::v1::CronJob,
         core::v1::{ConfigMap, Service},
         policy::v1::PodDisruptionBudget,
@@ -16,6 +16,8 @@ pub const OPERATOR: &str = "quorate-operator";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The label that selects the pods of the nodes and their claims.
 pub const CLUSTER: &str = "quorate.dev/cluster";
+/// The label that selects the pods of the archiver.
+pub const ARCHIVER_OF: &str = "quorate.dev/archiver";
 
 /// The name of the container in the pods of nodes and jobs.
 pub const CONTAINER: &str = "quorate";
@@ -38,6 +40,8 @@ pub const CERTIFICATE: &str = "tls.crt";
 pub const KEY: &str = "tls.key";
 pub const TOKEN: &str = "token";
 pub const NEXT_TOKEN: &str = "next-token";
+pub const ARCHIVE_TOKEN: &str = "archive-token";
+pub const IDENTITY: &str = "identity";
 
 pub const CLIENT_PORT: u16 = 7401;
 pub const PEER_PORT: u16 = 7411;
@@ -66,6 +70,7 @@ impl Names {
             Kind::StatefulSet => (ApiResource::erase::<StatefulSet>(&()), ""),
             Kind::ClientService => (ApiResource::erase::<Service>(&()), ""),
             Kind::BackupJob => (ApiResource::erase::<CronJob>(&()), "-backup"),
+            Kind::Archiver => (ApiResource::erase::<Deployment>(&()), "-archive"),
         };
         (resource, format!("{}{suffix}", self.name))
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quorate_client::{Client, ClientBuilder, Error, Tls, Token};
-use quorate_operator_plan::{Cluster, Member, MemberState, Node, Tokens, View, digest};
+use quorate_client::{Client, ClientBuilder, Error, Reason, Tls, Token};
+use quorate_operator_plan::{ARCHIVER, Cluster, Member, MemberState, Node, Tokens, View, digest};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as pb};
 
 use crate::{
@@ -21,10 +21,17 @@ pub struct Nodes {
     builder: ClientBuilder,
     token: Token,
     next_token: Option<Token>,
+    archive_token: Option<Token>,
 }
 
 impl Nodes {
-    pub fn new(hosts: Vec<String>, ca: &str, token: &str, next: Option<&str>) -> Result<Self> {
+    pub fn new(
+        hosts: Vec<String>,
+        ca: &str,
+        token: &str,
+        next: Option<&str>,
+        archive: Option<&str>,
+    ) -> Result<Self> {
         let token: Token = token.parse().context("invalid key `token`")?;
         let next_token = next.map(str::parse).transpose().context("invalid key `next-token`")?;
         let builder = Client::builder().discover(false).timeout(TIMEOUT);
@@ -35,14 +42,17 @@ impl Nodes {
             builder,
             token,
             next_token,
+            // The plan replaces an invalid one.
+            archive_token: archive.and_then(|token| token.parse().ok()),
         })
     }
 
     pub async fn ask(&self, names: &Names) -> Cluster {
         let (cluster, auth) = (self.client.cluster(), self.client.auth());
-        let (members, caller, trust) = tokio::join!(
+        let (members, caller, archiver, trust) = tokio::join!(
             cluster.members(pb::ListMembersRequest::default()),
             auth.status(auth::StatusRequest::default()),
+            self.archiver(),
             accounts::trust(&self.client),
         );
         if let Some(error) = members.as_ref().err().filter(|error| error.is_denied()) {
@@ -67,7 +77,8 @@ impl Nodes {
                 .map(|status| node(names, status))
                 .collect(),
             members: members.ok().map(|list| list.members.iter().filter_map(member).collect()),
-            tokens: caller.ok().and_then(|caller| caller.user).map(|user| self.tokens(&user)),
+            tokens: (caller.ok().and_then(|caller| caller.user).zip(archiver.ok()))
+                .map(|(user, archiver)| self.tokens(&user, archiver.as_ref())),
             trust: trust
                 .map(|found| found.map(Box::new))
                 .map_err(|error| format!("{error:#}").into()),
@@ -92,11 +103,26 @@ impl Nodes {
         self.client.cluster().status(pb::StatusRequest::default()).await
     }
 
-    fn tokens(&self, user: &auth::User) -> Tokens {
+    /// The archiver's user, if the Secret has a token for it.
+    async fn archiver(&self) -> Result<Option<auth::User>, Error> {
+        if self.archive_token.is_none() {
+            return Ok(None);
+        }
+        let request = auth::ListUsersRequest { prefix: ARCHIVER.to_owned(), ..Default::default() };
+        let users = self.client.auth().list_users(request).await?.users;
+        Ok(users.into_iter().find(|user| user.name == ARCHIVER))
+    }
+
+    fn tokens(&self, user: &auth::User, archiver: Option<&auth::User>) -> Tokens {
+        let archive_expires = match (archiver.map(|user| &user.tokens[..]), &self.archive_token) {
+            (Some([only]), Some(token)) if only.label == label(token) => only.expire_time,
+            _ => None,
+        };
         let find = |token| user.tokens.iter().find(|known| known.label == label(token));
         Tokens {
             expires: find(&self.token).and_then(|token| token.expire_time?.seconds.try_into().ok()),
             knows_next: self.next_token.as_ref().and_then(find).is_some(),
+            archive_expires: archive_expires.and_then(|time| time.seconds.try_into().ok()),
         }
     }
 
@@ -104,11 +130,49 @@ impl Nodes {
     pub async fn register_next_token(&self, validity: Duration) -> Result<()> {
         let next = self.next_token.as_ref().context("the Secret has no next token")?;
         let caller = self.client.auth().status(auth::StatusRequest::default()).await?;
+        self.register(caller.user.context("the token has no user")?.name, next, validity).await
+    }
+
+    /// Creates the archiver's user as an administrator, with the token in the Secret and no other.
+    pub async fn register_archive_token(&self, validity: Duration) -> Result<()> {
+        let token = self.archive_token.as_ref().context("the Secret has no archiver's token")?;
+        let (name, client) = (ARCHIVER.to_owned(), self.client.auth());
+        let tokens = match self.archiver().await? {
+            Some(user) => user.tokens,
+            None => {
+                let (name, roles) = (name.clone(), vec!["admin".to_owned()]);
+                let request = auth::CreateUserRequest { name, roles, ..Default::default() };
+                client.create_user(request).await?;
+                Vec::new()
+            }
+        };
+        let (own, others): (Vec<_>, Vec<_>) =
+            tokens.into_iter().partition(|known| known.label == label(token));
+        for auth::Token { token_id, .. } in others {
+            let user = name.clone();
+            let request = auth::RevokeTokenRequest { user, token_id, ..Default::default() };
+            client.revoke_token(request).await?;
+        }
+        if own.is_empty() { self.register(name, token, validity).await } else { Ok(()) }
+    }
+
+    /// The user goes first, so that an archiver that is still stopping cannot report the archive again.
+    pub async fn forget_archive(&self) -> Result<()> {
+        let request = auth::DeleteUserRequest { name: ARCHIVER.to_owned(), ..Default::default() };
+        let unless_gone = |error: Error| match error.reason() {
+            Some(Reason::AuthObjectNotFound | Reason::ArchiveNotFound) => Ok(()),
+            _ => Err(error),
+        };
+        self.client.auth().delete_user(request).await.map(drop).or_else(unless_gone)?;
+        Ok(self.client.cluster().forget_archive(ARCHIVER).await.or_else(unless_gone)?)
+    }
+
+    async fn register(&self, user: String, token: &Token, validity: Duration) -> Result<()> {
         let request = auth::CreateTokenRequest {
-            user: caller.user.context("the token has no user")?.name,
-            secret: Some(next.secret()),
+            user,
+            secret: Some(token.secret()),
             ttl: Some(validity.try_into()?),
-            label: label(next),
+            label: label(token),
             ..auth::CreateTokenRequest::default()
         };
         self.client.auth().create_token(request).await?;

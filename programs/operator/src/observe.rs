@@ -20,20 +20,21 @@ use crate::{
     accounts,
     errors::describe,
     names::{
-        APPLIED, CA, CERTIFICATE, CLUSTER, CONTAINER, FOUNDING, IMAGE, ISSUED, KEY, MEMBER,
-        NEXT_TOKEN, Names, RECORD, RENEW, REVISION, TOKEN, VERSION,
+        APPLIED, ARCHIVE_TOKEN, CA, CERTIFICATE, CLUSTER, CONTAINER, FOUNDING, IMAGE, ISSUED, KEY,
+        MEMBER, NEXT_TOKEN, Names, RECORD, RENEW, REVISION, TOKEN, VERSION,
     },
     nodes::Nodes,
     platform::UserIds,
 };
 
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 7] = [
     Kind::Settings,
     Kind::NodeService,
     Kind::Budget,
     Kind::StatefulSet,
     Kind::ClientService,
     Kind::BackupJob,
+    Kind::Archiver,
 ];
 
 /// The objects of one round. Writes start from these, so they fail after any change by another.
@@ -133,8 +134,9 @@ impl Snapshot {
         if hosts.is_empty() {
             return Err(Cluster::Silent("no pod has an address".to_owned()));
         }
-        let [token, next] = [TOKEN, NEXT_TOKEN].map(|key| text(self.admin.as_ref(), key));
-        Nodes::new(hosts, ca, token.unwrap_or_default(), next)
+        let [token, next, archive] =
+            [TOKEN, NEXT_TOKEN, ARCHIVE_TOKEN].map(|key| text(self.admin.as_ref(), key));
+        Nodes::new(hosts, ca, token.unwrap_or_default(), next, archive)
             .map_err(|error| Cluster::Denied(format!("{error:#}")))
     }
 
@@ -148,10 +150,12 @@ impl Snapshot {
         let is_foreign = |object: &&DynamicObject| {
             !names.has_labelled(&object.metadata) || names.is_doomed(&object.metadata)
         };
-        let has_foreign_job = self.objects.get(&Kind::BackupJob).filter(is_foreign).is_some();
-        let objects = || {
-            self.objects.iter().filter(|entry| !(has_foreign_job && *entry.0 == Kind::BackupJob))
+        // The cluster can run without these two.
+        let is_taken = |kind: Kind| {
+            matches!(kind, Kind::BackupJob | Kind::Archiver)
+                && self.objects.get(&kind).filter(is_foreign).is_some()
         };
+        let objects = || self.objects.iter().filter(|entry| !is_taken(*entry.0));
         let foreign = objects().map(|(_, object)| object).find(is_foreign).map(|object| {
             let kind = object.types.as_ref().map_or("object", |types| &types.kind);
             format!("the {kind} {}", object.name_any())
@@ -171,7 +175,9 @@ impl Snapshot {
             record: record.with_context(|| format!("invalid {RECORD}; delete its ConfigMap"))?,
             objects: objects().map(|(kind, object)| (*kind, self.existing(object))).collect(),
             foreign: foreign.or_else(|| self.foreign_secret()),
-            has_foreign_job,
+            has_foreign_job: is_taken(Kind::BackupJob),
+            has_foreign_archiver: is_taken(Kind::Archiver),
+            archiver_failed: self.objects.get(&Kind::Archiver).is_some_and(is_down),
             backup_failed: objects()
                 .any(|(kind, object)| *kind == Kind::BackupJob && has_failed(object)),
             pods: self.pods.iter().map(|(index, seen)| (*index, pod(seen))).collect(),
@@ -188,6 +194,8 @@ impl Snapshot {
                 ca: ca(secret),
                 has_next: text(Some(secret), NEXT_TOKEN).is_some(),
                 has_token: text(Some(secret), TOKEN)
+                    .is_some_and(|token| token.parse::<Token>().is_ok()),
+                has_archive_token: text(Some(secret), ARCHIVE_TOKEN)
                     .is_some_and(|token| token.parse::<Token>().is_ok()),
                 given: !names.has_labelled(&secret.metadata),
                 owned: names.owns(&secret.metadata),
@@ -251,6 +259,15 @@ fn has_failed(job: &DynamicObject) -> bool {
     let status = &job.data["status"];
     status["active"][0].is_null()
         && status["lastScheduleTime"].as_str() > status["lastSuccessfulTime"].as_str()
+}
+
+/// Whether a Deployment has no running pod, although its rollout has ended or taken too long.
+fn is_down(deployment: &DynamicObject) -> bool {
+    let status = &deployment.data["status"];
+    let ends = ["NewReplicaSetAvailable", "ProgressDeadlineExceeded"];
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    status["availableReplicas"].as_u64().unwrap_or(0) == 0
+        && conditions.any(|condition| ends.iter().any(|reason| condition["reason"] == *reason))
 }
 
 fn pod(pod: &Pod) -> plan::Pod {

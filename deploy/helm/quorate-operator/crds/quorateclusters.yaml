@@ -177,6 +177,37 @@ spec:
                       type: string
                       maxLength: 253
                       pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
+                    encryptTo: &encryptTo
+                      description: Public keys of age. Without them, nothing is encrypted.
+                      type: array
+                      maxItems: 16
+                      items: { type: string, maxLength: 62, pattern: '^age1[02-9ac-hj-np-z]{58}$' }
+                archive:
+                  description: Archives the log in object storage. Removing this field deletes no object.
+                  type: object
+                  required: [url]
+                  properties:
+                    url:
+                      description: Where, as s3://BUCKET/PREFIX. Each cluster needs its own, also a restored one.
+                      type: string
+                      maxLength: 1024
+                      pattern: '^s3://[^/@?]+(/[^?]*)?$'
+                    secretName:
+                      description: A Secret with the archiver's variables, such as AWS_ACCESS_KEY_ID and AWS_REGION.
+                      type: string
+                      maxLength: 253
+                      pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
+                    serviceAccountName:
+                      description: The archiver's service account, if that has access to the bucket.
+                      type: string
+                      maxLength: 253
+                      pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
+                    encryptTo: *encryptTo
+                    retention:
+                      description: How long a moment can be restored, such as 30d. The default is 7d.
+                      type: string
+                      maxLength: 6
+                      pattern: '^[1-9][0-9]{0,4}[mhd]$'
                 restore:
                   description: The backup from which the cluster is created.
                   type: object
@@ -192,6 +223,11 @@ spec:
                       type: string
                       maxLength: 1024
                       pattern: '^[^/]'
+                    identitySecretName:
+                      description: For an encrypted backup, a Secret with the private key in the key `identity`.
+                      type: string
+                      maxLength: 253
+                      pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                 resources: &resources
                   description: The requests and limits of the container. A node sizes its budgets from the limit of memory.
                   type: object

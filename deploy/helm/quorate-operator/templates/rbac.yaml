@@ -29,6 +29,7 @@ rules:
   # It creates pods only in dry runs, which find a mistake before a rollout begins.
   - { apiGroups: [''], resources: [pods], verbs: [list, create, delete] }
   - { apiGroups: [apps], resources: [statefulsets], verbs: [get, create, update] }
+  - { apiGroups: [apps], resources: [deployments], verbs: [get, create, update, delete] }
   - { apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, create, update] }
   - { apiGroups: [batch], resources: [cronjobs], verbs: [get, create, update, delete] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch] }

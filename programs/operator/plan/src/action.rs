@@ -6,15 +6,27 @@
 use serde::Serialize;
 
 use crate::{
-    Backup, Certificate, Listener, Record, Restore, Template,
+    Archive, Backup, Certificate, Listener, Record, Restore, Template,
     observed::{Binding, Issuer, Kind},
 };
+
+/// The validity of a token that the operator registers: the longest that a cluster grants. A backup
+/// knows only the tokens of its time, so the token should rarely change.
+pub const TOKEN_VALIDITY_SECONDS: u64 = 3650 * 86_400;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Creates or replaces an object.
     Apply(Box<Object>),
-    DeleteBackupJob,
+    /// Deletes the CronJob or the Deployment.
+    Delete(Kind),
+    /// Puts a new token for the archiver into the administrator's Secret.
+    StageArchiveToken,
+    /// Makes it the only token of the archiver's user. Each of its writes can be repeated.
+    RegisterArchiveToken,
+    /// Deletes the archiver's user, then the archive's record, then the token in the Secret. Each of
+    /// these can be repeated.
+    ForgetArchive,
     /// Issues the nodes' certificate, with the key of the existing CA if there is one.
     Issue(Certificate),
     /// Creates the administrator's Secret with a new token.
@@ -96,6 +108,12 @@ pub enum Object {
         template: Template,
         image: String,
     },
+    Archiver {
+        archive: Archive,
+        size: u32,
+        template: Template,
+        image: String,
+    },
 }
 
 impl Object {
@@ -107,6 +125,7 @@ impl Object {
             Self::StatefulSet { .. } => Kind::StatefulSet,
             Self::ClientService { .. } => Kind::ClientService,
             Self::BackupJob { .. } => Kind::BackupJob,
+            Self::Archiver { .. } => Kind::Archiver,
         }
     }
 }

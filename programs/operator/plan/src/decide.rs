@@ -5,13 +5,9 @@
 
 use crate::{
     Action, Certificate, Cluster, Kind, Object, Observed, Record, Retained, Spec, Status, Step,
-    WhenDeleted, accounts, bytes, digest, members::Members, next::Next, record::FOUNDER,
-    status::Fault,
+    TOKEN_VALIDITY_SECONDS, WhenDeleted, accounts, archive, bytes, digest, members::Members,
+    next::Next, record::FOUNDER, status::Fault,
 };
-
-/// The validity of a token that the operator registers: the longest that a cluster grants. A backup
-/// knows only the tokens of its time, so the token should rarely change.
-pub const TOKEN_VALIDITY_SECONDS: u64 = 3650 * 86_400;
 
 /// Returns the next side effect, if there is one, and the status to report.
 pub fn decide(seen: &Observed) -> (Option<Action>, Status) {
@@ -71,9 +67,11 @@ impl Round<'_> {
             // After a rollout, each node has the credential with which it fetches the keys.
             let is_idle = members.is_some() && next.step.is_none();
             let wanted = self.spec.template.service_accounts.as_ref().filter(|_| is_idle);
-            let Some(last) = wanted.and_then(|wanted| accounts::grant(self.seen, wanted)) else {
-                return next;
-            };
+            let archiver = is_idle.then(|| archive::next(self.seen, self.spec)).flatten();
+            let grant = wanted.and_then(|wanted| accounts::grant(self.seen, wanted));
+            // A mere report of one does not hold up the other.
+            let last = archiver.into_iter().chain(grant).min_by_key(|next| next.action.is_none());
+            let Some(last) = last else { return next };
             let fault = next.fault.or_else(|| members?.fault()).or(last.fault);
             return Next { fault, ..last };
         };
@@ -310,9 +308,11 @@ impl Round<'_> {
                 let image = template.image(&self.seen.repository);
                 self.apply(Step::Configuring, Object::BackupJob { backup, template, image })
             }
-            None if self.seen.objects.contains_key(&Kind::BackupJob) => {
-                Some(Next::act(Step::Configuring, Action::DeleteBackupJob, "ending the backups"))
-            }
+            None if self.seen.objects.contains_key(&Kind::BackupJob) => Some(Next::act(
+                Step::Configuring,
+                Action::Delete(Kind::BackupJob),
+                "ending the backups",
+            )),
             _ => None,
         }
     }

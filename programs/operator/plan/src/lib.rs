@@ -6,6 +6,7 @@
 
 mod accounts;
 mod action;
+mod archive;
 mod decide;
 mod learn;
 mod members;
@@ -18,8 +19,9 @@ mod spec;
 mod status;
 
 pub use accounts::ISSUER;
-pub use action::{Action, Object, Retained};
-pub use decide::{TOKEN_VALIDITY_SECONDS, decide};
+pub use action::{Action, Object, Retained, TOKEN_VALIDITY_SECONDS};
+pub use archive::ARCHIVER;
+pub use decide::decide;
 pub use observed::{
     Admin, Binding, Certificate, Claim, Cluster, Existing, Issuer, Kind, Match, Member, Node,
     Observed, Pod, Tls, Tokens, Trust, View,
@@ -27,8 +29,8 @@ pub use observed::{
 pub use pod::{PodOptions, merged};
 pub use record::{Record, Seat};
 pub use spec::{
-    Account, Backup, Listener, Restore, SHUTDOWN_DELAY_SECONDS, ServiceAccounts, Spec, Storage,
-    Template, Version, WhenDeleted, bytes,
+    Account, Archive, Backup, Listener, Restore, SHUTDOWN_DELAY_SECONDS, ServiceAccounts, Spec,
+    Storage, Template, Version, WhenDeleted, bytes,
 };
 pub use status::{Condition, MemberState, MemberStatus, Status, Step};
 

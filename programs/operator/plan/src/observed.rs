@@ -32,6 +32,10 @@ pub struct Observed {
     pub has_foreign_job: bool,
     /// Whether the last scheduled backup has ended without success.
     pub backup_failed: bool,
+    /// Whether the name of the archiver's Deployment is taken.
+    pub has_foreign_archiver: bool,
+    /// Whether that Deployment has no running pod, apart from a rollout that is still in time.
+    pub archiver_failed: bool,
     pub pods: BTreeMap<u32, Pod>,
     pub claims: BTreeMap<u32, Claim>,
     pub tls: Option<Tls>,
@@ -119,6 +123,8 @@ pub struct Admin {
     /// Whether it also has the token that comes next.
     pub has_next: bool,
     pub has_token: bool,
+    /// Whether it has a token for the archiver.
+    pub has_archive_token: bool,
     /// Whether the operator has not created it.
     pub given: bool,
     pub owned: bool,
@@ -212,6 +218,8 @@ pub struct Tokens {
     /// When the token expires; `None` unless the operator has registered it.
     pub expires: Option<u64>,
     pub knows_next: bool,
+    /// When the archiver's token expires; `None` unless it is the only token of that user.
+    pub archive_expires: Option<u64>,
 }
 
 impl Observed {
@@ -283,4 +291,5 @@ pub enum Kind {
     StatefulSet,
     ClientService,
     BackupJob,
+    Archiver,
 }

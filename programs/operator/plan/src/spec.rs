@@ -34,6 +34,7 @@ pub struct Spec {
     #[serde(default)]
     pub tls: TlsSpec,
     pub backup: Option<Backup>,
+    pub archive: Option<Archive>,
     pub restore: Option<Restore>,
     /// How the pods of jobs differ from those of the nodes.
     #[serde(default)]
@@ -127,6 +128,21 @@ pub struct Backup {
     pub schedule: String,
     pub keep: u32,
     pub claim_name: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub encrypt_to: Vec<String>,
+}
+
+/// The archive of the log, and how its archiver gets access to it.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Archive {
+    pub url: String,
+    /// The Secret whose keys become the archiver's variables.
+    pub secret_name: Option<String>,
+    pub service_account_name: Option<String>,
+    #[serde(default)]
+    pub encrypt_to: Vec<String>,
+    pub retention: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -134,6 +150,9 @@ pub struct Backup {
 pub struct Restore {
     pub claim_name: String,
     pub path: String,
+    /// The Secret with the private key of an encrypted backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub identity_secret_name: Option<String>,
 }
 
 /// A listener that is off by default.
@@ -164,6 +183,9 @@ impl Spec {
             && never_fires(schedule)
         {
             return Err(format!("backup.schedule is {schedule:?}; these months have no such day"));
+        }
+        if self.archive.is_some() && self.feature_level == Some(1) {
+            return Err("archive needs feature level 2; raise featureLevel".to_owned());
         }
         self.validity_seconds()?;
         self.template.pod.check("")?;
@@ -271,7 +293,7 @@ impl Template {
 
 fn is_reserved(key: &str) -> bool {
     const KEYS: &str = "admin_token_file bootstrap check config data_dir feature_level_max help id \
-                        initial_cluster join restore";
+                        identity initial_cluster join restore";
     KEYS.split(' ').any(|reserved| reserved == key)
         || key.split('_').any(|word| ["listen", "advertise", "tls"].contains(&word))
 }

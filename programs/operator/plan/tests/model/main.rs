@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a broken model should panic")]
 
 mod accounts;
+mod archive;
 mod mistakes;
 mod operator;
 mod schema;
@@ -352,7 +353,8 @@ fn a_restore_waits_for_its_token_and_holds_the_level_of_the_backup() {
     world.actions();
     assert_eq!((world.reason("Degraded"), world.pods.len()), ("SecretMissing", 0));
     let ca = String::new();
-    world.admin = Some(world::Admin { version: 0, ca, token: 0, next: None, owned: false });
+    world.admin =
+        Some(world::Admin { version: 0, ca, token: 0, next: None, archive: None, owned: false });
     world.converge();
     assert_eq!(world.level(), 1);
 

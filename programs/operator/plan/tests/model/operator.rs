@@ -87,6 +87,8 @@ impl World {
             foreign: None,
             has_foreign_job: false,
             backup_failed: false,
+            has_foreign_archiver: false,
+            archiver_failed: false,
             pods: pods.collect(),
             claims: claims.collect(),
             tls: self.tls.clone().map(|(issued, owned)| plan::Tls {
@@ -99,6 +101,7 @@ impl World {
                 ca: admin.ca.clone(),
                 has_next: admin.next.is_some(),
                 has_token: true,
+                has_archive_token: admin.archive.is_some(),
                 given: false,
                 owned: admin.owned,
             }),
@@ -147,6 +150,8 @@ impl World {
             tokens: self.has_quorum().then(|| Tokens {
                 expires: is_labelled.then_some(expires),
                 knows_next: admin.next.is_some_and(|next| cluster.tokens.contains_key(&next)),
+                archive_expires: (self.archiver)
+                    .and_then(|(token, expires)| (admin.archive == Some(token)).then_some(expires)),
             }),
         })
     }
@@ -170,6 +175,9 @@ impl World {
             Action::Issue(_) => tls,
             Action::CreateAdmin
             | Action::PublishCa
+            | Action::StageArchiveToken
+            | Action::RegisterArchiveToken
+            | Action::ForgetArchive
             | Action::StageToken
             | Action::RegisterToken
             | Action::PromoteToken => admin,
@@ -186,14 +194,31 @@ impl World {
         match action.clone() {
             Action::Apply(object) => {
                 self.served |= object.kind() == Kind::ClientService;
+                self.has_archive |= object.kind() == Kind::Archiver;
                 self.objects.insert(object.kind(), (*object, version));
             }
-            Action::DeleteBackupJob => _ = self.objects.remove(&Kind::BackupJob),
+            Action::Delete(kind) => _ = self.objects.remove(&kind),
+            Action::StageArchiveToken => self.admin(version).archive = Some(version),
+            Action::RegisterArchiveToken => {
+                let token = self.admin.as_ref().unwrap().archive.unwrap();
+                self.archiver = Some((token, self.now + TOKEN_VALIDITY_SECONDS));
+            }
+            Action::ForgetArchive => {
+                (self.archiver, self.has_archive) = (None, false);
+                self.admin(version).archive = None;
+            }
             Action::Issue(certificate) => {
                 self.tls = Some((certificate, self.tls.as_ref().is_some_and(|tls| tls.1)))
             }
             Action::CreateAdmin => {
-                self.admin = Some(Admin { version, ca, token: version, next: None, owned: false });
+                self.admin = Some(Admin {
+                    version,
+                    ca,
+                    token: version,
+                    next: None,
+                    archive: None,
+                    owned: false,
+                });
             }
             Action::PublishCa => self.admin(version).ca = ca,
             Action::StageToken => self.admin(version).next = Some(version),
@@ -328,6 +353,9 @@ impl World {
                     self.pods.values().all(|pod| pod.template.service_accounts.is_some());
                 assert!(can_fetch, "a node has no credential for the keys");
             }
+            Action::ForgetArchive => {
+                assert!(self.object(Kind::Archiver).is_none(), "the archiver would report again");
+            }
             Action::AddMember { .. } => assert!(self.has_quorum(), "grew without a quorum"),
             Action::Own { owned: true, .. } => {
                 assert_eq!(
@@ -336,6 +364,8 @@ impl World {
                 );
             }
             Action::Apply(ref object) => {
+                let is_early = object.kind() == Kind::Archiver && self.archiver.is_none();
+                assert!(!is_early, "the archiver would be refused");
                 if let Object::StatefulSet { replicas, .. } = **object {
                     let running = self.voters().filter(|member| self.is_healthy(member));
                     assert!(

@@ -22,6 +22,10 @@ pub struct World {
     pub repository: &'static str,
     pub renew: String,
     pub status: Status,
+    /// The token of the archiver's user, and when it expires.
+    pub archiver: Option<(u64, u64)>,
+    /// Whether the cluster has the record of the operator's archive.
+    pub has_archive: bool,
     pub objects: BTreeMap<Kind, (Object, u64)>,
     /// The StatefulSet as its controller knows it.
     pub controlled: Option<Object>,
@@ -69,6 +73,7 @@ pub struct Admin {
     pub ca: String,
     pub token: u64,
     pub next: Option<u64>,
+    pub archive: Option<u64>,
     pub owned: bool,
 }
 
@@ -119,6 +124,8 @@ impl World {
             served: false,
             issuer_url: "https://kubernetes.default.svc",
             trust: None,
+            archiver: None,
+            has_archive: false,
         }
     }
 
