@@ -64,12 +64,13 @@ follow_guide() {
 # Usage: has_programs_and_documents PREFIX
 has_programs_and_documents() {
     local program
-    for program in quorate quorate-db; do
+    for program in quorate quorate-db quorate-archive; do
         [[ $(command -v $program) == "$1/bin/$program" ]]
         fails grep -E 'INTERP|\.symtab' <(readelf --wide --program-headers --sections "$1/bin/$program")
     done
     # `quorate` passes this to `quorate-db`.
     [[ $(quorate outbox status --help) == *--database* ]]
+    [[ $(quorate archive run --help) == *--base-every* ]]
     [[ $(MANWIDTH=200 man --pager cat quorate-node) == *initial?cluster* ]]
     [[ $(bash -c "source $1/share/bash-completion/completions/quorate && complete -p quorate") == *_quorate* ]]
     grep -q '^#compdef quorate' "$1"/share/zsh/*/_quorate
@@ -77,7 +78,7 @@ has_programs_and_documents() {
     has_licences "$1"
     (cd "$1/share/doc/quorate" && ls docs/operations/deploy.md deploy/prometheus/{,db-}alerts.yml examples/sql/cafe.jsonl proto/quorate)
     # It also checks that the units' programs exist.
-    systemd-analyze verify --recursive-errors=no quorate{,-relay,-resolver}.service
+    systemd-analyze verify --recursive-errors=no quorate{,-relay,-resolver,-archive,-standby}.service
 }
 
 has_licences() {
@@ -101,10 +102,11 @@ install_again() { dpkg --install "$DIST"/quorate_*.deb; }
 
 # Replaces the shell with the unit's command, as the unit's user. Usage: service [UNIT]
 service() {
-    local unit=/usr/lib/systemd/system/${1:-quorate}.service user command variables
+    local unit=/usr/lib/systemd/system/${1:-quorate}.service user command variables file
     user=$(sed -n 's/^User=//p' $unit)
     read -ra command < <(sed -n 's/^ExecStart=//p' $unit)
-    mapfile -t variables < <(sed -n 's/^Environment=//p' $unit)
+    file=$(sed -n 's/^EnvironmentFile=//p' $unit)
+    mapfile -t variables < <(sed -n 's/^Environment=//p' $unit; [[ -z $file ]] || cat "$file")
     cd /
     exec env "${variables[@]}" setpriv --reuid "$user" --regid "$user" --init-groups --no-new-privs "${command[@]}"
 }
@@ -159,6 +161,23 @@ test_the_units_of_the_relay_and_the_resolver_serve_metrics_and_the_node_cannot_r
     fails setpriv --reuid quorate --regid quorate --init-groups cat /etc/quorate-db/relay.toml
 }
 
+test_the_units_of_the_archiver_and_the_standby_carry_a_write_and_the_node_cannot_read_their_files() {
+    follow_guide 'apt install'
+    up quorate
+    # systemd creates these.
+    install -d -m 0700 -o quorate-archive /var/lib/quorate-{archive,standby}
+    local name
+    for name in archive standby; do
+        echo QUORATE_ARCHIVE=/var/lib/quorate-archive/shop >/etc/quorate-archive/$name.env
+    done
+    service quorate-archive >archive.out 2>&1 &
+    quorate kv put archived yes
+    await bash -c 'quorate archive log --from /var/lib/quorate-archive/shop | grep archived || { quorate kv put archived yes && false; }'
+    service quorate-standby >standby.out 2>&1 &
+    await test -d /var/lib/quorate-standby/state
+    fails setpriv --reuid quorate --regid quorate --init-groups cat /etc/quorate-archive/archive.env
+}
+
 # This isolation needs no control group, which would outlive a killed test.
 buildah() { BUILDAH_ISOLATION=chroot command buildah --root /run/images --runroot /run/buildah --storage-driver vfs "$@"; }
 
@@ -197,6 +216,9 @@ test_the_image_starts_a_node_that_writes_as_its_user() {
     # This needs a temporary file.
     entry_point backup save - >backup.qrb
     "$files/usr/local/bin/quorate" backup verify backup.qrb
+    entry_point backup save - --encrypt-to "$("$files/usr/local/bin/quorate" archive keygen backup.key)" >backup.qrb.age
+    "$files/usr/local/bin/quorate" backup verify backup.qrb.age --identity backup.key
+    grep -q 'BEGIN CERTIFICATE' "$files/etc/ssl/certs/ca-certificates.crt"
     [[ $(stat -c '%g %a' "$files/var/lib/quorate") == '0 770' ]]
 }
 
