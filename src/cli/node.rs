@@ -2,14 +2,17 @@
 //!
 //! The crate `quorate-server` declares the settings and validates their values.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 
 use crate::{
     cli::{
         Error, OutputFormat,
-        common::{Input, file::backup_to_restore},
+        common::{Input, encryption},
         output::Show,
     },
     server::{self, Settings, Sources},
@@ -24,6 +27,9 @@ pub struct NodeArgs {
     /// Check the settings and the files that they name, and exit; the node may be running
     #[arg(long)]
     check: bool,
+    /// File with the private key, if the backup of --restore is encrypted
+    #[arg(long, value_name = "FILE", env = "QUORATE_RESTORE_IDENTITY", hide_env_values = true)]
+    identity: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
     /// The settings that come from variables and not from flags.
@@ -32,14 +38,23 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
-    pub(crate) async fn run(mut self, file: Option<&Path>) -> Result<(), Error> {
-        let backup = backup_to_restore(self.settings.restore.take().map(Input::from)).await?;
-        self.settings.restore = backup.as_ref().map(|backup| backup.path.clone());
-        let sources = Sources {
+    pub(crate) async fn run(self, file: Option<&Path>) -> Result<(), Error> {
+        let mut sources = Sources {
             // Other machines print it in commands.
             file: file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned())),
             from_variables: self.from_variables,
             overrides: self.settings,
+        };
+        // The node reports a mistake in the file.
+        let in_file = || self.identity.as_ref().and_then(|_| Some(sources.load().ok()?.restore));
+        let _backup = match sources.overrides.restore.clone().or_else(in_file) {
+            Some(path) => {
+                let backup =
+                    encryption::readable(&Input::from(path), self.identity.as_deref()).await?;
+                sources.overrides.restore = Some(backup.path.clone());
+                Some(backup)
+            }
+            None => None,
         };
         if self.check {
             let next = server::check(&sources).map_err(|error| Error::Usage(error.to_string()))?;

@@ -7,7 +7,7 @@ use clap::Args;
 use crate::{
     cli::{
         Error,
-        common::{Input, file::backup_to_restore},
+        common::{Input, encryption},
     },
     local::up::{self, LabOptions, UpOptions},
     server::Adapter,
@@ -30,6 +30,9 @@ pub struct UpArgs {
     /// Create the cluster from a backup; - reads standard input
     #[arg(long, value_name = "FILE")]
     restore: Option<Input>,
+    /// File with the private key, if the backup is encrypted
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    identity: Option<PathBuf>,
     /// Generate certificates: peers need them to connect, clients need only the CA
     #[arg(long)]
     tls: bool,
@@ -97,7 +100,10 @@ impl UpArgs {
             .map_err(|error| Error::failed(format!("cannot find this program: {error}")))?;
         let typed_as = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
         let existing = up::founders(&self.data_dir).filter(|_| !self.ephemeral);
-        let backup = backup_to_restore(self.restore).await?;
+        let backup = match &self.restore {
+            Some(input) => Some(encryption::readable(input, self.identity.as_deref()).await?),
+            None => None,
+        };
         let adapters =
             [(self.xds, Adapter::Xds), (self.flagd, Adapter::Flagd), (self.http, Adapter::Http)];
         let options = UpOptions {

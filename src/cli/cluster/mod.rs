@@ -1,8 +1,10 @@
 //! `quorate status` and `quorate cluster`.
 
+pub(crate) mod archive;
 mod command;
 pub(crate) mod members;
 mod problems;
+pub(crate) mod restore;
 pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod start_command;

@@ -15,7 +15,11 @@ use super::status::cannot_apply;
 use crate::cli::{
     Error,
     child::Signals,
-    common::{Input, Output, Stored, blocking, file},
+    common::{
+        Input, Output, Stored, blocking,
+        encryption::{self, Recipients},
+        file,
+    },
     context::Context,
     output::{self, Progress, Shown, Table, is_exact},
 };
@@ -37,16 +41,21 @@ const PROGRESS_BYTES: u64 = 4 << 20;
 const LOCK_FILE: &str = ".quorate-lock";
 const WORK_DIRECTORY: &str = ".quorate-partial";
 
+/// What `--keep` adds to the name of an encrypted backup.
+const ENCRYPTED_SUFFIX: &str = ".age";
+
 /// `quorate backup`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Save the cluster's state to a file without interrupting it, or that of a stopped member
     #[command(
-        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until 5120\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups --keep 14 --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n  quorate backup save backup.qrb.age --encrypt-to age1...\n  quorate backup save backup.qrb --data-dir /var/lib/quorate --until 5120\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
-    #[command(after_help = "Example:\n  quorate backup verify backup.qrb")]
+    #[command(
+        after_help = "Examples:\n  quorate backup verify backup.qrb\n  quorate backup verify backup.qrb.age --identity backup.key"
+    )]
     Verify(VerifyArgs),
 }
 
@@ -62,6 +71,12 @@ pub struct SaveArgs {
     /// Replace an existing file after the new one is complete
     #[arg(long)]
     force: bool,
+    /// Encrypt it for this public key of age; repeat it for several. `quorate archive keygen` makes one
+    #[arg(long, value_name = "KEY", alias = "recipient")]
+    encrypt_to: Vec<String>,
+    /// Those keys, once they are checked.
+    #[arg(skip)]
+    recipients: Option<Recipients>,
     /// Save the node's local state without asking a majority; for a node that is cut off
     #[arg(long)]
     stale: bool,
@@ -81,27 +96,44 @@ pub struct VerifyArgs {
     /// The backup file; - reads standard input
     #[arg(value_name = "FILE")]
     file: Input,
+    /// File with the private key, if the backup is encrypted
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
+}
+
+impl SaveArgs {
+    fn create(&self, path: &Path, header: &SnapshotHeader) -> Result<BackupFile, Error> {
+        let encrypt = self.recipients.as_ref().map(Recipients::encrypt);
+        BackupFile::create_with(path, header, self.force, encrypt).map_err(backup_error)
+    }
 }
 
 impl SnapshotCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         let mut signals = Signals::of(&[SIGINT, SIGTERM])?;
+        let is_verify = matches!(self, Self::Verify(_));
         // If the work is dropped early, no file is left behind.
         let summary = tokio::select! {
             summary = async {
                 match self {
                     Self::Save(args) => save(context, args).await,
-                    Self::Verify(args) => verify(args.file).await,
+                    Self::Verify(args) => verify(args).await,
                 }
             } => summary?,
             _ = signals.next() => return Err(Error::failed("interrupted")),
         };
-        context.show.answer(&summary, described)
+        context.show.answer(&summary, described)?;
+        if let Some(report) = summary.restore.filter(|_| is_verify && !context.show.is_json()) {
+            let lines = quorate_state_machine::restore_lines(&report).join("\n");
+            output::say(&format!("\nIf you restore it now, with the default settings:\n{lines}"));
+        }
+        Ok(())
     }
 }
 
-async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
-    let stored = input.stored().await?;
+async fn verify(args: VerifyArgs) -> Result<SnapshotSummary, Error> {
+    let input = args.file;
+    let stored = encryption::readable(&input, args.identity.as_deref()).await?;
     let path = stored.path.clone();
     let summary = blocking(move || backup::verify(&path)).await?.map_err(|error| {
         let copy = stored.path.display().to_string();
@@ -111,7 +143,8 @@ async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
     Ok(summary)
 }
 
-async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Error> {
+async fn save(context: &Context, mut args: SaveArgs) -> Result<SnapshotSummary, Error> {
+    args.recipients = Recipients::check(&args.encrypt_to).await?;
     if let Some(directory) = &args.data_dir
         && !args.file.is_sequential()
         && is_within(&args.file.target(), directory)
@@ -137,7 +170,8 @@ async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Erro
     if work.exists() {
         fs::remove_dir_all(&work).map_err(failed)?;
     }
-    let name = dated_name(OffsetDateTime::now_utc());
+    let suffix = if args.recipients.is_some() { ENCRYPTED_SUFFIX } else { "" };
+    let name = dated_name(OffsetDateTime::now_utc()) + suffix;
     let (saved, path) = (work.join(&name), directory.join(&name));
     BackupFile::check(&path, false).map_err(|error| Error::failed(error.to_string()))?;
     fs::create_dir(&work).map_err(failed)?;
@@ -184,6 +218,7 @@ fn dated_name(time: OffsetDateTime) -> String {
 }
 
 fn is_dated_name(name: &str) -> bool {
+    let name = name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name);
     name.replace(|c: char| c.is_ascii_digit(), "0") == "quorate-00000000T000000Z.qrb"
 }
 
@@ -241,7 +276,7 @@ async fn download(
     let Some(Part::Header(header)) = parts.next().await?.and_then(|part| part.part) else {
         return Err(broken("it has no header"));
     };
-    let mut file = BackupFile::create(path, &header, args.force).map_err(backup_error)?;
+    let mut file = args.create(path, &header)?;
     let (mut chunks, mut bytes, mut progress) = (0, 0, Progress::every(PROGRESS_BYTES));
     loop {
         match parts.next().await?.and_then(|part| part.part) {
@@ -289,7 +324,10 @@ fn omission(first: u64) -> String {
 
 /// Makes the backup from the data directory of a stopped member.
 async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<SnapshotSummary, Error> {
-    let (directory, beside) = (directory.to_owned(), path.to_owned());
+    let directory = directory.to_owned();
+    // The copy of the state is plaintext.
+    let beside =
+        if args.recipients.is_some() { Stored::temporary().path.clone() } else { path.into() };
     let until = args.until.map(LogIndex::new);
     let replayed = blocking(move || {
         let member = StoppedMember::open(&directory, &beside, crate::server::machine_config())?;
@@ -308,7 +346,7 @@ async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<Snapsh
         })
     });
     let (header, chunks) = replayed.await?.map_err(stopped_error)?;
-    let mut file = BackupFile::create(path, &header, args.force).map_err(backup_error)?;
+    let mut file = args.create(path, &header)?;
     let _remover = file.remover();
     let write = move || {
         for chunk in chunks {

@@ -19,6 +19,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use uuid::Uuid;
 
 use crate::cli::Error;
+use quorate_storage::backup::Unnamed;
 
 /// Some editors begin a text with this character. It is no part of the content.
 pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
@@ -119,7 +120,7 @@ impl Input {
     /// A path that can be read several times while the result lives. A pipe is copied for that.
     pub(crate) async fn stored(&self) -> Result<Stored, Error> {
         if !self.is_stdin() && !is_pipe_or_device(&self.0) {
-            return Ok(Stored { path: self.0.clone(), is_temporary: false });
+            return Ok(Stored { path: self.0.clone(), is_temporary: false, _unnamed: None });
         }
         let stored = Stored::temporary();
         // A backup has every key and value, so only its owner may read the copy.
@@ -133,24 +134,23 @@ impl Input {
     }
 }
 
-/// The backup of `--restore`, under a path that nodes can read while the result lives.
-pub(crate) async fn backup_to_restore(input: Option<Input>) -> Result<Option<Stored>, Error> {
-    let Some(input) = input else { return Ok(None) };
-    input.stored().await.map(Some)
-}
-
-/// A file with a name. A temporary one is deleted when this is dropped.
+/// A file with a path. A temporary one is deleted when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub(crate) path: PathBuf,
     is_temporary: bool,
+    _unnamed: Option<Unnamed>,
 }
 
 impl Stored {
     /// An unused name in the system's temporary directory.
     pub(crate) fn temporary() -> Self {
         let path = std::env::temp_dir().join(format!("quorate-{}", Uuid::new_v4()));
-        Self { path, is_temporary: true }
+        Self { path, is_temporary: true, _unnamed: None }
+    }
+
+    pub(super) fn unnamed(file: Unnamed) -> Self {
+        Self { path: file.path().to_owned(), is_temporary: false, _unnamed: Some(file) }
     }
 }
 

@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use crate::cli::lab::{LabArgs, check, sim, web};
 use crate::cli::{
     Globals, auth, bench,
-    cluster::{self, salvage, snapshot, status},
+    cluster::{self, archive, restore, salvage, snapshot, status},
     config, discovery, election, event, kv, lock, node,
     program::{completions, manual},
     saga, session, shard, sql, transaction, up,
@@ -82,6 +82,12 @@ pub enum Command {
     /// Save a backup, or verify one; `up --restore` and `node --restore` restore it
     #[command(subcommand)]
     Backup(snapshot::SnapshotCommand),
+    /// Show and release what a restored cluster holds back; `up --restore` and `node --restore` restore
+    #[command(subcommand)]
+    Restore(restore::RestoreCommand),
+    /// Archive the log in object storage, restore any moment, keep a standby
+    #[command(subcommand)]
+    Archive(archive::ArchiveCommand),
     /// Export the readable keys and events of a stopped node's damaged data directory
     Salvage(salvage::SalvageArgs),
     /// Turn permissions on, and check what a user may do

@@ -14,6 +14,8 @@ const HEADINGS: [(&str, &[&str]); 6] = [
         &[
             "cluster",
             "backup",
+            "restore",
+            "archive",
             "salvage",
             "auth",
             "user",

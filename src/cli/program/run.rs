@@ -185,6 +185,8 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Outbox(args) => return Err(args.exec("outbox", &globals)),
         Command::Cluster(command) => command.run(&context()?).await?,
         Command::Backup(command) => command.run(&context()?).await?,
+        Command::Archive(command) => command.run(&globals, context).await?,
+        Command::Restore(command) => command.run(&context()?).await?,
         Command::Salvage(args) => args.run(&globals)?,
         Command::Auth(command) => return command.run(&globals, context).await,
         Command::User(command) => command.run(&context()?).await?,

@@ -11,6 +11,7 @@ use crate::cli::{Cli, common::file, program::hints};
 
 /// Both forms of each noun. `nodes` is missing, because nobody expects it to start a node.
 const NOUNS: &[[&str; 2]] = &[
+    ["archive", "archives"],
     ["backup", "backups"],
     ["binding", "bindings"],
     ["cluster", "clusters"],

@@ -8,7 +8,8 @@ use super::parse;
 use crate::cli::Cli;
 
 /// The commands with verbs that manage no objects of a cluster.
-const NOT_NOUNS: [&str; 6] = ["auth", "backup", "bench", "cluster snapshot", "lab", "sim"];
+const NOT_NOUNS: [&str; 8] =
+    ["archive", "auth", "backup", "bench", "cluster snapshot", "lab", "restore", "sim"];
 
 /// The commands that start or test clusters. Their flags are settings, and have a page of their own.
 const NOT_CLIENTS: [&str; 7] = ["up", "node", "bench", "lab", "sim", "check", "web"];

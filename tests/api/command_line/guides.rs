@@ -65,6 +65,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
     ("docs/guides/identity.md", "needs issuers; tests/conformance/identity runs its examples"),
     ("docs/guides/saga.md", "needs participants; the Python client's tests type it"),
+    ("docs/operations/archive.md", "needs quorate-archive and a bucket"),
     ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
     (
         "docs/operations/relay.md",
@@ -85,7 +86,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];
 
-/// Commands that are skipped: they need cargo, Java or a database, start another cluster, or have
+/// Commands that are skipped: they need cargo, Java, a database or `quorate-archive`, start another cluster, or have
 /// made-up values.
 const SKIPPED: &[&str] = &[
     "cargo ",
@@ -95,6 +96,8 @@ const SKIPPED: &[&str] = &[
     "prometheus --",
     "promtool ",
     "/backups",
+    "backup.key",
+    "backup.pub",
     "--fencing-token 42",
     "--config databases.toml",
     "transactions describe ID",

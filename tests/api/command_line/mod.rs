@@ -1,6 +1,7 @@
 //! The commands as users and scripts run them.
 
-pub(crate) mod bootstrap;
+pub(crate) mod archive;
+mod bootstrap;
 pub(crate) mod commands;
 pub(crate) mod elections;
 pub(crate) mod files;

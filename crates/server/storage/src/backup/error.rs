@@ -34,6 +34,12 @@ pub enum BackupError {
         /// What is wrong there.
         what: String,
     },
+    /// The file is in the format of age.
+    #[error("{} is encrypted: pass the file with its private key as --identity", path.display())]
+    Encrypted {
+        /// The file.
+        path: PathBuf,
+    },
     /// etcd wrote the file.
     #[error(
         "{} is a snapshot of etcd, not a backup of quorate: restore it with `etcdutl snapshot \

@@ -3,7 +3,10 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{BufReader, BufWriter, Read as _, Seek as _, SeekFrom},
-    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{FileExt as _, OpenOptionsExt as _},
+    },
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -29,6 +32,12 @@ const MODE: u32 = 0o600;
 const BBOLT_MAGIC: u32 = 0xED0C_DAED;
 const BBOLT_MAGIC_OFFSET: u64 = 16;
 
+/// The start of a file in the format of age.
+const AGE_MAGIC: &[u8; 19] = b"age-encryption.org/";
+
+/// Reads a verified backup from the first file, and writes it encrypted to the second.
+pub type Encrypt = Box<dyn FnOnce(File, File) -> std::io::Result<()> + Send>;
+
 /// A backup that is being written. It has a temporary name until [`BackupFile::finish`], and is
 /// deleted if that is not reached.
 pub struct BackupFile {
@@ -36,6 +45,8 @@ pub struct BackupFile {
     partial: Partial,
     force: bool,
     writer: BackupWriter<BufWriter<File>>,
+    /// For an encrypted backup: the file that `writer` fills, the file of `partial`, and the way there.
+    encryption: Option<(Unnamed, File, Encrypt)>,
 }
 
 impl std::fmt::Debug for BackupFile {
@@ -64,13 +75,39 @@ impl BackupFile {
     /// # Errors
     /// Like [`BackupFile::check`], or if the disk fails.
     pub fn create(path: &Path, header: &SnapshotHeader, force: bool) -> Result<Self, BackupError> {
+        Self::create_with(path, header, force, None)
+    }
+
+    /// Like [`BackupFile::create`]. With `encrypt`, the plaintext is written and verified in an
+    /// [`Unnamed`] file, and only the result of `encrypt` reaches the directory of `path`.
+    ///
+    /// # Errors
+    /// Like [`BackupFile::create`].
+    pub fn create_with(
+        path: &Path,
+        header: &SnapshotHeader,
+        force: bool,
+        encrypt: Option<Encrypt>,
+    ) -> Result<Self, BackupError> {
         Self::check(path, force)?;
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(format!(".partial-{}", Uuid::new_v4()));
         let (file, partial) = Partial::create(path.with_file_name(name))?;
+        let (file, encryption) = match encrypt {
+            Some(encrypt) => {
+                let plain = Unnamed::create()?;
+                (plain.open()?, Some((plain, file, encrypt)))
+            }
+            None => (file, None),
+        };
         let writer = BackupWriter::begin(BufWriter::with_capacity(BUFFER_BYTES, file), header)
             .map_err(|error| io("write", &partial.0, error))?;
-        Ok(Self { path: path.into(), partial, force, writer })
+        Ok(Self { path: path.into(), partial, force, writer, encryption })
+    }
+
+    /// What `writer` fills, as an error names it.
+    fn written(&self) -> PathBuf {
+        if self.encryption.is_some() { std::env::temp_dir() } else { self.partial.0.clone() }
     }
 
     /// Deletes the unfinished file when it is dropped, for callers that may stop waiting while
@@ -85,7 +122,7 @@ impl BackupFile {
     /// # Errors
     /// If the disk fails.
     pub fn chunk(&mut self, data: &[u8]) -> Result<(), BackupError> {
-        self.writer.chunk(data).map_err(|error| io("write", &self.partial.0, error))
+        self.writer.chunk(data).map_err(|error| io("write", &self.written(), error))
     }
 
     /// Completes the backup: makes it durable, verifies it like [`verify`], and then renames it to
@@ -94,18 +131,61 @@ impl BackupFile {
     /// # Errors
     /// If the disk fails or the written file is invalid; then nothing is at the path.
     pub fn finish(self) -> Result<SnapshotSummary, BackupError> {
-        let Self { path, partial, force, writer } = self;
+        let place = self.written();
+        let Self { path, partial, force, writer, encryption } = self;
         let written = writer.finish().and_then(|out| {
             let file = out.into_inner().map_err(std::io::IntoInnerError::into_error)?;
-            file.sync_all()
+            if encryption.is_some() { Ok(()) } else { file.sync_all() }
         });
-        written.map_err(|error| io("write", &partial.0, error))?;
-        let summary = verify(&partial.0)?;
+        written.map_err(|error| io("write", &place, error))?;
+        let summary = verify(encryption.as_ref().map_or(&partial.0, |(plain, ..)| &plain.path))?;
+        if let Some((plain, out, encrypt)) = encryption {
+            let plain = plain.open()?;
+            let encrypted = out.try_clone().and_then(|copy| encrypt(plain, copy));
+            encrypted.and_then(|()| out.sync_all()).map_err(|error| io("encrypt", &path, error))?;
+        }
         Self::check(&path, force)?;
         fs::rename(&partial.0, &path)
             .and_then(|()| sync_directory(directory_of(&path)))
             .map_err(|error| io("put in place", &path, error))?;
         Ok(summary)
+    }
+}
+
+/// A file in the temporary directory that has no name there, so that it disappears even if this
+/// process is killed. It holds the plaintext of an encrypted backup.
+#[derive(Debug)]
+pub struct Unnamed {
+    _file: File,
+    path: PathBuf,
+}
+
+impl Unnamed {
+    /// Creates an empty one.
+    ///
+    /// # Errors
+    /// If the temporary directory is not writable, or the system has no `/proc`.
+    pub fn create() -> Result<Self, BackupError> {
+        let own = Path::new("/proc/self");
+        let own = own.canonicalize().map_err(|error| io("read", own, error))?;
+        let (file, _name) =
+            Partial::create(std::env::temp_dir().join(format!("quorate-{}", Uuid::new_v4())))?;
+        Ok(Self { path: own.join(format!("fd/{}", file.as_raw_fd())), _file: file })
+    }
+
+    /// The path by which this user's processes can open it while this value lives.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Opens it at its start, for reading and writing.
+    ///
+    /// # Errors
+    /// If the system refuses.
+    pub fn open(&self) -> Result<File, BackupError> {
+        let opened = OpenOptions::new().read(true).write(true).open(&self.path);
+        opened.map_err(|error| io("open", &self.path, error))
     }
 }
 
@@ -199,6 +279,8 @@ pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
     };
     quorate_state_machine::restore(store.as_ref(), &loaded.digest.to_string())
         .map_err(restore_error)?;
+    let now = quorate_runtime::Clock::start().wall();
+    let restore = View::new(store.snapshot()).restore_report(now).map_err(restore_error)?;
     Machine::open(store, MachineConfig::default()).map_err(restore_error)?;
     Ok(SnapshotSummary {
         header: Some(loaded.header),
@@ -210,6 +292,7 @@ pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
         instances: census.instances,
         streams: census.streams,
         events: census.events,
+        restore,
     })
 }
 
@@ -237,9 +320,13 @@ pub fn digest_of(path: &Path) -> Result<Digest, BackupError> {
     })
 }
 
-/// Opens a file for reading, unless it is a snapshot of etcd.
+/// Opens a file for reading, unless it is encrypted or a snapshot of etcd.
 fn open(path: &Path) -> Result<File, BackupError> {
     let file = File::open(path).map_err(|error| io("read", path, error))?;
+    let mut start = [0; AGE_MAGIC.len()];
+    if file.read_exact_at(&mut start, 0).is_ok() && start == *AGE_MAGIC {
+        return Err(BackupError::Encrypted { path: path.into() });
+    }
     let mut magic = [0; 4];
     // The caller reports a file that is too short or unreadable.
     let is_read = file.read_exact_at(&mut magic, BBOLT_MAGIC_OFFSET).is_ok();
