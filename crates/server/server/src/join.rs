@@ -30,7 +30,7 @@ use quorate_proto::{
     },
     status::reason,
 };
-use quorate_storage::{Bootstrap, DataDir, Identity};
+use quorate_storage::{Bootstrap, DataDir, Identity, backup::StandbyDir};
 use quorate_types::{ClusterId, Duration, NodeId};
 
 /// The time limit for one address, once it is resolved and connected.
@@ -84,6 +84,14 @@ pub(crate) async fn open(
     let disk = DataDir::inspect(&path)?;
     let has_id = disk.is_some_and(|disk| !disk.node_id.is_zero());
     let is_new = disk.is_none_or(|disk| disk.cluster_id.is_none());
+    // No other founder can have its state, so the cluster would never have a quorum.
+    if is_new && config.initial_cluster.len() > 1 && StandbyDir::is_promoted(&path) {
+        return Err(Error::Start(format!(
+            "{} is a promoted standby, which founds its cluster alone: list only this node in \
+             --initial-cluster, and then run `quorate cluster add` for the others",
+            path.display()
+        )));
+    }
     let is_foreign = has_id && disk.is_some_and(|disk| disk.node_id != config.id);
     let checks_founders = is_new && (config.founds || config.join.is_empty());
     let response = match checks_founders && (config.id.is_zero() || !is_foreign) {

@@ -69,6 +69,15 @@ pub enum Error {
         /// The file's version.
         version: u64,
     },
+    /// The directory has a state that follows an archive.
+    #[error(
+        "{} is the directory of a standby: run `quorate archive promote` on it first",
+        path.display()
+    )]
+    Standby {
+        /// The directory.
+        path: PathBuf,
+    },
     /// An earlier write failed. The content of the disk is unknown until the next start.
     #[error("the log accepts no more writes: an earlier one failed ({first})")]
     Poisoned {

@@ -15,6 +15,8 @@ use crate::{
 use quorate_types::{ClusterId, Incarnation, NodeId};
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
+/// Marks the directory of a standby, in which no node may start.
+pub(crate) const STANDBY_FILE: &str = "standby";
 /// The format of the whole directory. Earlier formats are from before the first release.
 const FORMAT_VERSION: u64 = 9;
 
@@ -86,8 +88,11 @@ impl Identity {
     /// Reads the identity of a directory; `None` if there is none.
     ///
     /// # Errors
-    /// If the file cannot be read or is damaged, or the directory has another format or draft.
+    /// If the file cannot be read or is damaged, or the directory is a standby's or has another format or draft.
     pub fn read(directory: &Path) -> Result<Option<Self>, Error> {
+        if directory.join(STANDBY_FILE).exists() {
+            return Err(Error::Standby { path: directory.into() });
+        }
         crate::draft::check(directory)?;
         sealed::read(directory, IDENTITY_FILE, Self::decode)
     }

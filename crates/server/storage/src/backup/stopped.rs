@@ -13,13 +13,13 @@ use std::{
 
 use crate::{
     DataDir, Error,
-    backup::{BackupError, Partial},
+    backup::{BackupError, Partial, ReplayError, replay_run},
     chunk_file::open_verified_delta,
     data_dir::{DELTA_FILE, LOCK_FILE, STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
     wal::ReadOnlyLog,
 };
 use quorate_proto::cluster::v1::SnapshotHeader;
-use quorate_state_machine::{ApplyError, Machine, MachineConfig, SnapshotWriter, View};
+use quorate_state_machine::{Machine, MachineConfig, SnapshotWriter, View};
 use quorate_store::{Engine, EngineOptions, StoreError, files::DiskFiles};
 use quorate_types::{LogIndex, Term};
 
@@ -152,15 +152,9 @@ impl StoppedMember {
         while self.machine.head().index < until {
             let entries =
                 self.log.reader.read(self.machine.head().index.next()..=until, RUN_BYTES)?;
-            self.machine.apply(&entries).map_err(|error| match error {
-                ApplyError::Store(error) => StoppedError::Store(error),
-                ApplyError::Failed(failure) => {
-                    StoppedError::Entry { index: failure.index, why: failure.to_string() }
-                }
-                ApplyError::Unknown { index, part } => {
-                    let why = format!("entry {index} has {part}, which this program does not know");
-                    StoppedError::Entry { index, why }
-                }
+            replay_run(&mut self.machine, &entries).map_err(|error| match error {
+                ReplayError::Store(error) => StoppedError::Store(error),
+                ReplayError::Entry { index, why } => StoppedError::Entry { index, why },
             })?;
         }
         let view = View::new(self.machine.store().snapshot());

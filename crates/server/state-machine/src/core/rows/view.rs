@@ -299,7 +299,8 @@ impl View {
         Ok(hash)
     }
 
-    fn hash_rows(&self) -> Result<String, StoreError> {
+    /// The full hash of [`View::state_hash`] alone.
+    pub fn hash_rows(&self) -> Result<String, StoreError> {
         let mut hash = Xxh3::new();
         for row in self.reader.scan(&[], None) {
             let (key, value) = row?;
