@@ -1,0 +1,239 @@
+//! Bases: snapshots of the state, from which the log is replayed.
+//!
+//! A base is a chain of parts and a description, which is written last. Parts are objects of their
+//! own, so memory is bounded, each one is retried alone, and no unfinished upload stays hidden.
+
+use std::{collections::VecDeque, mem};
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::cluster::v1::SnapshotHeader;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    task::{JoinHandle, JoinSet},
+    time::{Duration, timeout},
+};
+use uuid::Uuid;
+
+use super::{
+    chain::{Tip, persist},
+    error::Error,
+    moment::Moment,
+    names,
+    open::Archive,
+};
+use crate::{
+    store::StoreError,
+    units::{from_timestamp, now_ms},
+};
+
+/// The size of a part before compression.
+const PART_BYTES: usize = 8 << 20;
+
+/// How many parts are uploaded at once. More would take the link from the log.
+const UPLOADS_MAX: usize = 2;
+
+/// How many parts are downloaded at once.
+const DOWNLOADS_MAX: usize = 4;
+
+/// How long a part is retried. Meanwhile the node keeps the snapshot's files.
+const PART_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The content of the object that completes a base.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Description {
+    at: Moment,
+    /// The version of the node that sent it.
+    version: String,
+    bytes: u64,
+    pub(super) parts: u64,
+    /// The hash of the last part.
+    hash: String,
+    /// The archiver's clock when it began the base.
+    pub(crate) begun_ms: u64,
+    /// The end of the chain at that time.
+    pub(crate) archived_index: u64,
+    pub(crate) log_bytes: u64,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Part {
+    /// The hash of the part before it.
+    previous: String,
+}
+
+/// The body of a part.
+#[derive(prost::Message)]
+struct Chunks {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    chunks: Vec<Bytes>,
+}
+
+/// A complete base.
+#[derive(Clone, Debug)]
+pub(crate) struct Base {
+    pub(crate) name: String,
+    pub(crate) at: Moment,
+    /// The size of the snapshot before compression.
+    pub(crate) bytes: u64,
+    pub(crate) description: Description,
+}
+
+impl Base {
+    pub(crate) const fn new(name: String, description: Description) -> Self {
+        Self { name, at: description.at, bytes: description.bytes, description }
+    }
+}
+
+/// Uploads a base. The parts of an unfinished one remain until a cut passes them.
+pub(crate) struct BaseWriter {
+    archive: Archive,
+    name: String,
+    description: Description,
+    part: Chunks,
+    part_bytes: usize,
+    uploads: JoinSet<Result<(), Error>>,
+}
+
+impl BaseWriter {
+    /// `tip` is the end of the chain from before the snapshot was requested.
+    pub(crate) fn new(archive: &Archive, header: SnapshotHeader, tip: &Tip) -> Self {
+        let SnapshotHeader { applied_index: index, version, .. } = header;
+        let description = Description {
+            at: Moment { index, time_ms: header.time.map_or(0, from_timestamp) },
+            version,
+            begun_ms: now_ms(),
+            archived_index: tip.last.index,
+            log_bytes: tip.log_bytes,
+            ..Description::default()
+        };
+        Self {
+            archive: archive.clone(),
+            name: format!("{}/{index:020}-{}", names::BASES, Uuid::new_v4().simple()),
+            description,
+            part: Chunks::default(),
+            part_bytes: 0,
+            uploads: JoinSet::new(),
+        }
+    }
+
+    pub(crate) const fn at(&self) -> Moment {
+        self.description.at
+    }
+
+    pub(crate) async fn write(&mut self, chunk: Bytes) -> Result<(), Error> {
+        self.description.bytes += chunk.len() as u64;
+        self.part_bytes += chunk.len();
+        self.part.chunks.push(chunk);
+        if self.part_bytes >= PART_BYTES { self.upload().await } else { Ok(()) }
+    }
+
+    pub(crate) async fn finish(&mut self) -> Result<Base, Error> {
+        if self.part_bytes > 0 {
+            self.upload().await?;
+        }
+        self.wait_until(0).await?;
+        let (archive, name) = (&self.archive, &self.name);
+        persist(|| archive.write(name, &self.description)).await?;
+        Ok(Base::new(name.clone(), self.description.clone()))
+    }
+
+    /// Deletes the parts, if the store permits.
+    pub(crate) async fn abandon(mut self) {
+        self.uploads.shutdown().await;
+        let names = (0..self.description.parts).map(|number| names::part(&self.name, number));
+        let _deleted = self.archive.store.delete(names.collect()).await;
+    }
+
+    async fn upload(&mut self) -> Result<(), Error> {
+        let name = names::part(&self.name, self.description.parts);
+        let part = Part { previous: mem::take(&mut self.description.hash) };
+        let body = mem::take(&mut self.part).encode_to_vec();
+        let (data, hash) = self.archive.seal(&name, part, body).await?;
+        self.description.hash = hash;
+        self.description.parts += 1;
+        self.part_bytes = 0;
+        self.wait_until(UPLOADS_MAX - 1).await?;
+        let store = self.archive.store.clone();
+        self.uploads.spawn(async move {
+            let write = persist(|| async { Ok(store.create(&name, data.clone()).await?) });
+            match timeout(PART_TIMEOUT, write).await {
+                Ok(Ok(Some(found))) if found != data => {
+                    Err(Error::damaged(&name, "the store has other bytes than were written"))
+                }
+                Ok(result) => result.map(drop),
+                Err(_) => Err(Error::Store(format!("cannot write {name} within {PART_TIMEOUT:?}"))),
+            }
+        });
+        Ok(())
+    }
+
+    async fn wait_until(&mut self, uploads: usize) -> Result<(), Error> {
+        while self.uploads.len() > uploads
+            && let Some(result) = self.uploads.join_next().await
+        {
+            result.map_err(|error| Error::Store(error.to_string()))??;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the chunks of a base's snapshot.
+pub(crate) struct BaseReader {
+    archive: Archive,
+    base: Base,
+    /// The number of parts that were verified, and the hash of the last one.
+    parts: u64,
+    hash: String,
+    downloads: VecDeque<JoinHandle<Result<Option<Bytes>, StoreError>>>,
+    chunks: VecDeque<Bytes>,
+}
+
+impl Archive {
+    pub(crate) fn base(&self, base: &Base) -> BaseReader {
+        BaseReader {
+            archive: self.clone(),
+            base: base.clone(),
+            parts: 0,
+            hash: String::new(),
+            downloads: VecDeque::new(),
+            chunks: VecDeque::new(),
+        }
+    }
+}
+
+impl BaseReader {
+    /// The next chunk; `None` at the end. After an error, the next call tries the same part again.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        while self.chunks.is_empty() && self.parts < self.base.description.parts {
+            self.read_part().await.inspect_err(|_| self.downloads.clear())?;
+        }
+        Ok(self.chunks.pop_front())
+    }
+
+    async fn read_part(&mut self) -> Result<(), Error> {
+        let Description { parts, hash: last_hash, .. } = &self.base.description;
+        let numbers = (self.parts..*parts).take(DOWNLOADS_MAX).skip(self.downloads.len());
+        for name in numbers.map(|number| names::part(&self.base.name, number)) {
+            let store = self.archive.store.clone();
+            self.downloads.push_back(tokio::spawn(async move { store.get(&name).await }));
+        }
+        let data = (&mut self.downloads[0]).await;
+        self.downloads.pop_front();
+        let data = data.map_err(|error| Error::Store(error.to_string()))??;
+        if data.is_none() && self.archive.start().await? > self.base.at.index {
+            return Err(Error::Purged { index: self.base.at.index });
+        }
+        let name = names::part(&self.base.name, self.parts);
+        let part = self.archive.parse::<Part>(&name, data.as_ref())?;
+        let is_last = self.parts + 1 == *parts;
+        if part.content.previous != self.hash || (is_last && part.hash != *last_hash) {
+            let why = "its hashes do not fit the rest of its base".to_owned();
+            return Err(Error::Reordered { name, why });
+        }
+        self.chunks = part.body::<Chunks>(&self.archive.keys)?.chunks.into();
+        self.hash = part.hash;
+        self.parts += 1;
+        Ok(())
+    }
+}

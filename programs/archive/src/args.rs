@@ -1,0 +1,84 @@
+//! The flags that several commands share. `quorate archive ...` passes its own on unchanged.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, ValueEnum};
+
+use crate::{archive::Archive, failure::Failure, keys::Identities, store::Store, units::duration};
+
+/// The archive that a command reads.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Source {
+    /// The archive: s3://BUCKET/PREFIX, or a directory
+    #[arg(long, env = "QUORATE_ARCHIVE", hide_env_values = true, value_name = "URL")]
+    pub(crate) from: String,
+    /// File with a secret key of an encrypted archive; repeat it for several
+    #[arg(long, env = "QUORATE_ARCHIVE_IDENTITY", hide_env_values = true, value_name = "FILE")]
+    pub(crate) identity: Vec<PathBuf>,
+    /// The address of an S3 server other than Amazon's; or set AWS_ENDPOINT_URL
+    #[arg(long, value_name = "URL")]
+    pub(crate) s3_endpoint: Option<String>,
+}
+
+impl Source {
+    pub(crate) async fn open(&self) -> Result<Archive, Failure> {
+        let identities = Identities::load(&self.identity)?;
+        let store = Store::at(&self.from, self.s3_endpoint.as_deref()).map_err(Failure::usage)?;
+        Ok(Archive::open(store, identities).await?)
+    }
+}
+
+/// Flags that are accepted before or after the command, as in `quorate`.
+#[derive(Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Globals {
+    /// TOML file whose table `[client]` has these settings
+    #[arg(
+        long,
+        global = true,
+        env = "QUORATE_CONFIG",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
+    pub(crate) config: Option<PathBuf>,
+    /// Addresses of the nodes [default: ./quorate-data/endpoints, else 127.0.0.1:7401 to 7403]
+    #[arg(long, global = true, env = "QUORATE_ENDPOINTS", hide_env_values = true)]
+    #[arg(value_name = "HOST:PORT,...", value_delimiter = ',')]
+    pub(crate) endpoints: Option<Vec<String>>,
+    /// Connect to the nodes with TLS and trust these CAs (PEM) [default: ./quorate-data/ca.pem, if it exists]
+    #[arg(
+        long,
+        global = true,
+        env = "QUORATE_TLS_CA",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// Client certificate for nodes that require one (PEM, with intermediates)
+    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_CERT", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub(crate) tls_client_cert: Option<PathBuf>,
+    /// Private key of --tls-client-cert (PEM)
+    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_KEY", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub(crate) tls_client_key: Option<PathBuf>,
+    /// File with your token; or set QUORATE_TOKEN [default: ./quorate-data/admin.token, if it exists]
+    #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Time limit of each call to the nodes, including retries [default: 5s]
+    #[arg(long, global = true, env = "QUORATE_TIMEOUT", hide_env_values = true)]
+    #[arg(value_name = "DURATION", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Output format [default: table]
+    #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
+    #[arg(value_name = "FORMAT")]
+    pub(crate) output: Option<Format>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    Table,
+    Json,
+    Jsonl,
+}

@@ -1,0 +1,156 @@
+//! Keys in the format of `age`: public ones encrypt, secret ones decrypt. No message contains a secret key.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt as _,
+    path::PathBuf,
+    sync::Arc,
+};
+
+use age::{
+    DecryptError, Decryptor, Encryptor, IdentityFile, pq,
+    secrecy::ExposeSecret as _,
+    stream::{StreamReader, StreamWriter},
+    x25519,
+};
+use clap::Args;
+use serde_json::json;
+
+use crate::{failure::Failure, output, settings::Settings};
+
+/// The public keys that a command encrypts for.
+#[derive(Args)]
+pub(crate) struct RecipientArgs {
+    /// Encrypt for this public key (age1...); repeat it for several
+    #[arg(long, alias = "recipient", env = "QUORATE_ARCHIVE_RECIPIENT", hide_env_values = true)]
+    #[arg(value_name = "KEY", value_delimiter = ',')]
+    encrypt_to: Vec<String>,
+    /// Encrypt for the public keys in this file, one in each line
+    #[arg(long, value_name = "FILE")]
+    recipients_file: Option<PathBuf>,
+}
+
+impl RecipientArgs {
+    pub(crate) fn load(&self) -> Result<Recipients, Failure> {
+        let parse = |text: &str, place: &str| {
+            public_key(text.trim()).ok_or_else(|| {
+                Failure::usage(format!(
+                    "{place} is no public key such as age1...; `quorate archive keygen FILE` prints one"
+                ))
+            })
+        };
+        let mut keys = Vec::new();
+        for text in &self.encrypt_to {
+            keys.push(parse(text, &format!("--encrypt-to {text:?}"))?);
+        }
+        if let Some(path) = &self.recipients_file {
+            let name = path.display();
+            let text = fs::read_to_string(path)
+                .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+            for (line, number) in text.lines().zip(1..) {
+                if !line.trim().is_empty() && !line.starts_with('#') {
+                    keys.push(parse(line, &format!("line {number} of {name}"))?);
+                }
+            }
+            if keys.len() == self.encrypt_to.len() {
+                return Err(Failure::usage(format!("{name} contains no public key")));
+            }
+        }
+        let recipients = Recipients(keys);
+        if !recipients.is_empty() {
+            // A post-quantum key cannot be combined with a classic one.
+            let tried = recipients.wrap(io::sink());
+            tried.map_err(|error| Failure::usage(format!("--encrypt-to: {error}")))?;
+        }
+        Ok(recipients)
+    }
+}
+
+type PublicKey = Arc<dyn age::Recipient + Send + Sync>;
+
+#[expect(deprecated, reason = "most keys of age are classic ones")]
+fn public_key(text: &str) -> Option<PublicKey> {
+    match text.parse::<x25519::Recipient>() {
+        Ok(key) => Some(Arc::new(key)),
+        Err(_) => Some(Arc::new(text.parse::<pq::Recipient>().ok()?)),
+    }
+}
+
+/// Public keys. The secret key of any one of them decrypts.
+#[derive(Clone, Default)]
+pub(crate) struct Recipients(pub(crate) Vec<PublicKey>);
+
+impl Recipients {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Encrypts what is written. The output is complete only after `finish`.
+    pub(crate) fn wrap<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
+        let keys = self.0.iter().map(|key| key.as_ref() as &dyn age::Recipient);
+        Encryptor::with_recipients(keys).map_err(io::Error::other)?.wrap_output(output)
+    }
+}
+
+/// Secret keys.
+#[derive(Default)]
+pub(crate) struct Identities(pub(crate) Vec<Box<dyn age::Identity + Send + Sync>>);
+
+impl Identities {
+    pub(crate) fn load(paths: &[PathBuf]) -> Result<Self, Failure> {
+        let mut all = Vec::new();
+        for path in paths {
+            let name = path.display();
+            let text = fs::read(path)
+                .map_err(|error| Failure::usage(format!("cannot read {name}: {error}")))?;
+            let file = IdentityFile::from_buffer(text.as_slice()).ok();
+            let keys = file.and_then(|file| file.into_identities().ok());
+            all.extend(keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
+                Failure::usage(format!(
+                    "{name} is no file of secret keys; pass the one that `quorate archive keygen` wrote"
+                ))
+            })?);
+        }
+        Ok(Self(all))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Decrypts what is read.
+    pub(crate) fn unwrap_reader<R: Read>(&self, input: R) -> Result<StreamReader<R>, DecryptError> {
+        Decryptor::new(input)?.decrypt(self.0.iter().map(|key| key.as_ref() as &dyn age::Identity))
+    }
+}
+
+/// Write a new secret key to a file, and print its public key
+#[derive(Args)]
+#[command(after_help = "Example:\n  quorate archive keygen archive.key")]
+pub(crate) struct KeygenArgs {
+    /// Where to write the secret key; an existing file is never replaced
+    file: PathBuf,
+}
+
+impl KeygenArgs {
+    #[expect(
+        deprecated,
+        reason = "a post-quantum key has 2,000 letters, and every age reads this one"
+    )]
+    pub(crate) fn run(self, settings: &Settings) -> Result<(), Failure> {
+        let (secret, name) = (x25519::Identity::generate(), self.file.display());
+        let public = secret.to_public().to_string();
+        let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
+        let mut file =
+            created.map_err(|error| Failure::usage(format!("cannot create {name}: {error}")))?;
+        writeln!(file, "# public key: {public}\n{}", secret.to_string().expose_secret())
+            .and_then(|()| file.sync_all())
+            .and_then(|()| File::open(self.file.with_file_name("."))?.sync_all())
+            .map_err(|error| Failure::failed(format!("cannot write {name}: {error}")))?;
+        eprintln!(
+            "saved the secret key to {name}; keep copies away from the cluster and the archive"
+        );
+        output::show(settings.format, &json!({ "public_key": public }), &public)
+    }
+}

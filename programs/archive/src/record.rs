@@ -1,0 +1,38 @@
+//! What the cluster is told of an archive, so that it keeps the log and shows lag and erased data.
+
+use quorate_proto::cluster::v1::{Archive as Record, ArchiveGap};
+
+use crate::{
+    archive::{Contents, Tip},
+    units::to_timestamp,
+};
+
+/// The most gaps that the cluster accepts.
+const GAPS_MAX: usize = 16;
+
+/// Fills in the moments that the archive has. `tip` may be newer than `contents`. `swept` is the
+/// newest cut whose objects are all deleted.
+pub(crate) fn describe(settings: &Record, contents: &Contents, tip: &Tip, swept: u64) -> Record {
+    let Some((first, last)) = contents.ranges.first().zip(contents.ranges.last()) else {
+        return settings.clone();
+    };
+    // The entries after a gap count only once its base is complete.
+    let is_continued = contents.restores_tip() && contents.knows_gaps_of(tip);
+    let end = if is_continued && tip.last.index > last.until.index { tip.last } else { last.until };
+    let gaps = contents.ranges.windows(2).map(|pair| ArchiveGap {
+        after_index: pair[0].until.index,
+        after_time: Some(to_timestamp(pair[0].until.time_ms)),
+        next_index: pair[1].from.index,
+        next_time: Some(to_timestamp(pair[1].from.time_ms)),
+    });
+    // An erasure counts as gone from the archive by this index, so it must not be too high.
+    let oldest = if swept < contents.start { 1 } else { contents.log_after.min(first.from.index) };
+    Record {
+        first_index: oldest.max(1),
+        first_time: Some(to_timestamp(first.from.time_ms)),
+        last_index: end.index,
+        last_time: Some(to_timestamp(end.time_ms)),
+        gaps: gaps.skip(contents.ranges.len().saturating_sub(GAPS_MAX + 1)).collect(),
+        ..settings.clone()
+    }
+}

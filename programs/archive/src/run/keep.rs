@@ -1,0 +1,246 @@
+//! Takes bases, and applies the retention.
+//!
+//! A base is old only if the archiver's clock and the cluster's agree on that, each by its own
+//! stamp on it. So one wrong clock deletes nothing early. The newest old base stays, because the
+//! retained moments up to the next one are replayed from it.
+
+use std::sync::Arc;
+
+use tokio::{
+    sync::mpsc,
+    time::{Duration, Instant},
+};
+use tracing::{info, warn};
+
+use super::shared::{Progress, Shared, Warnings};
+use crate::{
+    archive::{Base, Contents, Error},
+    failure::Failure,
+    signals::pause,
+    snapshot::Snapshot,
+    units::{millis, now_ms},
+};
+
+/// How often it decides. That needs no request.
+const TICK: Duration = Duration::from_millis(200);
+
+/// How often it looks for the work of other archivers without a sign of it.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The first and the longest pause after a failure. A base that fails has cost much.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+pub(super) struct Schedule {
+    pub(super) retention: Option<Duration>,
+    pub(super) base_every: Duration,
+    /// In bytes of log.
+    pub(super) base_after: u64,
+}
+
+impl Schedule {
+    fn needs_base(&self, contents: &Contents, progress: &Progress, local_ms: u64) -> bool {
+        let Progress { tip, changed_index, .. } = progress;
+        // While the chain is empty, the follower takes the first base.
+        let Some(base) = contents.bases.last() else { return tip.last.index > 0 };
+        let last = &base.description;
+        let is_old = local_ms.abs_diff(last.begun_ms) >= millis(self.base_every);
+        let is_far =
+            tip.log_bytes.saturating_sub(last.log_bytes) >= self.base_after.max(base.bytes);
+        // The base's own index would be wrong here: a cut leaves the object that has it.
+        let has_changed = *changed_index > last.archived_index;
+        !contents.restores_tip() || (has_changed && (is_old || is_far))
+    }
+
+    /// The oldest base that a retained moment needs, if there is anything to delete before it.
+    fn oldest_needed<'a>(
+        &self,
+        bases: &'a [Base],
+        local_ms: u64,
+        cluster_ms: u64,
+    ) -> Option<&'a Base> {
+        let retention_ms = millis(self.retention?);
+        let is_old = |then_ms: u64, now_ms: u64| now_ms.saturating_sub(then_ms) >= retention_ms;
+        bases.iter().rfind(|base| {
+            is_old(base.description.begun_ms, local_ms) && is_old(base.at.time_ms, cluster_ms)
+        })
+    }
+}
+
+pub(super) struct Keeper {
+    shared: Arc<Shared>,
+    schedule: Schedule,
+    /// When it started, by the monotonic and by the wall clock.
+    started: (Instant, u64),
+    refreshed: Option<Instant>,
+    /// Bases and cuts fail independently.
+    bases: Backoff,
+    cuts: Backoff,
+}
+
+#[derive(Default)]
+struct Backoff {
+    pause: Duration,
+    until: Option<Instant>,
+    warnings: Warnings,
+}
+
+impl Backoff {
+    fn is_over(&self) -> bool {
+        self.until.is_none_or(|until| until <= Instant::now())
+    }
+
+    /// Returns the error if it should be logged.
+    fn note<E>(&mut self, result: Result<(), E>) -> Option<E> {
+        if result.is_ok() {
+            *self = Self::default();
+        }
+        let error = result.err()?;
+        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.until = Some(Instant::now() + self.pause);
+        self.warnings.is_due().then_some(error)
+    }
+}
+
+impl Keeper {
+    pub(super) fn new(shared: Arc<Shared>, schedule: Schedule) -> Self {
+        let (bases, cuts) = Default::default();
+        Self { shared, schedule, started: (Instant::now(), now_ms()), refreshed: None, bases, cuts }
+    }
+
+    /// Never returns. A snapshot in `opened` ends a gap, and goes before all other work.
+    pub(super) async fn run(mut self, mut opened: mpsc::Receiver<Snapshot>) -> Result<(), Failure> {
+        let mut next = None;
+        loop {
+            let current = next.take();
+            next = tokio::select! {
+                biased;
+                Some(snapshot) = opened.recv() => Some(snapshot),
+                () = self.work(current) => None,
+            };
+        }
+    }
+
+    async fn work(&mut self, opened: Option<Snapshot>) {
+        if opened.is_some() || self.bases.is_over() {
+            let result = self.take_base(opened).await;
+            if let Some(error) = self.bases.note(result) {
+                warn!(%error, "cannot take a base; retrying");
+            }
+        }
+        if self.cuts.is_over() {
+            let result = self.expire().await;
+            if let Some(error) = self.cuts.note(result) {
+                warn!(%error, "cannot apply the retention; retrying");
+            }
+        }
+        pause(TICK).await;
+    }
+
+    /// The archive's contents; read again if they may have changed.
+    async fn contents(&mut self) -> Result<Arc<Contents>, Error> {
+        let is_recent = self.refreshed.is_some_and(|then| then.elapsed() < REFRESH_INTERVAL);
+        let (before, is_current) = {
+            let Progress { contents, tip, start, .. } = &*self.shared.progress();
+            let is_current =
+                |known: &Arc<Contents>| known.start >= *start && known.knows_gaps_of(tip);
+            (contents.clone(), contents.as_ref().is_some_and(is_current))
+        };
+        if let Some(contents) = before.clone().filter(|_| is_recent && is_current) {
+            return Ok(contents);
+        }
+        let contents = Arc::new(self.shared.archive.contents().await?);
+        if before.is_none_or(|before| before.faults.len() != contents.faults.len()) {
+            for error in &contents.faults {
+                warn!(%error, "the archive has a bad object");
+            }
+        }
+        self.refreshed = Some(Instant::now());
+        self.shared.progress().contents = Some(contents.clone());
+        Ok(contents)
+    }
+
+    async fn needs_base(&mut self) -> Result<bool, Error> {
+        let contents = self.contents().await?;
+        Ok(self.schedule.needs_base(&contents, &self.shared.progress(), now_ms()))
+    }
+
+    async fn take_base(&mut self, opened: Option<Snapshot>) -> Result<(), Failure> {
+        let snapshot = match opened {
+            Some(snapshot) => snapshot,
+            None => {
+                if !self.needs_base().await? {
+                    return Ok(());
+                }
+                // Another archiver may have taken it.
+                self.refreshed = None;
+                if !self.needs_base().await? {
+                    return Ok(());
+                }
+                let tip = self.shared.progress().tip.clone();
+                self.shared.open_snapshot(&tip).await?
+            }
+        };
+        info!(at = %snapshot.at(), "began a base");
+        let base = snapshot.upload().await?;
+        info!(at = %base.at, bytes = base.bytes, "completed a base");
+        self.refreshed = None;
+        self.contents().await?;
+        Ok(())
+    }
+
+    async fn expire(&mut self) -> Result<(), Error> {
+        let (contents, archive) = (self.contents().await?, self.shared.archive.clone());
+        // A clock that jumps ahead while the archiver runs is not followed.
+        let local_ms = now_ms().min(self.started.1 + millis(self.started.0.elapsed()));
+        let cluster_ms = self.shared.progress().cluster_ms;
+        // The sweep of an earlier cut comes first, because it must not wait for a sound base.
+        if self.shared.progress().swept < contents.start {
+            let (swept, objects) = archive.sweep().await?;
+            self.shared.progress().swept = swept;
+            if objects > 0 {
+                info!(objects, before_index = swept, "deleted old objects");
+            }
+        }
+        if let Some(base) = self.schedule.oldest_needed(&contents.bases, local_ms, cluster_ms)
+            && base.at.index > contents.start
+            && let Some(cut) = archive.plan_cut(base).await?
+        {
+            archive.check_parts(base).await?;
+            self.refreshed = None;
+            archive.cut(&cut).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::Moment;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    /// The index of the base at which a retention of a week cuts bases of the days 100 to 110.
+    fn cut_at(local_day: u64, cluster_day: u64) -> Option<u64> {
+        let bases = Vec::from_iter((100..=110).map(|day| {
+            let at = Moment { index: day, time_ms: day * DAY_MS };
+            let mut base = Base { at, ..Base::new(String::new(), Default::default()) };
+            base.description.begun_ms = at.time_ms;
+            base
+        }));
+        let retention = Some(Duration::from_millis(7 * DAY_MS));
+        let schedule = Schedule { retention, base_every: Duration::MAX, base_after: 0 };
+        let base = schedule.oldest_needed(&bases, local_day * DAY_MS + 1, cluster_day * DAY_MS + 1);
+        base.map(|base| base.at.index)
+    }
+
+    #[test]
+    fn one_wrong_clock_deletes_no_base_that_a_retained_moment_needs() {
+        assert_eq!(cut_at(110, 110), Some(103));
+        assert_eq!(cut_at(9_000, 110), Some(103));
+        assert_eq!(cut_at(110, 9_000), Some(103));
+        assert_eq!(cut_at(0, 110), None);
+        assert_eq!(cut_at(9_000, 9_000), Some(110), "the newest base always stays");
+    }
+}

@@ -1,0 +1,89 @@
+//! Reports the archive to the cluster, and records the cluster's hashes in the archive.
+
+use std::sync::Arc;
+
+use quorate_proto::cluster::v1::{StateHashRequest, StatusRequest};
+use tokio::time::{Duration, Instant};
+use tracing::{info, warn};
+
+use super::shared::{Shared, Warnings, is_other_cluster};
+use crate::{failure::Failure, signals::pause};
+
+/// A report without news writes nothing.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often it checks whether a hash is due.
+const TICK: Duration = Duration::from_millis(200);
+
+/// The time limit of a hash, which reads the whole state.
+const HASH_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The pause after a hash is at least this many times as long as the hash took.
+const HASH_PAUSE_FACTOR: u32 = 20;
+
+/// The longest pause after a hash that failed.
+const HASH_RETRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// Returns only for a cluster with another history.
+pub(super) async fn send_reports(shared: Arc<Shared>) -> Result<(), Failure> {
+    let mut warnings = Warnings::default();
+    loop {
+        pause(REPORT_INTERVAL).await;
+        match shared.report(false).await {
+            Ok(()) if warnings.clear() => info!("reporting to the cluster again"),
+            Err(error) if is_other_cluster(&error) => return Err(shared.other_history(error)),
+            Err(error) if warnings.is_due() => {
+                warn!(%error, "cannot report to the cluster, which may not keep its log; retrying");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Records a hash after each base, and after each interval with a change. Never returns.
+pub(super) async fn record_hashes(shared: Arc<Shared>, interval: Duration) -> Result<(), Failure> {
+    let (mut hashed_index, mut hashed_base) = (0, 0);
+    let (mut due, mut earliest) = (Instant::now(), Instant::now());
+    let mut warnings = Warnings::default();
+    loop {
+        pause(TICK).await;
+        let (base, changed_index) = {
+            let progress = shared.progress();
+            let base = progress.contents.as_ref().and_then(|contents| contents.bases.last());
+            (base.map_or(0, |base| base.at.index), progress.changed_index)
+        };
+        let began = Instant::now();
+        let is_due = base > hashed_base || (began >= due && changed_index > hashed_index);
+        if base == 0 || !is_due || began < earliest {
+            continue;
+        }
+        match record_hash(&shared).await {
+            Ok(index) => {
+                (hashed_index, hashed_base) = (index, base);
+                due = began + interval;
+                earliest = began + began.elapsed() * HASH_PAUSE_FACTOR;
+            }
+            Err(error) => {
+                earliest = Instant::now() + interval.min(HASH_RETRY_PAUSE);
+                if warnings.is_due() {
+                    warn!(%error, "cannot record a hash; retrying");
+                }
+            }
+        }
+    }
+}
+
+/// Returns its index.
+async fn record_hash(shared: &Shared) -> Result<u64, Failure> {
+    let Shared { client, archive, .. } = shared;
+    let patient = client.with_timeout(HASH_TIMEOUT).cluster();
+    let hash = patient.state_hash(StateHashRequest::default()).await?;
+    // The response does not name its cluster.
+    if client.cluster().status(StatusRequest { local: true }).await?.cluster_id
+        != archive.cluster_id()
+    {
+        return Err(archive.other_cluster().into());
+    }
+    archive.record_hash(hash.applied_index, hash.full_hash).await?;
+    Ok(hash.applied_index)
+}

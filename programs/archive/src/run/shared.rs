@@ -1,0 +1,101 @@
+//! What the archiver's tasks share.
+
+use std::{
+    fmt::Display,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use quorate_client::{Client, Error, Reason};
+use quorate_proto::cluster::v1::{Archive as Record, ReportArchiveRequest};
+use tokio::time::{Duration, Instant};
+
+use crate::{
+    archive::{Archive, Contents, Tip},
+    failure::Failure,
+    record,
+    snapshot::Snapshot,
+};
+
+/// How often a lasting failure is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) struct Shared {
+    pub(super) client: Client,
+    pub(super) archive: Archive,
+    /// The parts of a report that come from flags.
+    pub(super) settings: Record,
+    pub(super) progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) tip: Tip,
+    /// The newest cut that a write has seen.
+    pub(super) start: u64,
+    /// No entry after this one is a change; the archiver's own calls are none.
+    pub(super) changed_index: u64,
+    /// The cluster's clock in its last response; it stands still during an outage.
+    pub(super) cluster_ms: u64,
+    /// `None` until they were read.
+    pub(super) contents: Option<Arc<Contents>>,
+    /// The newest cut whose objects are all deleted.
+    pub(super) swept: u64,
+}
+
+impl Shared {
+    pub(super) fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().expect("no holder panics")
+    }
+
+    pub(super) async fn report(&self, begins_base: bool) -> Result<(), Error> {
+        let record = {
+            let Progress { contents, tip, swept, .. } = &*self.progress();
+            match contents {
+                Some(contents) => record::describe(&self.settings, contents, tip, *swept),
+                None if begins_base => self.settings.clone(),
+                None => return Ok(()),
+            }
+        };
+        let cluster_id = self.archive.cluster_id().to_owned();
+        let request = ReportArchiveRequest { archive: Some(record), cluster_id, begins_base };
+        self.client.cluster().report_archive(request).await
+    }
+
+    /// Asks the members to keep the log from now on, and then for a snapshot.
+    pub(super) async fn open_snapshot(&self, tip: &Tip) -> Result<Snapshot, Failure> {
+        // The periodic report logs why it fails. The members usually have enough log without it.
+        let _reported = self.report(true).await;
+        Snapshot::open(&self.client, &self.archive, tip).await
+    }
+
+    /// The refusal of a cluster with the archive's id, but another log.
+    pub(super) fn other_history(&self, evidence: impl Display) -> Failure {
+        Failure::failed(format!(
+            "the cluster does not continue the archive at {}: {evidence}. Check --endpoints; after a restore, start an archive at a new URL",
+            self.archive.url(),
+        ))
+    }
+}
+
+pub(super) fn is_other_cluster(error: &Error) -> bool {
+    error.reason() == Some(Reason::WrongIdentity)
+}
+
+/// Limits the warnings about one activity.
+#[derive(Default)]
+pub(super) struct Warnings(Option<Instant>);
+
+impl Warnings {
+    pub(super) fn is_due(&mut self) -> bool {
+        let is_due = self.0.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Returns whether there was a warning since the last call.
+    pub(super) const fn clear(&mut self) -> bool {
+        self.0.take().is_some()
+    }
+}

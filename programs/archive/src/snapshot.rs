@@ -1,0 +1,64 @@
+//! Copies a snapshot from a node into a base.
+
+use quorate_client::{Client, SnapshotParts};
+use quorate_proto::cluster::v1::{SaveSnapshotRequest, save_snapshot_response::Part};
+
+use crate::{
+    archive::{Archive, Base, BaseWriter, Moment, Tip},
+    failure::Failure,
+};
+
+/// A snapshot whose header has arrived.
+pub(crate) struct Snapshot {
+    parts: SnapshotParts,
+    writer: BaseWriter,
+}
+
+impl Snapshot {
+    /// `tip` is the end of the archive's chain before this call.
+    pub(crate) async fn open(
+        client: &Client,
+        archive: &Archive,
+        tip: &Tip,
+    ) -> Result<Self, Failure> {
+        let mut parts = client.cluster().save_snapshot(SaveSnapshotRequest::default()).await?;
+        let Some(Part::Header(header)) = parts.next().await?.and_then(|first| first.part) else {
+            return Err(Failure::failed("the node's snapshot has no header"));
+        };
+        if header.cluster_id != archive.cluster_id() {
+            return Err(archive.other_cluster().into());
+        }
+        Ok(Self { parts, writer: BaseWriter::new(archive, header, tip) })
+    }
+
+    pub(crate) const fn at(&self) -> Moment {
+        self.writer.at()
+    }
+
+    pub(crate) async fn upload(mut self) -> Result<Base, Failure> {
+        if let Err(failure) = self.copy().await {
+            self.writer.abandon().await;
+            return Err(failure);
+        }
+        Ok(self.writer.finish().await?)
+    }
+
+    async fn copy(&mut self) -> Result<(), Failure> {
+        let (mut chunks, mut bytes) = (0, 0);
+        loop {
+            match self.parts.next().await?.and_then(|next| next.part) {
+                Some(Part::Chunk(chunk)) if crc32c::crc32c(&chunk.data) == chunk.crc32c => {
+                    chunks += 1;
+                    bytes += chunk.data.len() as u64;
+                    self.writer.write(chunk.data).await?;
+                }
+                Some(Part::End(end)) if (end.chunks, end.bytes) == (chunks, bytes) => return Ok(()),
+                _ => {
+                    return Err(Failure::failed(
+                        "the node's snapshot arrived damaged or incomplete",
+                    ));
+                }
+            }
+        }
+    }
+}

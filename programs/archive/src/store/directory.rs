@@ -1,0 +1,165 @@
+//! Objects as files below a directory, which only their owner may read.
+//!
+//! A file is written and synced in the folder `tmp`, and then gets its name unless that is taken.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind, Read as _, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use tempfile::NamedTempFile;
+
+use super::types::{Listed, OBJECT_BYTES_MAX, PAGE_NAMES, StoreError};
+
+/// The folder of files that have no name yet, and how their names end.
+const UNFINISHED: &str = "tmp";
+const SUFFIX: &str = ".quorate-partial";
+
+#[derive(Clone)]
+pub(super) struct Directory {
+    root: PathBuf,
+}
+
+impl Directory {
+    pub(super) const fn new(root: PathBuf) -> Self {
+        Self { root }
+    }
+
+    pub(super) async fn prepare(&self) -> Result<(), StoreError> {
+        self.run("create", "", |_, root| make_folders(Path::new("/"), root)).await
+    }
+
+    /// Returns false if the object exists.
+    pub(super) async fn create(&self, name: &str, data: Bytes) -> Result<bool, StoreError> {
+        self.run("write", name, move |root, path| {
+            let folder = path.parent().unwrap_or(root);
+            make_folders(root, &root.join(UNFINISHED))?;
+            let mut file = NamedTempFile::with_suffix_in(SUFFIX, root.join(UNFINISHED))?;
+            file.write_all(&data)?;
+            file.as_file().sync_all()?;
+            make_folders(root, folder)?;
+            let is_new = match file.persist_noclobber(path) {
+                Ok(_) => true,
+                Err(failure) if failure.error.kind() == ErrorKind::AlreadyExists => false,
+                Err(failure) => return Err(failure.error),
+            };
+            // Also for an existing file: its writer may have died before this step.
+            File::open(folder)?.sync_all()?;
+            Ok(is_new)
+        })
+        .await
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        self.run("read", name, |root, path| {
+            let Some(file) = present(root, File::open(path))? else { return Ok(None) };
+            let mut data = Vec::new();
+            file.take(OBJECT_BYTES_MAX).read_to_end(&mut data)?;
+            Ok(Some(data.into()))
+        })
+        .await
+    }
+
+    pub(super) async fn children(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let name = folder.to_owned();
+        self.run("list", folder, move |root, _| children(root, &name)).await
+    }
+
+    pub(super) async fn list(&self, folder: &str, after: &str) -> Result<Vec<Listed>, StoreError> {
+        let (name, after) = (folder.to_owned(), after.to_owned());
+        self.run("list", folder, move |root, _| {
+            let (mut found, mut unvisited) = (Vec::new(), vec![name]);
+            while found.len() < PAGE_NAMES
+                && let Some(name) = unvisited.pop()
+            {
+                if name <= after && !after.starts_with(&format!("{name}/")) {
+                    continue;
+                }
+                match present(root, fs::metadata(root.join(&name)))? {
+                    Some(file) if file.is_dir() => {
+                        unvisited.extend(children(root, &name)?.into_iter().rev());
+                    }
+                    Some(file) => found.push(Listed { name, bytes: file.len() }),
+                    None => {}
+                }
+            }
+            Ok(found)
+        })
+        .await
+    }
+
+    pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), StoreError> {
+        self.run("delete in", "", move |root, _| {
+            for name in names {
+                present(root, fs::remove_file(root.join(&name)))?;
+                // Empty folders go too, except those at the top, which listings may be reading.
+                let folders = Path::new(&name).ancestors().skip(1);
+                for folder in folders.filter(|folder| folder.components().count() > 1) {
+                    if fs::remove_dir(root.join(folder)).is_err() {
+                        break;
+                    }
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn delete_unfinished(&self) -> Result<(), StoreError> {
+        let mut names = self.children(UNFINISHED).await?;
+        names.retain(|name| name.ends_with(SUFFIX));
+        self.delete(names).await
+    }
+
+    /// Calls `work` with the root and the name's path, in a thread that may block.
+    async fn run<T: Send + 'static>(
+        &self,
+        doing: &str,
+        name: &str,
+        work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (root, path) = (self.root.clone(), self.root.join(name));
+        let result = tokio::task::spawn_blocking(move || work(&root, &path)).await;
+        result.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| StoreError {
+            message: format!("cannot {doing} {}: {error}", self.root.join(name).display()),
+            is_denied: matches!(
+                error.kind(),
+                ErrorKind::PermissionDenied
+                    | ErrorKind::NotADirectory
+                    | ErrorKind::ReadOnlyFilesystem
+            ),
+        })
+    }
+}
+
+/// `None` for an absent file. An absent root is an outage, not an empty archive.
+fn present<T>(root: &Path, result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound && root.is_dir() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn children(root: &Path, folder: &str) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in present(root, fs::read_dir(root.join(folder)))?.into_iter().flatten() {
+        names.push(format!("{folder}/{}", entry?.file_name().to_string_lossy()));
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Creates the missing folders between `root` and `folder` durably.
+fn make_folders(root: &Path, folder: &Path) -> io::Result<()> {
+    let Some(parent) = folder.parent().filter(|_| folder != root && !folder.is_dir()) else {
+        return Ok(());
+    };
+    make_folders(root, parent)?;
+    match DirBuilder::new().mode(0o700).create(folder) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        _ => File::open(parent)?.sync_all(),
+    }
+}

@@ -1,0 +1,64 @@
+//! Durations, sizes and times, as flags give them and as output shows them.
+
+use std::time::Duration;
+
+use chrono::{DateTime, SecondsFormat, Utc};
+use prost_types::Timestamp;
+
+/// Parses a duration above zero, such as `250ms` or `1.5s`.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0)];
+    let seconds = scaled(text, &units).filter(|all| (0.001..=3_650.0 * 86_400.0).contains(all));
+    let wrong = || format!("`{text}` is no duration from 1ms to 3650d, such as 30s");
+    seconds.map(Duration::from_secs_f64).ok_or_else(wrong)
+}
+
+/// Parses a number of bytes above zero, such as `512MiB`.
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+    let units = [("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40), ("", 0)];
+    let bytes = scaled(text, &units.map(|(unit, power)| (unit, 2_f64.powi(power))));
+    let bytes = bytes.filter(|bytes| (1.0..1e18).contains(bytes));
+    bytes.map(|bytes| bytes as u64).ok_or_else(|| format!("`{text}` is no size, such as 512MiB"))
+}
+
+fn scaled(text: &str, units: &[(&str, f64)]) -> Option<f64> {
+    units.iter().find_map(|(unit, one)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * one))
+}
+
+/// Parses RFC 3339, `now` or `10m ago` into milliseconds since 1970.
+pub(crate) fn time(text: &str) -> Result<u64, String> {
+    if text == "now" {
+        return Ok(now_ms());
+    }
+    if let Some(age) = text.strip_suffix(" ago") {
+        return Ok(now_ms().saturating_sub(millis(duration(age)?)));
+    }
+    let parsed = DateTime::parse_from_rfc3339(text).ok();
+    parsed.and_then(|time| u64::try_from(time.timestamp_millis()).ok()).ok_or_else(|| {
+        format!("`{text}` is no time, such as 2026-11-22T16:40:00Z, \"10m ago\" or now")
+    })
+}
+
+/// RFC 3339 in UTC, with milliseconds.
+pub(crate) fn show_time(time_ms: u64) -> String {
+    let time = i64::try_from(time_ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// This machine's clock, in milliseconds since 1970.
+pub(crate) fn now_ms() -> u64 {
+    u64::try_from(Utc::now().timestamp_millis()).unwrap_or(0)
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn to_timestamp(time_ms: u64) -> Timestamp {
+    Timestamp { seconds: (time_ms / 1_000) as i64, nanos: (time_ms % 1_000) as i32 * 1_000_000 }
+}
+
+pub(crate) fn from_timestamp(time: Timestamp) -> u64 {
+    let (seconds, nanos) = (time.seconds.max(0) as u64, time.nanos.max(0) as u64);
+    seconds.saturating_mul(1_000).saturating_add(nanos / 1_000_000)
+}

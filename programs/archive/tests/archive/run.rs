@@ -1,0 +1,60 @@
+//! The archiver and `purge`.
+
+use std::fs;
+
+use crate::rig::{Rig, eventually, fail, json, succeed};
+
+#[test]
+fn two_archivers_keep_one_history_through_a_kill_and_an_outage_of_the_store() {
+    let rig = Rig::start();
+    let (killed, survivor) = (rig.archiver(""), rig.archiver(""));
+    for number in 0..6 {
+        succeed(&mut rig.quorate(&format!("kv put key-{number} value")));
+    }
+    rig.wait_archived();
+    drop(killed);
+    fs::rename(rig.path("archive"), rig.path("unmounted")).expect("moved");
+    succeed(&mut rig.quorate("kv put during outage"));
+    eventually("the archiver's first report", || {
+        let list = succeed(&mut rig.quorate("archive list -o json"));
+        list.contains("\"name\"").then_some(())
+    });
+    fs::rename(rig.path("unmounted"), rig.path("archive")).expect("moved back");
+    rig.wait_archived();
+    succeed(&mut rig.quorate("kv put before stop"));
+    survivor.stop();
+    assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 8);
+    succeed(&mut rig.archive("verify"));
+}
+
+#[test]
+fn a_purge_asks_first_and_then_leaves_nothing_from_before() {
+    let rig = Rig::start();
+    let archiver = rig.archiver("");
+    succeed(&mut rig.quorate("kv put key value"));
+    let written = rig.wait_archived();
+    let old = rig.files("archive/log");
+    let question = fail(&mut rig.archive("purge --before now"), 2);
+    assert!(question.contains("this deletes the moments from") && question.contains("--yes"));
+    assert!(old.iter().all(|path| path.exists()));
+    let oldest = json(&mut rig.archive("purge --before now --yes"))["oldest"]["index"].as_u64();
+    assert!(oldest >= Some(written) && old.iter().all(|path| !path.exists()));
+    succeed(&mut rig.quorate("kv put after purge"));
+    rig.wait_archived();
+    archiver.stop();
+    assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 2);
+}
+
+#[test]
+fn the_retention_deletes_old_bases_and_a_restored_cluster_is_refused() {
+    let mut rig = Rig::start();
+    let mut archiver = rig.archiver("--base-every 100ms --retention 100ms");
+    let first = rig.files("archive/bases");
+    succeed(&mut rig.quorate("kv put key value"));
+    eventually("the retention", || first.iter().all(|path| !path.exists()).then_some(()));
+    succeed(&mut rig.quorate("backup save backup.qrb"));
+    rig.start_node("restored", &["--restore", "backup.qrb"]);
+    assert_eq!(archiver.exit_code(), Some(1));
+    assert!(fail(&mut rig.archive("run"), 1).contains("an archive of its own at a new URL"));
+    assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 1);
+}
