@@ -621,6 +621,19 @@ tests:
           - { value: 1, labels: '{alertname="QuorateArchiveGap", cluster="a"}' }
       - { expr: *firing, eval_time: 13m, exp_samples: [] }
 
+  - name: retention stays held after a restore
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x80 }
+      - { series: 'quorate_problems{job="quorate", cluster="a", instance="n1", code="restore_hold", severity="warning", scope="cluster"}', values: 1x65 0x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 50m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 63m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateRestoreHold", cluster="a"}' }
+      - { expr: *firing, eval_time: 70m, exp_samples: [] }
+
   - name: an erasure is stuck; the old state of a node that is cut off does not count
     interval: 1m
     input_series:

@@ -278,6 +278,14 @@ groups:
           summary: 'No member of {{ or $labels.cluster $labels.job }} has the entries that an archive needs next.'
           runbook_url: docs/operations/runbook.md#quoratearchivegap
 
+      - alert: QuorateRestoreHold
+        expr: min by (job, cluster) (quorate_problems{code="restore_hold", severity="warning"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} was restored, and deletes nothing by age until that is released.'
+          runbook_url: docs/operations/runbook.md#quoraterestorehold
+
   - name: quorate-configuration
     rules:
       - alert: QuorateCertificateExpiresSoon

@@ -254,6 +254,9 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::NoQuorum | Reason::NotLeader), _) => {
             "a majority of the nodes must be running; see `quorate status`"
         }
+        (Some(Reason::LockHeld), _) if error.fact("restore_wait_ms").is_some() => {
+            "wait longer with --wait; an administrator sees more with `quorate restore status`"
+        }
         (Some(Reason::LockHeld), _) => {
             "wait longer with --wait, or see `quorate lock describe NAME`"
         }

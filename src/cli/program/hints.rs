@@ -118,7 +118,7 @@ pub(super) const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     ("quorate", "lab web sim check", "this program was built without the feature `lab`"),
     (
-        "quorate backup snapshot cluster",
+        "backup snapshot cluster",
         "restore",
         "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`",
     ),

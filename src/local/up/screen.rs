@@ -58,6 +58,23 @@ pub(super) struct Hints<'a> {
     pub(super) token: Option<&'a Path>,
 }
 
+/// Prints the report of a restore from a node's log. Asking the node would need a token of the backup.
+pub(super) fn restore_report(spec: &NodeSpec) {
+    let log = std::fs::read_to_string(spec.log()).unwrap_or_default();
+    let reported = |line: &str| match serde_json::from_str::<serde_json::Value>(line) {
+        Ok(json) => {
+            Some(json.get("fields").unwrap_or(&json)["restore_report"].as_str()?.to_owned())
+        }
+        Err(_) => Some(line.split_once(" restore_report=")?.1.to_owned()),
+    };
+    let lines = Vec::from_iter(log.lines().filter_map(reported));
+    if lines.is_empty() {
+        say("`quorate restore status` shows what the restore holds back.\n");
+    } else {
+        say(format_args!("{}\n", lines.join("\n")));
+    }
+}
+
 /// Prints the endpoints, the address of the page and some commands to try.
 pub(super) fn welcome(
     specs: &[NodeSpec],

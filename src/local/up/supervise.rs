@@ -199,6 +199,9 @@ impl Supervisor {
         }
         let (ca, token) = (ca.as_deref(), token.as_deref());
         let hints = Hints { typed_as: &options.typed_as, endpoints, ca, token };
+        if let Some(first) = specs.first().filter(|_| options.restore.is_some()) {
+            screen::restore_report(first);
+        }
         screen::welcome(&specs, leader, hints, directory.dir(), page::url(&listener));
         let (server, orders) = page::serve(listener, members.client.clone(), options);
         self.page = Some(server);

@@ -72,6 +72,13 @@ pub(crate) async fn token(client: &Client, name: &str) -> u64 {
     client.locks().acquire(request).await.expect("granted").fencing_token
 }
 
+/// Ends the wait for locks after a restore.
+pub(crate) async fn release_locks(cluster: &Cluster) {
+    let released =
+        quorate(&cluster.endpoints().join(","), &["restore", "release", "--locks"]).await;
+    assert!(released.status.success(), "{}", text(&released));
+}
+
 async fn session(client: &Client) -> u64 {
     let opened = client.sessions().open(OpenSessionRequest::default()).await;
     opened.expect("opened").session_id
@@ -160,6 +167,12 @@ async fn a_backup_taken_under_load_founds_a_new_cluster() {
 
     let position: u64 = summary["header"]["position"].as_str().expect("text").parse().expect("one");
     assert_eq!(append(&client).await, position + 1, "positions have no gap");
+    let endpoint = new.endpoint(1);
+    let tried = quorate(&endpoint, &["lock", "acquire", "later", "--wait", "0s"]).await;
+    assert!(text(&tried).contains("grants no lock for another"), "{}", text(&tried));
+    let status = quorate(&endpoint, &["restore", "status"]).await;
+    assert!(String::from_utf8_lossy(&status.stdout).contains("backup's holders is 600s"));
+    release_locks(&new).await;
     let far = 1 << 40;
     assert!(token(&client, "later").await > last_token + far, "the old cluster granted it later");
     assert!(session(&client).await > last_session + far);
@@ -182,6 +195,7 @@ async fn a_backup_taken_under_load_founds_a_new_cluster() {
 async fn a_restored_cluster_lives_on_through_crashes_and_catches_up() {
     let (_dir, _files, mut new) = restored().await;
     let leader = new.wait_for_leader().await;
+    release_locks(&new).await;
     new.kill(leader).await;
     let before = token(&new.client(), "l").await;
     for id in new.ids() {
@@ -212,6 +226,9 @@ async fn founding_nodes_with_different_files_refuse_each_other() {
     let words = refused(&old, 3, &data(3), &flags(&second)).await;
     assert!(words.contains("from another one"), "{words}");
     assert!(words.contains("the same --restore file"), "{words}");
+    let other = [&flags(&first)[..], &["--restore-lock-wait", "5s"]].concat();
+    let words = refused(&old, 3, &data(6), &other).await;
+    assert!(words.contains("the same feature_level_max and restore_lock_wait"), "{words}");
     // A node that starts empty is rejected too.
     let words = refused(&old, 3, &data(4), &["--bootstrap"]).await;
     assert!(words.contains("node 3 was not"), "{words}");

@@ -182,7 +182,8 @@ async fn after_a_kill_of_all_members_the_best_of_a_majority_has_every_acknowledg
     let short = save(old.data_dir(id), Some(early.max(stored)));
 
     for (saved, is_complete) in [(all, true), (short, stored > early)] {
-        let new = Cluster::builder(1).program(PROGRAM).restore(saved.file()).start().await;
+        let new = Cluster::builder(1).program(PROGRAM).settings("restore_lock_wait = \"0s\"\n");
+        let new = new.restore(saved.file()).start().await;
         let client = new.client();
         if saved.holds().0 == index {
             written.check(&client).await;

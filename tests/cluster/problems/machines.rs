@@ -144,6 +144,11 @@ pub(super) async fn the_only_copy_rots() -> Mended {
     case.follow("").await;
     case.cluster.restore_backup(&case.file("last.qrb")).await;
     case.run("quorate kv get rotten").await;
+    let summary = case.appears(Code::RestoreHold, "", FAILS).await;
+    assert!(summary.contains("deletes nothing by age"), "{summary}");
+    case.follow("Retention: nothing is deleted by age").await;
+    case.follow("released").await;
+    case.run("quorate restore release --locks").await;
     case.goes().await
 }
 

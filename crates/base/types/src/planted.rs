@@ -399,6 +399,10 @@ pub enum Planted {
     ErasureKeepsOutcomes,
     /// An erasure is done when a majority has purged its files.
     ErasureSkipsMember,
+    /// A lock that is released during the wait after a restore goes to its first waiter.
+    RestoreWaitSkipped,
+    /// The timers of age fire after a restore, although retention is not released.
+    RestoreDeletesByAge,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

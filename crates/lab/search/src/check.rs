@@ -10,6 +10,7 @@ use crate::{
     log::{Log, Step},
     member::{Error, Failure, Member},
     requests::PERSONAL_STREAM,
+    restores::Holds,
     subjects,
     tables::{Coverage, check_entry},
 };
@@ -56,6 +57,7 @@ pub(crate) struct Checker {
     /// After how many erasures the state was searched for the name.
     pub(crate) erasures_checked: u64,
     pub(crate) tables: Coverage,
+    holds: Holds,
     /// `None` if commands are not tried above the quotas.
     pub(crate) freed: Option<Freed>,
 }
@@ -72,6 +74,7 @@ impl Checker {
             last_erasure: 0,
             erasures_checked: 0,
             tables: Coverage::default(),
+            holds: Holds::default(),
             freed: tries_freeing.then(Freed::new),
         }
     }
@@ -95,6 +98,10 @@ impl Checker {
             self.backlog.push(entry);
         }
         self.require("tables-as-declared", |checker| check_entry(&checker.leader.state()))?;
+        self.require("restore-holds-locks", |checker| checker.holds.check_locks(step, &applied))?;
+        self.require("restore-holds-retention", |checker| {
+            checker.holds.check_retention(step, &checker.leader)
+        })?;
         self.require("erased-name-is-gone", |checker| checker.follow_erasure(step, &applied))?;
         Ok(applied)
     }

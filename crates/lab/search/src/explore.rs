@@ -34,9 +34,12 @@ use quorate_proto::{
     },
     discovery::v1::RegisterRequest,
     election::v1::ProclaimRequest,
-    event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
+    event::v1::{
+        AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, SetStreamLimitsRequest,
+        StreamLimits,
+    },
     kv::v1::PutRequest,
-    lock::v1::AcquireRequest,
+    lock::v1::{AcquireRequest, ReleaseRequest},
     session::v1::OpenSessionRequest,
     shard::v1::{
         DefineRequest, DescribeRequest, FailedLoad, Grant, JoinRequest, ReportRequest, ShardSet,
@@ -203,13 +206,16 @@ impl Explorer {
         if chance(&mut self.rng, 30) {
             self.create_shards()?;
         }
+        if self.level >= 2 && chance(&mut self.rng.stream("restore"), 10) {
+            self.restore_with_holder_and_old_events()?;
+        }
         if chance(&mut self.rng.stream("query"), 20) {
             self.erase_output_of_query()?;
         }
         for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
             let step = self.next_step();
             match self.rng.below(1_000) {
-                0 => self.found(Step { restores: true, ..step })?,
+                0 => self.restore(step)?,
                 1 | 2 => self.erase_personal_stream()?,
                 3..15 => self.change_membership(step)?,
                 15..30 => self.repeat(step)?,
@@ -259,6 +265,34 @@ impl Explorer {
             members: (1..=3).map(member).collect(),
             state_format,
         }))
+    }
+
+    fn restore(&mut self, mut step: Step) -> Result<(), Failure> {
+        if self.level >= 2 {
+            step.raises_level = chance(&mut self.rng, 70);
+            step.lock_wait_ms = pick(&mut self.rng, &[None, Some(0), Some(50), Some(2_000)]);
+        }
+        self.found(Step { restores: true, ..step })
+    }
+
+    /// Random logs seldom have both when they are restored, and a waiter soon afterwards.
+    fn restore_with_holder_and_old_events(&mut self) -> Result<(), Failure> {
+        let (name, second) = (NAMES[0].to_owned(), quorate_types::Duration::from_secs(1));
+        let acquire = Op::Acquire(AcquireRequest { name: name.clone(), ..Default::default() });
+        self.propose_own(acquire.clone())?;
+        let fencing_token = self.checker.leader.machine.head().revision.value();
+        let limits = Some(StreamLimits { max_age: second.try_into().ok(), ..Default::default() });
+        let set = SetStreamLimitsRequest { stream: name.clone(), limits, ..Default::default() };
+        self.propose_own(Op::SetStreamLimits(set))?;
+        self.append([name.clone()].into_iter())?;
+        self.restore(Step::default())?;
+        self.propose_own(acquire)?;
+        self.propose_own(Op::Release(ReleaseRequest {
+            name,
+            fencing_token,
+            ..Default::default()
+        }))?;
+        self.follow(Step { elapsed_ms: 1_500, ..Step::default() }).map(drop)
     }
 
     fn propose_own(&mut self, op: Op) -> Result<(), Failure> {

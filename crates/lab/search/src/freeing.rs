@@ -23,7 +23,10 @@ use quorate_proto::{
         AppendRequest, Event, SetPrefixLimitsRequest, SetTopicDefaultsRequest, StreamLimits,
     },
     group::v1::{CreateRequest, ExtendRequest, Extension, FetchRequest, Group},
-    kafka::v1::{CommitOffsetsRequest, DeleteOffsetsRequest, Offset, TopicPartition},
+    kafka::v1::{
+        self as kafka, CommitOffsetsRequest, DeleteOffsetsRequest, Offset, SaveGroupRequest,
+        TopicPartition,
+    },
     kv::v1::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op::Request},
     session::v1::OpenSessionRequest,
     transaction::v1::{
@@ -91,9 +94,9 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
 }
 
 /// Commands to follow `head` that extend a delivery, finish a branch, delete a key in a transaction,
-/// register a node and delete an offset and a rule, and set a default
-/// of topics, which random ones seldom do.
-pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 16] {
+/// register a node and delete an offset and a rule, set a default
+/// of topics and join a group of Kafka's clients, which random ones seldom do.
+pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 17] {
     let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
     let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
     let group = Some(Group { name: name(), stream: name(), ..Group::default() });
@@ -108,6 +111,8 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 16] {
     let offsets = vec![Offset { topic: name(), ..Offset::default() }];
     let partitions = vec![TopicPartition { topic: name(), partition: 0 }];
     let settings = [("num.partitions".to_owned(), "2".to_owned())].into();
+    let members = vec![kafka::Member::default()];
+    let joined = kafka::Group { name: "joined".to_owned(), members, ..Default::default() };
     let limit_prefix = |count| {
         let limits = Some(StreamLimits { max_count: Some(count), ..StreamLimits::default() });
         SetPrefixLimitsRequest { prefix: name(), limits, ..Default::default() }.into()
@@ -129,6 +134,7 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 16] {
         limit_prefix(9),
         limit_prefix(0),
         SetTopicDefaultsRequest { settings, ..Default::default() }.into(),
+        SaveGroupRequest { group: Some(joined), ..Default::default() }.into(),
     ]
 }
 

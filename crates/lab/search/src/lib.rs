@@ -14,6 +14,7 @@ mod member;
 mod observe;
 pub mod recording;
 pub mod requests;
+mod restores;
 mod shrink;
 mod store;
 mod subjects;

@@ -74,6 +74,12 @@ pub(crate) struct Step {
     /// In a recorded log, the hash of its outcomes.
     #[prost(fixed64, tag = "9")]
     pub(crate) outcome_hash: u64,
+    /// Whether that restore raises the level, which release 0.1 never did.
+    #[prost(bool, tag = "10")]
+    pub(crate) raises_level: bool,
+    /// The wait for locks after that restore, in milliseconds; absent for the default.
+    #[prost(uint64, optional, tag = "11")]
+    pub(crate) lock_wait_ms: Option<u64>,
 }
 
 impl Log {
@@ -138,6 +144,13 @@ impl Log {
 }
 
 impl Step {
+    pub(crate) fn restore_options(&self) -> quorate_state_machine::RestoreOptions {
+        quorate_state_machine::RestoreOptions {
+            level_max: u32::from(!self.raises_level),
+            lock_wait: self.lock_wait_ms.map(quorate_types::Duration::from_millis),
+        }
+    }
+
     /// The entry that follows `head`.
     pub(crate) fn entry(&self, head: &Head) -> Entry {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect();
@@ -177,6 +190,7 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let events = [
             (self.restores, "restore"),
+            (self.raises_level, "at level 2"),
             (self.sends_snapshot, "snapshot"),
             (self.starts_term, "new term"),
         ];

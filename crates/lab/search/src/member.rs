@@ -12,7 +12,8 @@ use crate::{
 use quorate_proto::command::v1::{Refusal, outcome};
 use quorate_raft::Entry;
 use quorate_state_machine::{
-    Applied, Machine, MachineConfig, SnapshotLoader, SnapshotWriter, View, restore,
+    Applied, Machine, MachineConfig, RestoreOptions, SnapshotLoader, SnapshotWriter, View,
+    restore_with,
 };
 use quorate_store::Store as _;
 
@@ -68,10 +69,10 @@ impl Member {
         Self::open(Arc::new(HashedStore::new(self.state())), self.config.clone(), self.outcome_hash)
     }
 
-    /// The state after a restore of this member's rows.
+    /// The state after a restore of this member's rows. It keeps its level, because a rise changes more.
     pub(crate) fn restored(&self) -> Result<State, Error> {
         let store = HashedStore::new(self.state());
-        restore(&store, "another backup")?;
+        restore_with(&store, "another backup", RestoreOptions { level_max: 1, lock_wait: None })?;
         Ok(store.state())
     }
 
@@ -89,7 +90,7 @@ impl Member {
     /// Carries out a step.
     pub(crate) fn follow(&mut self, step: &Step) -> Result<(Entry, Applied), Error> {
         if step.restores {
-            restore(self.store.as_ref(), "a backup")?;
+            restore_with(self.store.as_ref(), "a backup", step.restore_options())?;
             *self = Self::open(Arc::clone(&self.store), self.config.clone(), self.outcome_hash)?;
         }
         let entry = step.entry(self.machine.head());

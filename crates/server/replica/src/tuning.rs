@@ -27,6 +27,8 @@ pub struct Tuning {
     pub clock_jump_delay: Duration,
     /// The cluster's feature level is not raised above this; 0 is no limit.
     pub feature_level_max: u32,
+    /// For how long a restore grants no lock; `None` for its default.
+    pub restore_lock_wait: Option<Duration>,
     /// The size of one segment of the log on disk, in bytes.
     pub segment_bytes: u64,
     /// How many bytes must be free in the file system of the data directory for the cluster to
@@ -67,6 +69,7 @@ impl Default for Tuning {
             disk_stall_timeout: Duration::from_secs(2),
             clock_jump_delay: Duration::from_secs(3_600),
             feature_level_max: 0,
+            restore_lock_wait: None,
             segment_bytes: 16 << 20,
             min_free_disk: 256 << 20,
             index_memory: 4 << 30,

@@ -475,6 +475,7 @@ fn open(
             index_memory: config.given.index_memory,
             rights_cache_bytes: config.limits.cache_bytes_max,
             feature_level_max: config.given.feature_level_max,
+            restore_lock_wait: config.restore_lock_wait,
             calls_max: config.limits.replica_calls_max(),
             waiters_max: config.limits.waits_max,
             ..Tuning::default()

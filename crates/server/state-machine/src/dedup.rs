@@ -346,7 +346,8 @@ fn forget_oldest(
         }
         let number = window.number(window.first);
         if let Some(time) = remembered_at(buffer, window.id, number)? {
-            let is_old = buffer.now.since(time) > REQUEST_WINDOW;
+            let is_old =
+                buffer.now.since(time) > REQUEST_WINDOW && !buffer.counters.holds.retention;
             if !is_old && !window.is_over_share(buffer) {
                 break;
             }

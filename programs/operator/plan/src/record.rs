@@ -46,10 +46,10 @@ pub struct Seat {
 }
 
 impl Record {
-    /// The nodes' `feature_level_max`. Only a new, empty cluster takes the newest level unasked.
+    /// The nodes' `feature_level_max`. Only a new cluster takes the newest level unasked. So does a
+    /// restored one, because a restore at level 1 holds back neither locks nor retention.
     pub(crate) fn level_max(&self, spec: &Spec) -> Option<u32> {
-        let holds = self.founded || spec.restore.is_some();
-        spec.feature_level.or(holds.then_some(self.level.max(1)))
+        spec.feature_level.or(self.founded.then_some(self.level.max(1)))
     }
 
     pub(crate) fn replicas(&self) -> u32 {

@@ -91,6 +91,19 @@ fn the_bug_of_release_0_1_is_found_and_shrunk_to_a_few_commands() {
     assert!(log.command_count() <= 12 && text.contains("erase_stream"), "{text}");
 }
 
+#[test]
+fn a_restore_that_grants_a_lock_or_deletes_by_age_is_found() {
+    for (bug, rule) in [
+        (Planted::RestoreWaitSkipped, "restore-holds-locks"),
+        (Planted::RestoreDeletesByAge, "restore-holds-retention"),
+    ] {
+        let _planted = Planting::of(bug);
+        let options = Options { tries_freeing: false, ..Options::default() };
+        let failure = (0..1_000).find_map(|seed| explore(seed, options).result.err());
+        assert_eq!(failure.expect("the search finds the bug").rule, rule);
+    }
+}
+
 /// Its log is not shrunk, which takes long for a rule that is checked at the end.
 #[test]
 fn a_binding_that_outlives_its_user_is_found() {

@@ -18,12 +18,13 @@ use tokio::{
 use crate::{
     call::Call,
     node::{Api, BACKUPS_MAX},
+    read::Read,
     watch::Watch,
 };
 use quorate_proto::{
     cluster::v1::{
-        SaveSnapshotRequest, SaveSnapshotResponse, SnapshotChunk, SnapshotEnd, SnapshotHeader,
-        save_snapshot_response::Part,
+        GetRestoreRequest, GetRestoreResponse, SaveSnapshotRequest, SaveSnapshotResponse,
+        SnapshotChunk, SnapshotEnd, SnapshotHeader, save_snapshot_response::Part,
     },
     command::v1::{Reason, Refusal, record_call},
     refusal,
@@ -37,6 +38,14 @@ use quorate_types::Duration;
 
 /// How long a stale backup waits for its audit event.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Read for GetRestoreRequest {
+    fn run(&self, view: &View) -> Result<GetRestoreResponse, Refusal> {
+        // The last entry of an idle cluster may be old. This time decides nothing.
+        let now = quorate_runtime::Clock::start().wall();
+        Ok(GetRestoreResponse { restore: view.restore_report(now).map_err(to_refusal)? })
+    }
+}
 
 /// How long a reader may take to read a chunk.
 const STALL_MAX: Duration = Duration::from_secs(60);

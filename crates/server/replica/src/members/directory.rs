@@ -492,6 +492,11 @@ impl Directory {
             (_, "") => Err(format!(
                 "node {own_id} was restored from backup {ours}, node {from} was not: {advice}"
             )),
+            _ if ours.split(' ').next() == theirs.split(' ').next() => Err(format!(
+                "node {from} has restored backup {theirs}, node {own_id} has restored {ours}: give every \
+                 founding node an empty directory, the same release, and the same feature_level_max and \
+                 restore_lock_wait"
+            )),
             _ => Err(format!(
                 "node {from} was restored from backup {theirs}, node {own_id} from another one, {ours}: \
                  {advice}"

@@ -153,7 +153,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         metrics,
     } = options;
     // The state first, because a backup may only be restored if there is no log.
-    let store = open_state(&data, backup.as_deref())?;
+    let store = open_state(&data, backup.as_deref(), &tuning)?;
     let mut config = crate::machine_config();
     config.rights_cache_bytes = tuning.rights_cache_bytes;
     let machine = Machine::open(store, config.clone())?;
@@ -199,6 +199,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         waiters: AtomicUsize::new(0),
         draining: AtomicBool::new(false),
         feature_level: AtomicU32::new(machine.feature_level()),
+        restore_holds: machine.restore_holds().into(),
         feature_level_max: AtomicU32::new(tuning.feature_level_max),
         space: disk_space::SpaceStatus::default(),
         full_namespaces: Default::default(),

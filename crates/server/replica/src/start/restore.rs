@@ -7,20 +7,26 @@
 
 use std::{path::Path, sync::Arc};
 
-use crate::{Error, RestoreError};
+use crate::{Error, RestoreError, Tuning};
+use quorate_runtime::Clock;
 use quorate_state_machine as machine;
-use quorate_state_machine::View;
+use quorate_state_machine::{RestoreOptions, View};
 use quorate_storage::{DataDir, backup};
 use quorate_store::Store;
 use quorate_types::LogIndex;
 
 /// Opens the node's state. In an empty directory, the backup is restored first.
-pub(crate) fn open_state(data: &DataDir, backup: Option<&Path>) -> Result<Arc<dyn Store>, Error> {
+pub(crate) fn open_state(
+    data: &DataDir,
+    backup: Option<&Path>,
+    tuning: &Tuning,
+) -> Result<Arc<dyn Store>, Error> {
     let Some(file) = backup else { return Ok(data.open_state()?) };
     if data.has_state() || data.identity().log_begun {
         check_restored(data, file)
     } else {
-        restore(data, file)
+        let (level_max, lock_wait) = (tuning.feature_level_max, tuning.restore_lock_wait);
+        restore(data, file, RestoreOptions { level_max, lock_wait })
     }
 }
 
@@ -36,7 +42,7 @@ fn check_restored(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> 
     let store = data.open_state()?;
     let view = View::new(store.snapshot());
     let known = match view.restored_from() {
-        Ok(Some(known)) => known,
+        Ok(Some(source)) => source.split(' ').next().unwrap_or_default().to_owned(),
         Ok(None) if view.head()?.index.is_zero() && needs_state() => return Ok(store),
         Ok(None) => return Err(used().into()),
         // Only a running node can repair the row.
@@ -66,16 +72,22 @@ fn check_restored(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> 
     Ok(store)
 }
 
-fn restore(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> {
+fn restore(data: &DataDir, file: &Path, options: RestoreOptions) -> Result<Arc<dyn Store>, Error> {
     let (store, pending) = data.begin_state()?;
     let loaded = backup::load(file, store.as_ref()).map_err(RestoreError::Backup)?;
     let digest = loaded.digest.to_string();
-    let head = machine::restore(store.as_ref(), &digest)?;
+    let head = machine::restore_with(store.as_ref(), &digest, options)?;
     data.switch_state(pending)?;
     tracing::info!(
         file = %file.display(), backup = digest, cluster = loaded.header.cluster_id,
         index = head.index.value(), revision = loaded.header.revision, "restored from a backup"
     );
+    let report = View::new(store.snapshot()).restore_report(Clock::start().wall())?;
+    let lines = report.as_ref().map(machine::restore_lines);
+    for line in lines.unwrap_or_else(|| vec![machine::LEVEL_1_RESTORE.to_owned()]) {
+        // `quorate up` prints this field.
+        tracing::warn!(restore_report = %line, "restored");
+    }
     if head.auth.version != 0 {
         tracing::warn!(
             "tokens and grants that were revoked after the backup are valid again; revoke them again"

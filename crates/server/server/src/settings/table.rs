@@ -138,6 +138,10 @@ settings! {
     /// Create the cluster from a backup; needs --initial-cluster and the same file on every initial node;
     /// `-` reads standard input.
     restore: PathBuf, input("FILE");
+    /// For how long a restored cluster grants no lock, leadership or shard; 0s waives that.
+    ///
+    /// At most 7d, and the same on every initial node.
+    restore_lock_wait: String, value("DURATION").if_empty("the longest TTL among the backup's holders, from 60s to 10m");
     /// Allow plaintext on addresses other than loopback.
     insecure_listen: bool, switch();
     /// If the cluster has no users yet: give the user admin the token in this file, and enforce

@@ -9,7 +9,7 @@ use super::{
     Config, ConfigError,
     error::refuse,
     secure::PeerTls,
-    units::{parse_ip_port, with_brackets},
+    units::{parse_duration, parse_ip_port, with_brackets},
 };
 use crate::{Adapter, discovery::DiscoverySettings, issuer_keys::KeyFetcher};
 use quorate_api::{Limits, sql::SqlLimits};
@@ -38,6 +38,7 @@ pub struct ValidConfig {
     pub(crate) founds: bool,
     pub(crate) join: Vec<String>,
     pub(crate) restore: Option<PathBuf>,
+    pub(crate) restore_lock_wait: Option<Duration>,
     pub(crate) limits: Limits,
     pub(crate) sql: SqlLimits,
     pub(crate) tls: Option<TlsFiles>,
@@ -106,6 +107,7 @@ impl Config {
         let adapters = adapters.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
         let initial_cluster = parse_cluster(&self.initial_cluster)?;
         let restore = (!self.restore.as_os_str().is_empty()).then(|| self.restore.clone());
+        let restore_lock_wait = self.restore_wait()?;
         let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?;
         let own = peer_advertise.clone().unwrap_or_else(|| peer_listen.to_string());
         let (id, founds) = self.founder(&initial_cluster, &own)?;
@@ -145,6 +147,7 @@ impl Config {
             founds,
             join,
             restore,
+            restore_lock_wait,
             limits,
             sql,
             tls,
@@ -180,6 +183,17 @@ impl Config {
                 refuse("--initial-cluster", format!("does not contain this node's address, {own}"))
             }
             None => refuse("--initial-cluster", format!("does not contain this node, {given}")),
+        }
+    }
+
+    fn restore_wait(&self) -> Result<Option<Duration>, ConfigError> {
+        if self.restore_lock_wait.is_empty() {
+            return Ok(None);
+        }
+        match parse_duration(&self.restore_lock_wait) {
+            Ok(wait) if wait <= quorate_state_machine::RESTORE_WAIT_MAX => Ok(Some(wait)),
+            Ok(_) => refuse("--restore-lock-wait", "must be at most 7d"),
+            Err(fault) => refuse("--restore-lock-wait", fault),
         }
     }
 

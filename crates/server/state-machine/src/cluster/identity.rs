@@ -243,7 +243,8 @@ impl View {
         }))
     }
 
-    /// The digest of the backup that the cluster was founded from; `None` if it was founded empty.
+    /// The digest of the backup that the cluster was founded from; `None` if it was founded empty. After a
+    /// space follow the settings of the restore that have shaped the state, as text.
     pub fn restored_from(&self) -> Result<Option<String>, StoreError> {
         self.reader()
             .get(&restored_from_key())?

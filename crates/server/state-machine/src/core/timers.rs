@@ -81,4 +81,46 @@ timer_kinds! {
     Purge = 50, "purge";
     /// A namespace has the bytes that a paused query waits for; the key is the namespace.
     QueryResume = 40, "query-resume";
+    /// The next count of the wait for locks after a restore; there is no key.
+    RestoreWait = 70, "restore-wait";
+    /// The queues of locks to serve after that wait; the key is the name to continue with.
+    RestoreQueues = 71, "restore-queues";
+    /// Timers of age to put back after a restore has held them; there is no key.
+    RestoreRetention = 72, "restore-retention";
+}
+
+impl TimerKind {
+    /// Whether the timer deletes data because of its age. A restore holds such timers (decision 76).
+    pub(crate) const fn deletes_by_age(self) -> bool {
+        match self {
+            Self::EventAge
+            | Self::KeyCompaction
+            | Self::KeyRetention
+            | Self::DecisionAge
+            | Self::DecisionHistory
+            | Self::KafkaProducers
+            | Self::KafkaGroup => true,
+            // These delete what a command or a limit of size has removed already.
+            Self::EventSweep
+            | Self::LeftoverWork
+            | Self::QuerySweep
+            | Self::NamespaceHistory
+            | Self::PrefixPass
+            | Self::Erasure
+            | Self::Purge
+            // These delete no data. The record of a lost service is only an alarm.
+            | Self::LockWait
+            | Self::LockDelay
+            | Self::LockAdmission
+            | Self::GroupDelivery
+            | Self::GroupCount
+            | Self::ShardPass
+            | Self::ShardDeadline
+            | Self::LostService
+            | Self::QueryResume
+            | Self::RestoreWait
+            | Self::RestoreQueues
+            | Self::RestoreRetention => false,
+        }
+    }
 }

@@ -12,7 +12,7 @@ mod removal;
 mod rows;
 mod share;
 
-pub(crate) use purge::{finish_erasures, forget_purges, start_delayed_purge};
+pub(crate) use purge::{finish_erasures, forget_purges, last_id, start_delayed_purge};
 pub(crate) use removal::continue_erasure;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use share::recount;

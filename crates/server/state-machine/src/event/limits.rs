@@ -187,7 +187,10 @@ pub(crate) fn rule_key(prefix: &[u8]) -> Key {
 
 /// The rule for the longest prefix of a name. It reads at most one row for each byte that a prefix
 /// can have, and two more; usually one.
-fn rule_for(reader: &dyn Reader, name: &str) -> Result<Option<(String, LimitsRow)>, StoreError> {
+pub(super) fn rule_for(
+    reader: &dyn Reader,
+    name: &str,
+) -> Result<Option<(String, LimitsRow)>, StoreError> {
     if name.starts_with('$') {
         return Ok(None);
     }

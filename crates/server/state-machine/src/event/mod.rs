@@ -10,6 +10,7 @@ pub(crate) mod index;
 pub(crate) mod limits;
 pub(crate) mod merge;
 pub(crate) mod notices;
+pub(crate) mod overdue;
 pub(crate) mod page;
 pub(crate) mod prefixes;
 pub(crate) mod removals;

@@ -37,7 +37,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, Position};
+use quorate_types::{Duration, LogTime, Position, plant};
 
 /// How many events a command sweeps. Twice the number of events that it appends is added, so that
 /// the sweep is faster than any writer.
@@ -312,6 +312,13 @@ pub(crate) fn expire_by_age(
     sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)
 }
 
+/// Whether that timer has to trim a compacted stream that is too large.
+pub(crate) fn trims_by_size(buffer: &WriteBuffer<'_>, name: &str) -> Result<bool, StoreError> {
+    let Some(row) = buffer.load::<StreamRow>(&stream_key(name))? else { return Ok(false) };
+    let limits = LimitsRow::of(buffer, name, &row)?;
+    Ok(compact::measures(buffer, &row, limits) && compact::is_too_large(&row, limits))
+}
+
 /// Handles the timer of the sweep: deletes the rows of some removed events.
 pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::EventSweep, &[]);
@@ -371,7 +378,9 @@ fn trim_point_by_age(
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
-    if limits.max_age_ms == 0 {
+    let is_held = buffer.counters.holds.retention;
+    plant!(RestoreDeletesByAge => let is_held = false);
+    if limits.max_age_ms == 0 || is_held {
         return Ok(row.trimmed);
     }
     let age = Duration::from_millis(limits.max_age_ms);
@@ -416,7 +425,9 @@ fn arm_age_timer(
 ) -> Result<(), StoreError> {
     if compact::measures(buffer, row, limits) && compact::is_too_large(row, limits) {
         let due = buffer.now.after(10 * SWEEP_INTERVAL);
-        if !(1..=due.as_millis()).contains(&row.age_due_ms) {
+        let may_be_aside =
+            buffer.counters.holds.has_timers && row.age_due_ms <= buffer.now.as_millis();
+        if may_be_aside || !(1..=due.as_millis()).contains(&row.age_due_ms) {
             clear_age_timer(buffer, name, row);
             row.age_due_ms = due.as_millis();
             buffer.set_timer(due, TimerKind::EventAge, name.as_bytes());

@@ -10,7 +10,7 @@ use prost::Message;
 use crate::{
     core::{
         CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, TimerKind, WriteBuffer, done, invalid,
+        Requirement, Retry, TimerKind, WriteBuffer, decode, done, invalid,
         limits::{TAG_BYTES_MAX, check_size, too_many},
         tenant::usage,
         timers::WORK_INTERVAL,
@@ -333,6 +333,38 @@ fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
     store(buffer, name, group_key(name), None)
 }
 
+/// Removes the members of all groups at a restore. Their positions may be in the lost history, so they
+/// must join again, and continue at the committed offsets of the backup.
+pub(crate) fn dismiss_members(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut emptied = Vec::new();
+    for row in buffer.scan_prefix(group_key("")) {
+        let row: GroupRow = decode(row?.1)?;
+        if !row.group.members.is_empty() {
+            let Group { name, generation, protocol_type, .. } = row.group;
+            let group =
+                Group { name, generation, protocol_type, assigned: true, ..Group::default() };
+            emptied.push(GroupRow { group, ..row });
+        }
+    }
+    emptied.into_iter().try_for_each(|row| save_used(buffer, row))
+}
+
+impl GroupRow {
+    fn has_expired(&self, now: LogTime) -> bool {
+        self.group.members.is_empty() && LogTime::from_millis(self.used_ms).after(KEPT_FOR) <= now
+    }
+}
+
+/// Whether its timer would delete a group at this time.
+pub(crate) fn is_overdue(
+    reader: &dyn quorate_store::Reader,
+    name: &str,
+    now: LogTime,
+) -> Result<bool, StoreError> {
+    let row = reader.get(&group_key(name))?.map(crate::core::decode::<GroupRow>).transpose()?;
+    Ok(row.is_some_and(|row| row.has_expired(now)))
+}
+
 /// Handles the timer of a group that was empty.
 pub(crate) fn expire_group(
     buffer: &mut WriteBuffer<'_>,
@@ -341,8 +373,7 @@ pub(crate) fn expire_group(
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::KafkaGroup, name.as_bytes());
     let Some(row) = buffer.load::<GroupRow>(&group_key(name))? else { return Ok(()) };
-    let is_old = LogTime::from_millis(row.used_ms).after(KEPT_FOR) <= buffer.now;
-    if is_old && row.group.members.is_empty() {
+    if row.has_expired(buffer.now) {
         let bytes = offsets::bytes_of(buffer, name)? as u64;
         if buffer.release_budget.take_all(1, bytes) {
             return delete(buffer, name);

@@ -22,10 +22,10 @@ mod tests;
 mod topics;
 
 pub use groups::GROUP_BYTES_MAX;
-pub(crate) use groups::expire_group;
+pub(crate) use groups::{dismiss_members, expire_group, is_overdue};
 pub use produce::RECORDS_MAX;
 pub(crate) use produce::check_first_level_batch;
-pub(crate) use producers::expire_producers;
+pub(crate) use producers::{expire_producers, overdue_producers};
 pub use read::{GroupSummary, TopicInfo};
 pub use rows::PARTITIONS_MAX;
 pub use rows::Partition;

@@ -4,10 +4,14 @@
 //! A partition forgets a producer a day after its last batch, or earlier if too many are remembered for
 //! the namespace of its user, or for all other callers. The rows name a partition by its stream's id and
 //! its base. So they need not be deleted with a topic.
+//!
+//! A restore loses batches that were acknowledged. So a producer that is older than the restore may leave
+//! one gap in each partition (decision 76).
 
 use bytes::Bytes;
 
 use crate::{
+    cluster::epochs::precedes_restore,
     core::{
         Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
         Requirement, Retry, Table, TimerKind, WriteBuffer, done, invalid,
@@ -60,6 +64,9 @@ pub(super) struct ProducerRow {
     /// The namespace in whose queue it is; empty for that of all other callers.
     #[prost(string, tag = "4")]
     namespace: String,
+    /// `Counters::id_base` at its last batch, which each restore changes.
+    #[prost(uint64, tag = "5")]
+    id_base: u64,
 }
 
 impl ProducerRow {
@@ -175,13 +182,14 @@ pub(super) fn check(batch: &ProducerSequence) -> Result<(), Refusal> {
     }
 }
 
-/// Compares a batch of `count` records with the earlier ones of its producer.
+/// Compares a batch of `count` records with the earlier ones of its producer. `follows_pending` is that
+/// of the request.
 pub(super) fn check_sequence(
     buffer: &WriteBuffer<'_>,
     stream: &str,
     place: PartitionId,
     batch: &ProducerSequence,
-    count: u32,
+    (count, follows_pending): (u32, bool),
 ) -> Result<SequenceCheck, Error> {
     let ProducerSequence { producer_id: id, epoch, first_sequence: first } = *batch;
     let mut row: ProducerRow = buffer.load(&producer_key(place, id))?.unwrap_or_default();
@@ -207,10 +215,17 @@ pub(super) fn check_sequence(
     if row.queued_ms.is_none() && continues(buffer, stream, place, batch)? {
         return Ok(SequenceCheck::Append(row));
     }
+    // The client cannot send again what a restore has lost, and librdkafka stops at either refusal.
+    let is_ahead = row.batches.is_empty() || first.wrapping_sub(next) & SEQUENCE_MAX < 1 << 30;
+    let resumes =
+        is_ahead && row.id_base != buffer.counters.id_base && precedes_restore(buffer, id)?;
+    if resumes && !follows_pending {
+        return Ok(SequenceCheck::Append(row));
+    }
     // A client sends the missing batch again if there is a gap, and starts anew if its producer is
     // unknown.
     let (_, base) = place;
-    if row.queued_ms.is_none() && (base > 0 || may_be_forgotten(buffer, stream, id)?) {
+    if !resumes && row.queued_ms.is_none() && (base > 0 || may_be_forgotten(buffer, stream, id)?) {
         let message = format!("the partition does not know producer {id}: start with sequence 0");
         return Err(refusal(Reason::UnknownProducer, message).into());
     }
@@ -274,6 +289,9 @@ pub(super) fn record(
         row.batches.remove(0);
     }
     row.batches.push(BatchRow { first_sequence: batch.first_sequence, count, base_offset });
+    if buffer.has_level(2) {
+        row.id_base = buffer.counters.id_base;
+    }
     let (key, now) = (producer_key(place, batch.producer_id), buffer.now);
     match row.queued_ms {
         Some(queued) if LogTime::from_millis(queued).after(REQUEUE_INTERVAL) > now => {
@@ -355,6 +373,18 @@ pub(super) fn mark_all_possibly_forgotten(
     let totals = Totals { forgotten: buffer.entry_number(), ..totals(buffer, namespace)? };
     buffer.save(totals_key(namespace), &totals);
     Ok(())
+}
+
+/// How many producers of a queue its timer would forget at this time, up to a maximum.
+pub(crate) fn overdue_producers(
+    reader: &dyn quorate_store::Reader,
+    namespace: &str,
+    now: LogTime,
+    max: usize,
+) -> Result<usize, StoreError> {
+    let last = now.before(REQUEUE_INTERVAL + REMEMBERED_FOR).as_millis();
+    let rows = reader.scan(&queue_of(namespace), Some(&queue_key(namespace, last + 1, &[])));
+    rows.take(max).try_fold(0, |count, row| row.map(|_| count + 1))
 }
 
 /// Handles the timer of the oldest producer of a queue.

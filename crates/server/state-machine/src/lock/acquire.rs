@@ -200,8 +200,9 @@ fn acquire(
     let exclusive = holds::exclusive(buffer, name)?;
     let sharing = Sharing::load(buffer, name)?;
     let is_free = exclusive.is_none() && sharing.grants == 0;
-    if !is_free {
+    if !is_free || buffer.counters.holds.has_queues {
         let joins = exclusive.is_none()
+            && !buffer.counters.holds.holds_locks()
             && options.mode.fits_beside(sharing.grants)
             && is_first(buffer, name)?;
         let earlier = match exclusive {
@@ -403,7 +404,30 @@ fn session_ttl(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<Duration,
 
 /// The refusal for a request that cannot be granted in time.
 pub(super) fn held(buffer: &WriteBuffer<'_>, name: &str) -> Result<Refusal, StoreError> {
-    let hold = holds::all(buffer, name)?.next().ok_or_else(|| miscounted("grants"))??;
+    let restore = buffer.counters.holds;
+    let first = holds::all(buffer, name)?.next().transpose()?;
+    let mut refused = match first {
+        Some(hold) => held_by(buffer, name, &hold)?,
+        None if restore.has_queues => {
+            let state = if restore.holds_locks() { "is held back" } else { "has earlier waiters" };
+            refusal(Reason::LockHeld, format!("lock \"{name}\" {state}")).with("lock", name)
+        }
+        None => return Err(miscounted("grants")),
+    };
+    if restore.holds_locks() {
+        let left_ms = duration::millis(restore.wait_at(buffer.now));
+        refused.message = format!(
+            "{}; the cluster was restored, and grants no lock for another {}s, because an earlier \
+             holder may still work",
+            refused.message,
+            left_ms.div_ceil(1_000)
+        );
+        refused = refused.with("restore_wait_ms", left_ms);
+    }
+    Ok(refused)
+}
+
+fn held_by(buffer: &WriteBuffer<'_>, name: &str, hold: &Hold) -> Result<Refusal, StoreError> {
     let by = if hold.owner.is_empty() { String::new() } else { format!(" by \"{}\"", hold.owner) };
     let state = match (Sharing::load(buffer, name)?.grants, hold.delay_end()) {
         (grants @ 2.., _) => format!("has {grants} holders"),
@@ -414,7 +438,7 @@ pub(super) fn held(buffer: &WriteBuffer<'_>, name: &str) -> Result<Refusal, Stor
             format!("was held{by}; its lock delay ends in {left:?}")
         }
     };
-    Ok(held_with(name, &hold, format!("lock \"{name}\" {state}")))
+    Ok(held_with(name, hold, format!("lock \"{name}\" {state}")))
 }
 
 fn held_with(name: &str, hold: &Hold, message: String) -> Refusal {

@@ -11,7 +11,7 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    core::{Keyspace, TimerKind, WriteBuffer, duration, miscounted},
+    core::{Fields, Keyspace, TimerKind, WriteBuffer, duration, miscounted, text},
     dedup, session,
 };
 use quorate_proto::{
@@ -29,8 +29,11 @@ pub(super) fn hand_over(
     hold: &Hold,
 ) -> Result<(), StoreError> {
     holds::remove(buffer, name, hold)?;
+    let is_held_back = buffer.counters.holds.holds_locks();
+    plant!(RestoreWaitSkipped => let is_held_back = false);
     // One exclusive holder replaces another in one change, so that watchers see no gap.
     if hold.mode() == Mode::Exclusive
+        && !is_held_back
         && let Some(next) = next_waiter(buffer, name)?
         && next.waiter.mode() == Mode::Exclusive
     {
@@ -47,7 +50,8 @@ pub(super) fn hand_over(
 /// the entry's release budget; later entries serve the rest.
 pub(crate) fn admit(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
     let mut is_first = true;
-    while holds::exclusive(buffer, name)?.is_none()
+    while !buffer.counters.holds.holds_locks()
+        && holds::exclusive(buffer, name)?.is_none()
         && let Some(next) = next_waiter(buffer, name)?
         && next.waiter.mode().fits_beside(Sharing::load(buffer, name)?.grants)
     {
@@ -58,6 +62,25 @@ pub(crate) fn admit(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Stor
         grant_to_waiter(buffer, next)?;
     }
     Ok(())
+}
+
+/// Serves the queues of the locks from this name on, within the entry's release budget, after the wait of a
+/// restore. Returns the name to continue with.
+pub(crate) fn admit_from(
+    buffer: &mut WriteBuffer<'_>,
+    from: &str,
+) -> Result<Option<String>, StoreError> {
+    let (mut start, end) = (queue::queue_key(from), queue::queue_key("").prefix().end);
+    loop {
+        let next = buffer.scan(&start, end.as_deref()).next().transpose()?;
+        let Some((row, _)) = next else { return Ok(None) };
+        let name = text(Fields::of_key(&row).rest())?;
+        if !buffer.release_budget.take(name.len()) {
+            return Ok(Some(name));
+        }
+        admit(buffer, &name)?;
+        start = queue::queue_key(&name).u8(0);
+    }
 }
 
 /// Leaves [`admit`] to the next entry with a later time.

@@ -21,8 +21,8 @@ use quorate_proto::{
         Lock, LockEvent, lock_event::Kind,
     },
 };
-use quorate_store::StoreError;
-use quorate_types::{LogTime, NodeId, SessionId};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{Duration, LogTime, NodeId, SessionId};
 
 /// How many waiters a description lists.
 const WAITERS_LISTED_MAX: usize = 1_000;
@@ -148,6 +148,16 @@ impl View {
             ..Lock::default()
         })
     }
+}
+
+/// The longest TTL among the holders of all locks; zero without any.
+pub(crate) fn longest_ttl(reader: &dyn Reader) -> Result<Duration, StoreError> {
+    let mut longest = Duration::ZERO;
+    for row in keyspace::rows(reader, Keyspace::Locks, &quorate_types::KeyRange::prefix(b"")) {
+        let holder = write_buffer::decode::<Lock>(row?.value)?.holder.unwrap_or_default();
+        longest = longest.max(holder.ttl.and_then(|ttl| ttl.try_into().ok()).unwrap_or_default());
+    }
+    Ok(longest)
 }
 
 /// A change of [`Keyspace::Locks`] as watchers receive it.

@@ -20,6 +20,7 @@ use crate::{
         rows::{
             applied::Applied,
             head::{self, Counters, Head},
+            holds::RestoreHolds,
             write_buffer::{Finished, timers::first_timer},
         },
         settings::{MachineConfig, PlantedPanic},
@@ -158,6 +159,12 @@ impl Machine {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.counters.format
+    }
+
+    /// What a restore holds back.
+    #[must_use]
+    pub fn restore_holds(&self) -> RestoreHolds {
+        self.counters.holds
     }
 
     /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A

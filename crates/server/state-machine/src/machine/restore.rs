@@ -5,12 +5,28 @@
 //! the time of the backup. No number that the old cluster may have assigned after the backup is
 //! used again: revisions, and with them fencing tokens, and the numbers of sessions and instances
 //! leap past them. Positions of events have no gaps and continue.
+//!
+//! From level 2 on, a restore also holds back locks and deletion by age (decision 76). At level 1 it
+//! does exactly what release 0.1 did.
+
+pub(super) mod holds;
+mod report;
+mod text;
+
+pub use holds::RESTORE_WAIT_MAX;
+pub use text::{LEVEL_1_RESTORE, restore_lines};
 
 use crate::{
-    cluster,
+    auth::counting,
+    cluster::{
+        self,
+        restores::{Ancestor, RestoreRow},
+    },
     core::{
-        End, Fields, Key, Record, Table, WriteBuffer,
+        End, Fields, Key, Keyspace, Record, Table, WriteBuffer,
         budget::ReleaseBudget,
+        duration,
+        level::{self, FIRST_LEVEL},
         rows::{
             head::{self, HISTORIES, Head},
             write_buffer::{self, Finished},
@@ -20,7 +36,7 @@ use crate::{
     },
     dedup, discovery, erasure,
     event::audit,
-    lock,
+    kafka, lock,
     machine::reports::Areas,
     session::{self, Kind, SessionRow, ending},
     shard,
@@ -28,13 +44,44 @@ use crate::{
 };
 use quorate_raft::Membership;
 use quorate_store::{Store, StoreError};
-use quorate_types::{Revision, SessionId};
+use quorate_types::{Duration, LogTime, Revision, SessionId};
 
 /// How far revisions leap if the clock of the founding leader is unusable, because it shows a time
 /// before the one that the old cluster's revisions correspond to.
 const LEAP_WITHOUT_CLOCK: u64 = 1 << 40;
 
-/// Turns the rows of a backup into the first state of a new cluster. `restored_from` identifies the
+/// The revision of keys leaps to the tens of microseconds since this time, the start of 2026. That stays
+/// below [`ROUNDED_REVISION`] until 2057, and assumes fewer than 100,000 revisions a second on average.
+const KEYS_ORIGIN_MS: u64 = 1_767_225_600_000;
+
+/// From this number on, Lua's JSON rounds.
+const ROUNDED_REVISION: u64 = 100_000_000_000_000;
+
+/// The shortest default of the wait for locks.
+const DEFAULT_WAIT_MIN: Duration = Duration::from_secs(60);
+
+/// The longest default of that wait.
+const DEFAULT_WAIT_MAX: Duration = Duration::from_secs(600);
+
+/// The settings of a restore. Founders whose settings give different states refuse each other.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// With 1, a backup of feature level 1 keeps that level, and is restored as by release 0.1. 0 is no limit.
+    pub level_max: u32,
+    /// For how long no lock is granted, at most [`RESTORE_WAIT_MAX`]. The default is the longest TTL among
+    /// the backup's holders, from 60 s to 10 minutes.
+    pub lock_wait: Option<Duration>,
+}
+
+/// Like [`restore_with`], with the default settings.
+///
+/// # Errors
+/// If the store fails or its rows cannot be read.
+pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreError> {
+    restore_with(store, restored_from, RestoreOptions::default())
+}
+
+/// Turns the rows of a backup into the first state of a new cluster. `digest` identifies the
 /// backup. The store is not persisted.
 ///
 /// The old cluster's id, members, node registrations, waiters for locks and history are deleted.
@@ -43,7 +90,11 @@ const LEAP_WITHOUT_CLOCK: u64 = 1 << 40;
 ///
 /// # Errors
 /// If the store fails or its rows cannot be read.
-pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreError> {
+pub fn restore_with(
+    store: &dyn Store,
+    digest: &str,
+    options: RestoreOptions,
+) -> Result<Head, StoreError> {
     let (head, counters) = head::load(store)?;
     let config = MachineConfig::default();
     let requests = dedup::load(store)?;
@@ -51,6 +102,8 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     buffer.begin();
     // No call waits for this, so all work is done at once.
     (buffer.release_budget, buffer.timed) = (ReleaseBudget::unlimited(), true);
+    let is_guarded = buffer.has_level(2) || options.level_max != FIRST_LEVEL;
+    let row = is_guarded.then(|| describe(&buffer, digest, options)).transpose()?;
     // Queues come first: a lock of an ended session must not go to a caller of the old cluster.
     restore_sessions(&mut buffer)?;
     while buffer.counters.ended_sessions > 0 {
@@ -60,16 +113,85 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     shard::revoke_all(&mut buffer)?;
     roster::disown(&mut buffer)?;
     erasure::forget_purges(&mut buffer)?;
-    cluster::disown(&mut buffer, restored_from)?;
+    cluster::archives::forget_archives(&mut buffer)?;
+    cluster::disown(&mut buffer, &source(digest, row.as_ref(), options))?;
     buffer.head.membership = Membership::default();
     for keyspace in HISTORIES {
         buffer.head.compact(keyspace, buffer.head.revision_of(keyspace));
     }
     buffer.counters.restored = true;
     usage::settle(&mut buffer)?;
-    let Finished { batch, applied, .. } = buffer.finish();
+    if let Some(row) = row {
+        if row.raised_level {
+            buffer.counters.format = 2;
+            counting::start_recounts(&mut buffer)?;
+        }
+        holds::hold(&mut buffer, row.lock_wait_ms);
+        row.save(&mut buffer);
+        fence_clients(&mut buffer)?;
+        usage::settle(&mut buffer)?;
+    }
+    let Finished { batch, applied, counters, .. } = buffer.finish();
+    level::allow_compression(store, counters.format);
     store.commit_changes(batch)?;
     Ok(applied.head)
+}
+
+/// The record of a restore, from the unchanged state of the backup.
+fn describe(
+    buffer: &WriteBuffer<'_>,
+    digest: &str,
+    options: RestoreOptions,
+) -> Result<RestoreRow, StoreError> {
+    let mut ancestors = cluster::restores::ancestors(buffer)?;
+    let head = &buffer.head;
+    ancestors.push(Ancestor {
+        cluster_id: cluster::id(buffer)?.map(|id| id.to_string()).unwrap_or_default(),
+        index: head.index.value(),
+        position: head.position.value(),
+        revision: head.kv_revision().value(),
+        notices: head.notices,
+        entry_number: buffer.entry_number(),
+        time_ms: head.time_of_day().as_millis(),
+        coordination_revision: head.revision.value(),
+        erasure_id: erasure::last_id(buffer)?,
+        next_revision: 0,
+    });
+    let longest_ttl = lock::longest_ttl(buffer)?;
+    let wait = options.lock_wait.unwrap_or(longest_ttl.clamp(DEFAULT_WAIT_MIN, DEFAULT_WAIT_MAX));
+    Ok(RestoreRow {
+        ancestors,
+        digest: digest.to_owned(),
+        raised_level: !buffer.has_level(2),
+        longest_ttl_ms: duration::millis(longest_ttl),
+        lock_wait_ms: duration::millis(wait.min(RESTORE_WAIT_MAX)),
+        start_ms: None,
+        auth_id: buffer.counters.auth_id,
+    })
+}
+
+/// What founders compare before they exchange entries: the digest, and each setting that has shaped the state.
+fn source(digest: &str, row: Option<&RestoreRow>, options: RestoreOptions) -> String {
+    let mut source = digest.to_owned();
+    if row.is_some_and(|row| row.raised_level) {
+        source += " raised to feature level 2";
+    }
+    if let Some(row) = row.filter(|_| options.lock_wait.is_some()) {
+        let wait = Duration::from_millis(row.lock_wait_ms);
+        source = format!("{source} with restore_lock_wait {wait:?}");
+    }
+    source
+}
+
+/// Changes what the clients of the old cluster rely on, so that they notice the restore. It runs at level 2,
+/// before the first entry.
+fn fence_clients(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    kafka::dismiss_members(buffer)
+}
+
+/// The same at the first command, after the leap.
+fn fence_clients_at_start(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    cluster::epochs::record_restore(buffer)
 }
 
 /// Keeps the sessions of a restored state and restarts their TTLs. Sessions that were opened to
@@ -96,14 +218,50 @@ fn restore_sessions(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
+/// A clock in the unit of some numbers: what it showed at the backup, and what it shows now.
+#[derive(Clone, Copy)]
+struct Readings {
+    backup: u64,
+    now: u64,
+}
+
+impl Readings {
+    /// A number above all that have followed `last`, and above those of earlier restores of this backup.
+    ///
+    /// Numbers grow more slowly than the clock, so those that were behind it still are. Others keep their
+    /// lead. It is rounded up, so that backups of the same weeks get the same one.
+    fn beyond(self, last: u64) -> u64 {
+        let lead = last.checked_sub(self.backup).map_or(0, |lead| lead / LEAP_WITHOUT_CLOCK + 2);
+        lead.saturating_mul(LEAP_WITHOUT_CLOCK).saturating_add(self.now.max(self.backup))
+    }
+}
+
 /// Leaps past all numbers that were ever assigned, to the microseconds since 1970. No cluster makes
 /// a million changes per second for long, so a later cluster always has higher numbers, even if one
-/// backup is restored twice.
+/// backup is restored twice. From level 2 on, keys follow a slower clock.
 pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let clock = buffer.now.as_millis().saturating_mul(1_000);
-    let beyond = |last: u64| if clock > last { clock } else { last + LEAP_WITHOUT_CLOCK };
+    let row = RestoreRow::load(buffer)?;
+    let backup = row.as_ref().and_then(|row| row.ancestors.last());
+    let backup = backup.map(|backup| LogTime::from_millis(backup.time_ms));
+    let (now, today, offset) = (buffer.now, buffer.time_of_day(), buffer.head.time_offset);
+    let micros = |time: LogTime| time.as_millis().saturating_mul(1_000);
+    let beyond = |last: u64| match backup {
+        Some(backup) => {
+            Readings { backup: micros(backup.after(offset)), now: micros(now) }.beyond(last)
+        }
+        None if micros(now) > last => micros(now),
+        None => last + LEAP_WITHOUT_CLOCK,
+    };
+    let tens = |time: LogTime| time.as_millis().saturating_sub(KEYS_ORIGIN_MS).saturating_mul(100);
     for keyspace in HISTORIES {
-        let revision = Revision::new(beyond(buffer.head.revision_of(keyspace).value()));
+        let last = buffer.head.revision_of(keyspace).value();
+        // A higher revision may come from a restore at level 1, and must keep to the clock of those.
+        let revision = Revision::new(match backup {
+            Some(backup) if keyspace == Keyspace::User && last < ROUNDED_REVISION => {
+                Readings { backup: tens(backup), now: tens(today) }.beyond(last)
+            }
+            _ => beyond(last),
+        });
         buffer.head.set_revision(keyspace, revision);
         buffer.head.compact(keyspace, revision);
     }
@@ -112,6 +270,15 @@ pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     buffer.applied.leapt = true;
     if buffer.head.auth.version != 0 {
         buffer.counters.auth_id = beyond(buffer.counters.auth_id);
+    }
+    if let Some(mut row) = row {
+        row.start_ms = Some(today.as_millis());
+        if let Some(backup) = row.ancestors.last_mut() {
+            backup.next_revision = buffer.head.kv_revision().value();
+        }
+        row.save(buffer);
+        holds::start_ticking(buffer);
+        fence_clients_at_start(buffer)?;
     }
     let detail = "users, grants and tokens are those of the backup";
     audit::append(buffer, Record::new("Restore", "", detail))

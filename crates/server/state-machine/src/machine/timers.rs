@@ -13,7 +13,7 @@ use crate::{
     group, kafka,
     kv::{self, compaction},
     lock,
-    machine::failure::Work,
+    machine::{failure::Work, restore::holds},
     shard, sql, transaction,
 };
 use quorate_store::StoreError;
@@ -26,12 +26,14 @@ const TIMERS_PER_ENTRY_MAX: usize = 64;
 pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let mut has_passed = false;
     for _ in 0..TIMERS_PER_ENTRY_MAX {
-        let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
-        let kind = TimerKind::from_byte(kind).ok_or_else(|| {
-            StoreError::Corrupt(format!("timer {deadline:?} is of the unknown kind {kind}"))
-        })?;
-        let name = || write_buffer::text(&key);
+        let Some(timer) = buffer.due_timer()? else { break };
+        let kind = timer.known_kind()?;
         Work::Timer(kind).begin();
+        if holds::set_aside(buffer, &timer, kind)? {
+            continue;
+        }
+        let Timer { deadline, key, .. } = timer;
+        let name = || write_buffer::text(&key);
         match kind {
             TimerKind::LockWait => lock::time_out(buffer, &key)?,
             TimerKind::LockDelay => lock::end_delay(buffer, &key)?,
@@ -70,6 +72,10 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             TimerKind::LostService => {
                 buffer.clear_timer(deadline, TimerKind::LostService, &key);
                 discovery::forget_loss(buffer, &key)?;
+            }
+            TimerKind::RestoreWait | TimerKind::RestoreQueues | TimerKind::RestoreRetention => {
+                buffer.clear_timer(deadline, kind, &key);
+                holds::on_timer(buffer, kind, &name()?)?;
             }
             TimerKind::LeftoverWork => {
                 buffer.clear_timer(deadline, TimerKind::LeftoverWork, &[]);

@@ -21,7 +21,9 @@ pub(crate) use pass::run_pass;
 pub use read::{ShardCounts, ShardTrouble, shard_event};
 pub use rows::shard_rows;
 pub(crate) use rows::{find_set, reserved_bytes};
-pub(crate) use schedule::{follow_instances, grant_ended, on_timer, postpone_pass};
+pub(crate) use schedule::{
+    follow_instances, grant_ended, on_timer, postpone_pass, request_all_passes,
+};
 
 #[cfg(test)]
 mod tests;

@@ -51,7 +51,11 @@ pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), S
     let broken = pass.end_steps(buffer)?;
     let (mut moves, move_at_ms) = pass.loads().move_on(buffer, &mut changes_left)?;
     let intakes = pass.loads().intakes();
-    let plan = pass.plan(buffer, &intakes)?;
+    let mut plan = pass.plan(buffer, &intakes)?;
+    if buffer.counters.holds.holds_locks() {
+        // A restore has left no shard with an owner, and the end of its wait requests a pass.
+        plan.grants.clear();
+    }
     moves += pass.execute(buffer, &plan, &mut changes_left)?;
     let has_ended_trials = pass.loads().end_idle_trials(buffer, &intakes)?;
     let load_deadline_ms = pass.loads().deadline().min(move_at_ms);

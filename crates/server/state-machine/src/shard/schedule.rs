@@ -36,6 +36,11 @@ pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<()
     Ok(())
 }
 
+/// The same for all sets.
+pub(crate) fn request_all_passes(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    super::rows::names(buffer)?.iter().try_for_each(|set| request_pass(buffer, set))
+}
+
 /// When the last assigned time slot ends, in milliseconds of log time.
 fn next_slot_start(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
     buffer.get(&Key::of(Table::ShardTurn))?.map_or(Ok(0), |row| Fields::of_value(&row).u64())

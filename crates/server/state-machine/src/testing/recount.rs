@@ -79,6 +79,7 @@ impl Recount<'_> {
             request_next: _,
             forgotten_ms: _,
             restored: _,
+            holds: _,
             work_due_ms: _,
             id_base: _,
             counted_position: _,

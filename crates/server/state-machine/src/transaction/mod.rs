@@ -19,7 +19,7 @@ pub(crate) use decide::rename_stream_in_reason;
 pub use read::TransactionCounts;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use resources::recount;
-pub(crate) use retention::{drop_excess, expire_decisions, expire_history};
+pub(crate) use retention::{drop_excess, expire_decisions, expire_history, overdue_decisions};
 
 #[cfg(test)]
 mod tests;

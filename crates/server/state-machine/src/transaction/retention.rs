@@ -10,8 +10,9 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        Error, Fields, Key, Table, TimerKind, WriteBuffer, miscounted,
+        Error, Fields, Key, Table, TimerKind, WriteBuffer, decode, miscounted,
         rows::tables::last_number,
+        settings::MachineConfig,
         tenant::{
             rows::NamespaceRow,
             share::{Queue, Shared},
@@ -21,7 +22,7 @@ use crate::{
     },
     session,
 };
-use quorate_store::StoreError;
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, SessionId, TransactionId, plant};
 
 use super::rows::{
@@ -180,6 +181,27 @@ pub(crate) fn expire_decisions(
         buffer.set_timer(next, TimerKind::DecisionAge, namespace.as_bytes());
     }
     Ok(())
+}
+
+/// How many decisions of a queue that timer would drop at this time, up to a maximum.
+pub(crate) fn overdue_decisions(
+    reader: &dyn Reader,
+    namespace: &str,
+    now: LogTime,
+    max: usize,
+) -> Result<usize, StoreError> {
+    let range = match namespace {
+        "" => Key::of(Table::FinishedDecision).prefix(),
+        name => Shared::Decisions.items(name).prefix(),
+    };
+    let (window, mut count) = (MachineConfig::default().decision_window, 0);
+    for row in reader.scan(&range.start, range.end.as_deref()).take(max) {
+        if LogTime::from_millis(decode::<FinishedRow>(row?.1)?.time_ms).after(window) > now {
+            break;
+        }
+        count += 1;
+    }
+    Ok(count)
 }
 
 fn oldest(buffer: &WriteBuffer<'_>, namespace: &str) -> Result<Option<FinishedRow>, StoreError> {

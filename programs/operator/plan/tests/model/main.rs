@@ -346,7 +346,7 @@ fn certificates_and_the_token_are_renewed_in_time_for_decades() {
 }
 
 #[test]
-fn a_restore_waits_for_its_token_and_holds_the_level_of_the_backup() {
+fn a_restore_waits_for_its_token_and_takes_the_newest_level() {
     let mut world = World::new(0, spec(3));
     world.spec["version"] = "0.2.0".into();
     world.spec["restore"] = json!({ "claimName": "backups", "path": "shop/a.qrb" });
@@ -356,7 +356,7 @@ fn a_restore_waits_for_its_token_and_holds_the_level_of_the_backup() {
     world.admin =
         Some(world::Admin { version: 0, ca, token: 0, next: None, archive: None, owned: false });
     world.converge();
-    assert_eq!(world.level(), 1);
+    assert_eq!(world.level(), 2);
 
     let mut empty = World::new(0, spec(3));
     empty.spec["version"] = "0.2.0".into();

@@ -217,6 +217,7 @@ impl Needs {
             Op::RecordCall(_)
             | Op::SkipRevisions(_)
             | Op::SetWriteLimits(_)
+            | Op::ReleaseRestore(_)
             | Op::SetTopicDefaults(_) => self.grants.push(everything()),
             Op::Acquire(request) => self.on(Write, Lock, &request.name),
             Op::Release(request) => self.held(&request.name, request.fencing_token),

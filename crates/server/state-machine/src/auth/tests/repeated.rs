@@ -64,6 +64,16 @@ impl Walk {
         self.walked.insert(name_of(&op));
     }
 
+    fn restore(&mut self) {
+        crate::restore(self.h.store.as_ref(), "a backup").unwrap();
+        let store = self.h.store.clone();
+        self.h.machine = crate::Machine::open(store, crate::MachineConfig::default()).unwrap();
+        self.h.actor = None;
+        self.h.put("k", "");
+        let lock_wait = prost_types::Duration::default();
+        self.twice(op!(member::ReleaseRestoreRequest { lock_wait: lock_wait, retention: true }));
+    }
+
     fn keys(&mut self) {
         let Op::DeleteRange(range) = delete("a", "z") else { panic!("it is a deletion") };
         let request = Some(kv::request_op::Request::DeleteRange(range.clone()));
@@ -276,6 +286,7 @@ fn a_command_that_changes_nothing_leaves_no_row() {
     walk.definitions();
     walk.services();
     walk.permissions();
+    walk.restore();
     let listed = UNRECORDED.split(' ').chain(ALWAYS_EFFECTIVE.split(' '));
     walk.walked.extend(listed.map(str::to_owned));
     let all = BTreeSet::from_iter(Op::all().map(|op| name_of(&op)));

@@ -12,6 +12,7 @@ use crate::core::{
     level::{FEATURE_LEVEL, TEST_LEVEL, draft_of, too_old},
     rows::{
         effect::Keyspace,
+        holds::RestoreHolds,
         tables::{Key, Table},
     },
 };
@@ -201,6 +202,8 @@ pub(crate) struct Counters {
     pub(crate) forgotten_ms: u64,
     /// Whether the state was restored from a backup and no entry was applied since (`restore.rs`).
     pub(crate) restored: bool,
+    /// What a restore holds back.
+    pub(crate) holds: RestoreHolds,
     /// How many ended sessions still have something bound to them.
     pub(crate) ended_sessions: u64,
     /// When the timer for pending work is due, in milliseconds of log time; 0 if it is not set.
@@ -351,6 +354,8 @@ struct HeadRow {
     decisions: Option<Decisions>,
     #[prost(uint32, tag = "82")]
     draft: u32,
+    #[prost(message, optional, tag = "90")]
+    holds: Option<RestoreHolds>,
 }
 
 /// The one field of the row that every call needs.
@@ -437,6 +442,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         request_bytes: row.request_bytes,
         forgotten_ms: row.forgotten_ms,
         restored: row.restored,
+        holds: row.holds.unwrap_or_default(),
         ended_sessions: row.ended_sessions,
         work_due_ms: row.work_due_ms,
         id_base: row.id_base,
@@ -495,6 +501,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         request_bytes: counters.request_bytes,
         forgotten_ms: counters.forgotten_ms,
         restored: counters.restored,
+        holds: Some(counters.holds).filter(|holds| *holds != RestoreHolds::default()),
         ended_sessions: counters.ended_sessions,
         work_due_ms: counters.work_due_ms,
         id_base: counters.id_base,
@@ -523,71 +530,4 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_row_comes_back_and_another_format_is_refused() {
-        let head = Head {
-            index: LogIndex::new(9),
-            term: Term::new(2),
-            time: LogTime::from_millis(77),
-            revision: Revision::new(5),
-            compact_revision: Revision::new(3),
-            kv: KvHead {
-                revision: Revision::new(14),
-                compact_revision: Revision::new(13),
-                deleting_from: Revision::new(12),
-            },
-            position: Position::new(4),
-            notices: 36,
-            membership: Membership {
-                voters: [NodeId::new(1), NodeId::new(2)].into(),
-                outgoing: [NodeId::new(1)].into(),
-                learners: [NodeId::new(3)].into(),
-            },
-            time_offset: Duration::from_millis(11),
-            auth: AuthHead { version: 8, mode: Mode::Observe },
-        };
-        let counters = Counters {
-            format: 1,
-            swept: Swept { revision: 2, changes: 3 },
-            kv_swept: Swept { revision: 12, changes: 1 },
-            left_revision: 11,
-            left_changes: 4,
-            retained: Some(Retained { age_ms: 9, ..Retained::default() }),
-            write_limits: Some(WriteLimits { keys: 37, bytes: 38 }),
-            request_first: 7,
-            request_next: 9,
-            request_count: 2,
-            request_bytes: 40,
-            forgotten_ms: 76,
-            restored: true,
-            ended_sessions: 6,
-            work_due_ms: 78,
-            id_base: 77,
-            deletion_bytes: 5,
-            deleted_groups: 8,
-            groups: 2,
-            counted_position: 3,
-            counting: true,
-            prefix_rules: 19,
-            auth_id: 20,
-            users: 21,
-            roles: 22,
-            namespaces: 23,
-            counting_namespaces: 24,
-            namespace_requests: 25,
-            request_windows: 26,
-            request_tick: 27,
-            last_expired_window: 28,
-            counts: Counts { keys: 29, sessions: 30, locks: 31 },
-            decisions: Decisions { first: 32, next: 33, has_timer: true, commits: 34, aborts: 35 },
-        };
-        assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
-        let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());
-        assert!(error.unwrap_err().message().contains("feature level 99"));
-        let earlier = HeadRow { format: FEATURE_LEVEL, draft: 0, ..HeadRow::default() };
-        assert!(decode(&earlier.encode_to_vec()).unwrap_err().message().contains("draft 0"));
-    }
-}
+mod tests;

@@ -7,6 +7,7 @@ pub(crate) mod effect;
 mod format_tests;
 pub(crate) mod head;
 pub(crate) mod history;
+pub(crate) mod holds;
 pub(crate) mod keyspace;
 pub(crate) mod page;
 pub(crate) mod pending;

@@ -53,6 +53,11 @@ impl Shared {
         Key::of(Table::Share).u8(self as u8).raw(namespace.as_bytes())
     }
 
+    /// The rows of a namespace's queue.
+    pub(crate) fn items(self, namespace: &str) -> Key {
+        Key::of(Table::ShareQueue).u8(self as u8).name(namespace.as_bytes())
+    }
+
     pub(crate) fn count(self, reader: &dyn Reader, namespace: &str) -> Result<u64, StoreError> {
         Ok(load(reader, &self.key(namespace))?.unwrap_or_default())
     }
@@ -145,7 +150,7 @@ impl<'a> Queue<'a> {
     }
 
     fn key(&self, number: u64) -> Key {
-        Key::of(Table::ShareQueue).u8(self.what as u8).name(self.namespace.as_bytes()).u64(number)
+        self.what.items(self.namespace).u64(number)
     }
 }
 

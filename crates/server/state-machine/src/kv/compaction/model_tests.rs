@@ -6,9 +6,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use crate::{
-    Change, ChangeFilter, ChangeKind, ChangePosition, Keyspace, Machine, MachineConfig, View,
+    Change, ChangeFilter, ChangeKind, ChangePosition, Keyspace, Machine, MachineConfig,
+    RestoreOptions, View,
     core::Table,
-    restore,
+    restore_with,
     testing::{Decided as _, Harness, MapStore, delete, put, range},
 };
 use quorate_proto::{
@@ -342,7 +343,7 @@ fn both_counters_leap_after_a_restore() {
     let mut h = founded();
     h.put("a", "1");
     h.put("a", "2");
-    restore(&*h.store, "digest").unwrap();
+    restore_with(&*h.store, "digest", RestoreOptions { level_max: 1, lock_wait: None }).unwrap();
     h.machine = Machine::open(h.store.clone(), MachineConfig::default()).unwrap();
     let leap = h.now_ms * 1_000;
     h.put("a", "3");

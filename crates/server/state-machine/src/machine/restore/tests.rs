@@ -1,5 +1,7 @@
 //! What a restored state keeps, and what it never does again.
 
+mod holds;
+
 use std::sync::Arc;
 
 use super::*;
@@ -95,12 +97,16 @@ fn position(h: &mut Harness) -> u64 {
     }
 }
 
-/// Another cluster's node over the rows of a backup, before its first entry.
+/// Another cluster's node over the rows of a backup, before its first entry. It does not wait for locks.
 fn restored(from: &Harness) -> Harness {
+    restored_with(from, RestoreOptions { level_max: 0, lock_wait: Some(Duration::ZERO) })
+}
+
+fn restored_with(from: &Harness, options: RestoreOptions) -> Harness {
     let store = Arc::new(MapStore::default());
     let rows = from.store.rows().iter().map(|(k, v)| (k.clone(), Some(v.clone()))).collect();
     store.commit(quorate_store::Batch { rows }).unwrap();
-    restore(store.as_ref(), "digest").unwrap();
+    restore_with(store.as_ref(), "digest", options).unwrap();
     let machine = Machine::open(Arc::clone(&store) as Arc<dyn Store>, MachineConfig::default());
     Harness { actor: None, machine: machine.unwrap(), store, now_ms: TODAY_MS, term: from.term + 1 }
 }
@@ -216,7 +222,7 @@ fn what_was_the_old_clusters_own_is_gone() {
     let view = new.view();
     assert_eq!(view.cluster_id().unwrap(), None);
     assert!(view.members().unwrap().is_empty());
-    assert_eq!(view.restored_from().unwrap().as_deref(), Some("digest"));
+    assert!(view.restored_from().unwrap().unwrap().starts_with("digest "));
     assert!(view.instance("quorate", "one").unwrap().is_none());
     assert_eq!(new.machine.head().membership, Membership::default());
     let mut new = begun(&old());

@@ -163,6 +163,12 @@ fn a_restore_ends_all_grants_and_later_tokens_leap() {
     restore(f.h.store.as_ref(), "backup").unwrap();
     f.h.machine = Machine::open(f.h.store.clone(), MachineConfig::default()).unwrap();
     assert_eq!(f.picture(), "-a -b");
+    for _ in 0..59 {
+        f.wait(1_000);
+    }
+    assert_eq!(f.picture(), "-a -b", "the wait after a restore");
+    f.wait(1_000);
+    f.wait(1_000);
     assert_eq!(f.settle(), "a b");
     assert!(f.shard(0).fencing_token > 1_000_000);
 }

@@ -18,13 +18,34 @@ impl WriteBuffer<'_> {
     pub(crate) fn set_timer(&mut self, deadline: LogTime, kind: TimerKind, key: &[u8]) {
         self.timers_moved = true;
         self.timers_from = Some(self.timers_from.map_or(deadline, |from| from.min(deadline)));
-        self.put(timer_key(deadline, kind, key), Bytes::new());
+        self.put(timer_key(Table::Timer, deadline, kind, key), Bytes::new());
     }
 
-    /// Clears a timer.
+    /// Clears a timer, also if it was set aside.
     pub(crate) fn clear_timer(&mut self, deadline: LogTime, kind: TimerKind, key: &[u8]) {
         self.timers_moved = true;
-        self.delete(timer_key(deadline, kind, key));
+        self.delete(timer_key(Table::Timer, deadline, kind, key));
+        if self.counters.holds.has_timers && kind.deletes_by_age() {
+            self.delete(timer_key(Table::HeldTimer, deadline, kind, key));
+        }
+    }
+
+    /// Keeps a timer from firing. For its area it stays set.
+    pub(crate) fn set_timer_aside(&mut self, deadline: LogTime, kind: TimerKind, key: &[u8]) {
+        self.clear_timer(deadline, kind, key);
+        self.put(timer_key(Table::HeldTimer, deadline, kind, key), Bytes::new());
+    }
+
+    /// Lets at most so many of those timers fire. Returns whether none are left.
+    pub(crate) fn put_timers_back(&mut self, count: usize) -> Result<bool, StoreError> {
+        let rows = self.scan_prefix(Key::of(Table::HeldTimer)).take(count);
+        let rows = rows.collect::<Result<Vec<_>, _>>()?;
+        for (row, _) in &rows {
+            let timer = Timer::parse(row)?;
+            self.delete(row);
+            self.set_timer(timer.deadline, timer.known_kind()?, &timer.key);
+        }
+        Ok(rows.len() < count)
     }
 
     /// The earliest timer that is due now; it stays until it is cleared.
@@ -49,6 +70,24 @@ pub(crate) struct Timer {
     pub(crate) key: Bytes,
 }
 
+impl Timer {
+    /// The timer with this row.
+    pub(crate) fn parse(row: &[u8]) -> Result<Self, StoreError> {
+        let mut fields = Fields::of_key(row);
+        let deadline = LogTime::from_millis(fields.u64()?);
+        let kind = fields.u8()?;
+        Ok(Self { deadline, kind, key: Bytes::copy_from_slice(fields.rest()) })
+    }
+
+    /// The timer's kind, which must be one of this program.
+    pub(crate) fn known_kind(&self) -> Result<TimerKind, StoreError> {
+        let Self { deadline, kind, .. } = *self;
+        TimerKind::from_byte(kind).ok_or_else(|| {
+            StoreError::Corrupt(format!("timer {deadline:?} is of the unknown kind {kind}"))
+        })
+    }
+}
+
 /// The earliest timer, given that none is due before `from`. The store keeps deleted rows for a
 /// while, and a search from the beginning would have to skip all of them.
 pub(crate) fn first_timer(reader: &dyn Reader, from: LogTime) -> Result<Option<Timer>, StoreError> {
@@ -57,13 +96,9 @@ pub(crate) fn first_timer(reader: &dyn Reader, from: LogTime) -> Result<Option<T
     let Some(row) = reader.scan(&start, end.as_deref()).next() else {
         return Ok(None);
     };
-    let (key, _) = row?;
-    let mut fields = Fields::of_key(&key);
-    let deadline = LogTime::from_millis(fields.u64()?);
-    let kind = fields.u8()?;
-    Ok(Some(Timer { deadline, kind, key: Bytes::copy_from_slice(fields.rest()) }))
+    Timer::parse(&row?.0).map(Some)
 }
 
-fn timer_key(deadline: LogTime, kind: TimerKind, key: &[u8]) -> Bytes {
-    Key::of(Table::Timer).u64(deadline.as_millis()).u8(kind as u8).raw(key).bytes()
+fn timer_key(table: Table, deadline: LogTime, kind: TimerKind, key: &[u8]) -> Bytes {
+    Key::of(table).u64(deadline.as_millis()).u8(kind as u8).raw(key).bytes()
 }

@@ -1,0 +1,86 @@
+//! What a restore at level 2 holds back stays held until it is released (decision 76).
+//!
+//! The model knows only the steps and their outcomes, and none of the state machine's own records.
+
+use crate::{
+    log::Step,
+    member::{Error, Member},
+    requests::NAMES,
+};
+use quorate_proto::{
+    command::v1::{command::Op, outcome},
+    event::v1::DescribeStreamRequest,
+};
+use quorate_state_machine::{Applied, ChangeKind, Keyspace, Table, catch_refusal};
+use quorate_types::{Duration, LogTime};
+
+/// The holds of the last restore.
+#[derive(Debug, Default)]
+pub(crate) struct Holds {
+    /// The shortest possible wait for locks, until the first command starts it.
+    wait: Option<Duration>,
+    /// No lock is granted before this time.
+    until: LogTime,
+    retention: bool,
+    /// For each name, the first version of its stream, unless that has a limit of size.
+    firsts: [Option<u64>; NAMES.len()],
+}
+
+impl Holds {
+    /// Checks that no lock was granted too early.
+    pub(crate) fn check_locks(&mut self, step: &Step, applied: &Applied) -> Result<(), Error> {
+        let now = applied.head.time;
+        if step.restores && applied.feature_level >= 2 {
+            let wait = Duration::from_millis(step.lock_wait_ms.unwrap_or(60_000));
+            *self = Self { wait: Some(wait), retention: true, ..Self::default() };
+        }
+        if let Some(wait) = self.wait.take_if(|_| applied.leapt) {
+            self.until = now.after(wait);
+        }
+        let mut changes = applied.changes.iter();
+        let grant =
+            changes.find(|one| one.keyspace == Keyspace::Locks && one.kind == ChangeKind::Put);
+        // A leader may change its value, which keeps the row's first revision and is no grant.
+        let is_proclaimed = matches!(step.result(applied), Some(outcome::Result::Proclaim(_)));
+        if let Some(grant) = grant.filter(|_| now < self.until && !is_proclaimed) {
+            return Err(
+                format!("{:?} is granted {:?} early", grant.kv.key, self.until.since(now)).into()
+            );
+        }
+        if let Some(outcome::Result::ReleaseRestore(_)) = step.result(applied)
+            && let Some(Op::ReleaseRestore(release)) = step.decode_command().op
+        {
+            let wait = release.lock_wait.and_then(|wait| Duration::try_from(wait).ok());
+            self.until = wait.map_or(self.until, |wait| self.until.min(now.after(wait)));
+            self.retention &= !release.retention;
+        }
+        Ok(())
+    }
+
+    /// Checks that an entry without a command has deleted nothing by age.
+    pub(crate) fn check_retention(&mut self, step: &Step, member: &Member) -> Result<(), Error> {
+        if !self.retention {
+            return Ok(());
+        }
+        let (view, is_idle) = (member.view(), step.command.is_empty());
+        for (name, before) in NAMES.into_iter().zip(&mut self.firsts) {
+            let request = DescribeStreamRequest { stream: name.to_owned(), ..Default::default() };
+            let stream =
+                catch_refusal(view.describe_stream(&request))?.ok().and_then(|one| one.stream);
+            let first = stream.and_then(|stream| {
+                let limits = stream.limits.unwrap_or_default();
+                (limits.max_count() == 0 && limits.max_bytes() == 0).then_some(stream.first_version)
+            });
+            if is_idle && before.is_some() && first > *before {
+                return Err(format!("{name:?} began at {before:?}, and now at {first:?}").into());
+            }
+            *before = first;
+        }
+        let tables = [Table::KafkaGroup, Table::DecisionHistory].map(|table| table as u8);
+        let state = member.state();
+        match state.changes.iter().find(|(key, row)| row.is_none() && tables.contains(&key[0])) {
+            Some((key, _)) if is_idle => Err(format!("the row {key:?} is deleted").into()),
+            _ => Ok(()),
+        }
+    }
+}

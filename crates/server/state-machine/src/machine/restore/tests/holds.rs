@@ -1,0 +1,207 @@
+//! What a restore at level 2 holds back, and where its numbers leap to.
+
+use super::*;
+use quorate_proto::{
+    cluster::v1::{ReleaseRestoreRequest, RestoreReport},
+    command::v1::AdvanceTime,
+    event::v1::{
+        SetStreamLimitsRequest, StreamLimits, TrimStreamRequest, trim_stream_request::Before,
+    },
+    kv::v1::SkipRevisionsRequest,
+};
+
+/// A command with these fields.
+macro_rules! op {
+    ($request:ident { $($field:ident: $value:expr),* }) => {
+        Op::from($request { $($field: $value.into(),)* ..Default::default() })
+    };
+}
+
+const DAY_MS: u64 = 86_400_000;
+
+fn span(seconds: i64) -> Option<prost_types::Duration> {
+    Some(prost_types::Duration { seconds, nanos: 0 })
+}
+
+fn begun_with(from: &Harness, options: RestoreOptions, now_ms: u64) -> Harness {
+    let mut h = restored_with(from, options);
+    h.now_ms = now_ms;
+    h.apply(found(OTHER));
+    h
+}
+
+/// A cluster of these days, whose last entry is an hour old.
+fn recent() -> Harness {
+    let mut h = old();
+    h.now_ms = TODAY_MS - 3_600_000;
+    h.put("a", "3");
+    h
+}
+
+/// Lets time pass as in an idle cluster. Returns the names of the locks that were granted.
+fn idle(h: &mut Harness, millis: u64) -> Vec<String> {
+    let (end, mut granted) = (h.now_ms + millis, Vec::new());
+    while let Some(due) = h.machine.next_timer().filter(|due| due.as_millis() <= end) {
+        h.now_ms = h.now_ms.max(due.as_millis());
+        for (_, outcome) in h.apply(Op::AdvanceTime(AdvanceTime {})).outcomes {
+            if let Some(outcome::Result::Acquire(grant)) = outcome.result {
+                granted.push(grant.name);
+            }
+        }
+    }
+    h.now_ms = end;
+    granted
+}
+
+fn waiting(name: &str, shared: bool) -> Op {
+    Op::Acquire(AcquireRequest { name: name.into(), shared, ..Default::default() })
+}
+
+fn release(lock_wait: Option<prost_types::Duration>, retention: bool) -> Op {
+    Op::ReleaseRestore(ReleaseRestoreRequest { lock_wait, retention, ..Default::default() })
+}
+
+fn report(h: &Harness) -> RestoreReport {
+    h.view().restore_report(LogTime::from_millis(h.now_ms)).unwrap().expect("it was restored")
+}
+
+#[test]
+fn no_lock_is_granted_during_the_wait_and_all_waiters_are_afterwards() {
+    let mut h = begun_with(&old(), RestoreOptions::default(), TODAY_MS);
+    let refused = h.refused(acquire("free", false));
+    assert_eq!(
+        (refused.reason(), &*refused.metadata["restore_wait_ms"]),
+        (Reason::LockHeld, "60000")
+    );
+    let fencing_token =
+        h.refused(acquire("held", false)).metadata["fencing_token"].parse().unwrap();
+    let mut names = Vec::from_iter((0..1_200).map(|number| format!("l{number:04}")));
+    names.insert(0, "held".into());
+    for name in &names {
+        assert_eq!(h.apply(waiting(name, false)).outcomes, []);
+    }
+    for _ in 0..2 {
+        assert_eq!(h.apply(waiting("shared", true)).outcomes, []);
+        names.push("shared".into());
+    }
+    let release = ReleaseRequest { name: "held".into(), fencing_token, ..Default::default() };
+    assert_eq!(h.apply(Op::Release(release)).outcomes.len(), 1, "only the release is answered");
+    assert_eq!(idle(&mut h, 59_999), [""; 0]);
+    h.now_ms += 1;
+    assert!(h.refused(acquire("l1199", false)).message.contains("earlier waiters"));
+    assert_eq!(idle(&mut h, 1_000), names);
+    token(&mut h, "free");
+    assert_eq!(h.machine.restore_holds().lock_wait(), None);
+    h.view().recount().unwrap();
+}
+
+#[test]
+fn the_wait_follows_the_longest_ttl_and_a_jump_of_the_clocks_does_not_end_it() {
+    for (ttl, wait) in [(5, 60), (200, 200), (3_600, 600)] {
+        let mut old = old();
+        old.apply(op!(AcquireRequest { name: "long", ttl: span(ttl) }));
+        let mut h = begun_with(&old, RestoreOptions::default(), TODAY_MS);
+        assert_eq!(report(&h).lock_wait_left, span(wait));
+        h.now_ms += DAY_MS;
+        h.refused(acquire("free", false));
+        assert_eq!(report(&h).lock_wait_left, span(wait - 3));
+    }
+}
+
+#[test]
+fn an_operator_changes_the_wait_only_while_it_lasts() {
+    let mut h = begun_with(&old(), RestoreOptions::default(), TODAY_MS);
+    h.apply(waiting("l", false));
+    h.outcome(release(span(100), false));
+    assert_eq!(idle(&mut h, 90_000), [""; 0]);
+    h.outcome(release(span(0), false));
+    assert_eq!(idle(&mut h, 100), ["l"]);
+    assert_eq!(h.refused(release(span(5), true)).reason(), Reason::InvalidArgument);
+    assert!(h.machine.restore_holds().holds_retention());
+}
+
+#[test]
+fn nothing_is_deleted_by_age_until_the_release_which_deletes_what_the_report_has_named() {
+    let limit = |stream: &str, seconds| {
+        let limits = StreamLimits { max_age: span(seconds), ..Default::default() };
+        op!(SetStreamLimitsRequest { stream: stream, limits: limits })
+    };
+    let mut old = old();
+    let names = Vec::from_iter((0..100).map(|number| format!("s{number}")));
+    for name in &names {
+        old.apply(limit(name, 8));
+        let events = vec![Event { r#type: "T".into(), ..Event::default() }; 3];
+        old.apply(op!(AppendRequest { stream: name.as_str(), events: events }));
+    }
+    let kept = |h: &Harness| -> u64 {
+        names.iter().map(|name| 4 - h.view().stream_bounds(name).unwrap().first).sum()
+    };
+    assert_eq!(report(&restored(&old)).overdue.unwrap().events, 300);
+    let mut h = begun(&old);
+    h.apply(limit("s0", 9));
+    idle(&mut h, DAY_MS);
+    // A backup of this cluster holds them too.
+    h = begun_with(&h, RestoreOptions::default(), TODAY_MS + 2 * DAY_MS);
+    idle(&mut h, DAY_MS);
+    assert_eq!((kept(&h), h.machine.next_timer()), (300, None));
+    h.apply(limit("s1", 0));
+    h.apply(op!(TrimStreamRequest { stream: "s2", before: Before::BeforeVersion(2) }));
+    let overdue = report(&h).overdue.unwrap();
+    assert_eq!((kept(&h), overdue.events, overdue.stream_count), (299, 296, 99));
+    h.outcome(release(None, true));
+    idle(&mut h, 1_000);
+    assert_eq!((kept(&h), report(&h).overdue), (3, None));
+    assert_eq!(h.machine.restore_holds(), Default::default());
+    assert!(!h.store.rows().keys().any(|key| key[0] == Table::HeldTimer as u8));
+}
+
+#[test]
+fn at_level_1_a_restore_holds_nothing_and_founders_with_other_settings_differ() {
+    let level_1 = RestoreOptions { level_max: 1, lock_wait: Some(Duration::from_secs(9)) };
+    let mut h = begun_with(&recent(), level_1, TODAY_MS);
+    assert_eq!(h.machine.head().kv_revision().value(), TODAY_MS * 1_000);
+    assert!(h.machine.feature_level() < 2 && h.view().ancestors().unwrap().is_empty());
+    token(&mut h, "free");
+    let all = [level_1, RestoreOptions { level_max: 0, ..level_1 }, RestoreOptions::default()];
+    let [plain, set, default] =
+        all.map(|options| restored_with(&old(), options).view().restored_from().unwrap().unwrap());
+    assert!(plain == "digest" && set != plain && default != plain && set != default);
+}
+
+#[test]
+fn the_revision_of_keys_stays_below_10_to_the_14_and_never_goes_back() {
+    let (default, level_1) =
+        (RestoreOptions::default(), RestoreOptions { level_max: 1, lock_wait: None });
+    let revision = |h: &Harness| h.machine.head().kv_revision().value();
+    let skipped = |revision: u64| {
+        let mut h = recent();
+        h.outcome(op!(SkipRevisionsRequest { revision: revision }));
+        h
+    };
+    let mut of_0_1 = begun_with(&recent(), level_1, TODAY_MS - 2_000_000);
+    of_0_1.now_ms += 1_000;
+    of_0_1.put("a", "4");
+    for (backup, is_low) in
+        [(recent(), true), (skipped(50 << 40), true), (skipped(1 << 60), false), (of_0_1, false)]
+    {
+        // The first clock is unusable. A second is enough for 100,000 revisions.
+        let clocks = [5, TODAY_MS, TODAY_MS + 1_000, TODAY_MS + 3_650 * DAY_MS];
+        let mut last = revision(&backup);
+        for now_ms in clocks {
+            let next = revision(&begun_with(&backup, default, now_ms));
+            assert!(next >= last + 100_000, "{next} after {last}");
+            assert_eq!(next < ROUNDED_REVISION, is_low, "{next}");
+            last = next;
+        }
+        let by_0_1 = revision(&begun_with(&backup, level_1, TODAY_MS));
+        assert!(is_low || revision(&begun_with(&backup, default, TODAY_MS + 1)) > by_0_1);
+    }
+    let mut h = recent();
+    for day in 0..100 {
+        let last = revision(&h);
+        h = begun_with(&h, default, TODAY_MS + day * DAY_MS);
+        h.now_ms += 1;
+        assert!((last..ROUNDED_REVISION / 10).contains(&h.put("a", "5")));
+    }
+    assert_eq!(h.view().ancestors().unwrap().len(), 64);
+}
