@@ -11,6 +11,7 @@ mod limits;
 mod native;
 pub(crate) mod random;
 mod records;
+mod restore;
 mod settings;
 pub(crate) mod sticky;
 mod versions;

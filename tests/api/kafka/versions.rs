@@ -47,7 +47,7 @@ impl Kafka {
         self.topic("t").await[5][0].take()
     }
 
-    async fn epoch(&mut self) -> i64 {
+    pub(super) async fn epoch(&mut self) -> i64 {
         self.partition().await[3].as_i64().expect("it has an epoch")
     }
 

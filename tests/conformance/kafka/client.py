@@ -1,4 +1,4 @@
-"""A client of test_clients.py on librdkafka or kafka-python, as its first argument selects."""
+"""A client of test_clients.py and test_restore.py on librdkafka or kafka-python, as its first argument selects."""
 
 import os
 import sys
@@ -16,6 +16,8 @@ if mechanism := os.environ.get("MECHANISM"):
     settings["sasl.password" if ours else "sasl.plain.password"] = os.environ["PASSWORD"]
 if action == "consume":
     settings |= {"group.id": arguments[0], "auto.offset.reset": "earliest"}
+if action == "follow" and arguments:
+    settings["group.id"] = arguments[0]
 keywords = {key.replace(".", "_"): value for key, value in settings.items()}
 keywords["bootstrap_servers"] = keywords["bootstrap_servers"].split(",")
 
@@ -34,6 +36,24 @@ if action == "produce":
             for sent in [producer.send(topic, value, key) for key, value in own]:
                 sent.get()
             producer.close()
+elif action == "send" and library == "librdkafka":
+    producer = confluent_kafka.Producer(settings | {"enable.idempotence": True})
+    for line in sys.stdin:
+        producer.produce(topic, line.strip(), on_delivery=lambda error, sent: print(error or sent.value().decode(), flush=True))
+        producer.flush()
+elif action == "send":
+    producer = kafka.KafkaProducer(enable_idempotence=True, **keywords)
+    for line in sys.stdin:
+        producer.send(topic, line.strip().encode()).get()
+        print(line.strip(), flush=True)
+elif action == "follow" and library == "librdkafka":
+    consumer = confluent_kafka.Consumer({"group.id": "alone"} | settings)
+    consumer.subscribe([topic]) if arguments else consumer.assign([confluent_kafka.TopicPartition(topic, 0)])
+    while record := consumer.poll():
+        print(record.error() or record.value().decode(), flush=True)
+elif action == "follow":
+    for record in kafka.KafkaConsumer(topic, **keywords):
+        print(record.value.decode(), flush=True)
 elif library == "librdkafka":
     consumer = confluent_kafka.Consumer(settings)
     consumer.subscribe([topic])

@@ -137,6 +137,14 @@ pub(crate) fn stated_count(whole: &[u8]) -> usize {
     count.map_or(1, |count| u32::from_be_bytes(*count) as usize).clamp(1, RECORDS_MAX)
 }
 
+/// The id with the epoch of the producer of a batch that is not decoded yet, and its first sequence
+/// number. `None` if the producer is not idempotent.
+pub(crate) fn stated_sequence(whole: &[u8]) -> Option<([u8; 10], u32)> {
+    let (producer, sequence) = whole.get(COUNT_AT - 14..)?.split_first_chunk::<10>()?;
+    let sequence = u32::from_be_bytes(*sequence.first_chunk()?);
+    (producer[0].cast_signed() >= 0).then_some((*producer, sequence))
+}
+
 /// The events of a batch. They take up to 35 times its size.
 pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
     let records = &batch.records;

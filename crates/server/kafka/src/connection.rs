@@ -18,7 +18,7 @@ use crate::{
     codec::{Decoded, Malformed},
     errors::{Code, Failure, Refused},
     frames::{self, Frame, SMALL_BYTES_MAX},
-    produce::{self, ProposalPermit},
+    produce::{self, Pending, ProposalPermit},
     request::{Header, ListenerShared, Request, Response, ResponseFuture, UNAUTHENTICATED, run},
     sasl::{self, Login},
     split::Split,
@@ -76,6 +76,7 @@ pub(crate) async fn serve(
         reports_quota: false,
         pipeline: Arc::new(Semaphore::new(PIPELINED_MAX as usize)),
         window: produce::window(),
+        pending: Arc::default(),
         stop: stop.clone(),
         shared,
         caller,
@@ -142,6 +143,7 @@ struct Requests<'a> {
     /// A Produce request has one permit until it is answered; any other request has all.
     pipeline: Arc<Semaphore>,
     window: Arc<Semaphore>,
+    pending: Arc<Pending>,
     responses: mpsc::Sender<Queued>,
     stop: CancellationToken,
 }
@@ -254,7 +256,8 @@ impl Requests<'_> {
             Route::Handler(handler) => Box::pin(handle(shared, request, handler)),
             Route::Produce => {
                 let (proposed, next) = oneshot::channel();
-                let turn = ProposalPermit { window: Arc::clone(&self.window), _proposed: proposed };
+                let (window, pending) = (Arc::clone(&self.window), Arc::clone(&self.pending));
+                let turn = ProposalPermit { window, pending, _proposed: proposed };
                 let task = tokio::spawn(propose(request, turn));
                 // The sender is only ever dropped.
                 let _proposed = next.await;

@@ -2,7 +2,7 @@
 //!
 //! There are no fetch sessions, so each request names all its partitions. Without transactions, both
 //! isolation levels read the same. The leader sends a consumer that names its zone to a node there
-//! (KIP-392).
+//! (KIP-392). A consumer that names the epoch of its last record learns if a restore has lost that.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 use quorate_api::{
     Memory,
-    kafka::{Epochs, Fetch, FetchFrom, Fetched, StoredEvent},
+    kafka::{Epochs, Fetch, FetchFrom, Fetched, FoundOffset, ReadPosition, StoredEvent},
 };
 
 /// The longest wait. A client that has asked for more just fetches again.
@@ -44,7 +44,17 @@ struct Wanted {
     /// The leader epoch that the client knows.
     epoch: i32,
     offset: i64,
+    /// The leader epoch of the record before the offset.
+    last_epoch: i32,
     bytes_max: usize,
+}
+
+/// Why a partition is not read.
+#[derive(Clone, Copy, Debug)]
+enum Omitted {
+    Refused(Code),
+    /// The consumer has read records that a restore has lost, from this offset on.
+    Diverged(FoundOffset),
 }
 
 /// A Fetch request.
@@ -72,11 +82,10 @@ impl<'a> Request<'a> {
             let index = request.i32()?;
             let epoch = if version >= 9 { request.i32()? } else { Epochs::NONE };
             let offset = request.i64()?;
-            // Only brokers send these two.
-            let _last_fetched_epoch = request.take(if version >= 12 { 4 } else { 0 })?;
+            let last_epoch = if version >= 12 { request.i32()? } else { Epochs::NONE };
             let _log_start = request.take(if version >= 5 { 8 } else { 0 })?;
             let bytes_max = size(request.i32()?);
-            request.tags().map(|()| Wanted { index, epoch, offset, bytes_max })
+            request.tags().map(|()| Wanted { index, epoch, offset, last_epoch, bytes_max })
         };
         let topics = request.array(|topic| {
             let wanted = (TopicKey::decode(version >= 13, topic)?, topic.array(partition)?);
@@ -96,7 +105,7 @@ impl<'a> Request<'a> {
     }
 
     /// Completes the fetch. Returns the epochs, and for each partition whether it is in the fetch.
-    async fn prepare(&mut self, context: &Context) -> (Option<Epochs>, Vec<Result<(), Code>>) {
+    async fn prepare(&mut self, context: &Context) -> (Option<Epochs>, Vec<Result<(), Omitted>>) {
         let all = || self.topics.iter().flat_map(|(_, partitions)| partitions);
         let seen = all().map(|wanted| wanted.epoch).max().unwrap_or(Epochs::NONE);
         let epochs = match &context.admitted {
@@ -105,22 +114,42 @@ impl<'a> Request<'a> {
         };
         let epochs = match epochs {
             Ok(epochs) => epochs,
-            Err(refusal) => return (None, vec![Err(Code::of_read(&refusal)); all().count()]),
+            Err(refusal) => {
+                return (None, vec![Err(Omitted::Refused(Code::of_read(&refusal))); all().count()]);
+            }
         };
         let keys: Vec<_> = self.topics.iter().map(|(key, _)| *key).collect();
-        let mut accepted = Vec::new();
+        let (mut wanted, mut suspects, mut positions) = (Vec::new(), Vec::new(), Vec::new());
         for ((key, partitions), name) in self.topics.iter().zip(context.full_names(&keys).await) {
             let name = name.map_err(|failure| match failure.code {
                 Code::INVALID_TOPIC_EXCEPTION => Code::UNKNOWN_TOPIC_OR_PARTITION,
                 code => code,
             });
-            for &Wanted { index, epoch, offset, bytes_max } in partitions {
+            for &Wanted { index, epoch, offset, last_epoch, bytes_max } in partitions {
                 let topic = Code::check_epoch(epoch, epochs.current()).and_then(|()| name.clone());
                 let (topic_id, partition) = (key.id(), index.cast_unsigned());
+                if let (Ok(topic), true) = (&topic, (0..epochs.of_restore()).contains(&last_epoch))
+                {
+                    let (topic, epoch) = (topic.clone(), Some(last_epoch));
+                    suspects.push(wanted.len());
+                    positions.push(ReadPosition { topic, partition, offset, epoch });
+                }
                 let from = |topic| FetchFrom { topic, topic_id, partition, offset, bytes_max };
-                accepted.push(topic.map(|topic| self.fetch.partitions.push(from(topic))));
+                wanted.push(topic.map(from).map_err(Omitted::Refused));
             }
         }
+        if let (Ok(call), false) = (&context.admitted, positions.is_empty()) {
+            let lost = Box::pin(context.api.kafka().lost_positions(positions, call)).await;
+            for (suspect, index) in suspects.into_iter().enumerate() {
+                match lost.as_ref().map(|each| each[suspect]) {
+                    Ok(None) => {}
+                    Ok(Some(end)) => wanted[index] = Err(Omitted::Diverged(end)),
+                    Err(refusal) => wanted[index] = Err(Omitted::Refused(Code::of_read(refusal))),
+                }
+            }
+        }
+        let accept = |from: Result<_, _>| from.map(|from| self.fetch.partitions.push(from));
+        let accepted: Vec<_> = wanted.into_iter().map(accept).collect();
         if accepted.iter().any(Result::is_err) {
             self.fetch.wait = Duration::ZERO;
         }
@@ -191,7 +220,9 @@ pub(crate) async fn handle(
     response.array(&topics, |response, (topic, partitions)| {
         topic.write(response);
         response.array(partitions.iter().zip(&mut accepted), |response, (wanted, accepted)| {
-            let fetched = accepted.and_then(|()| {
+            let code =
+                |omitted| if let Omitted::Refused(code) = omitted { code } else { Code::NONE };
+            let fetched = accepted.map_err(code).and_then(|()| {
                 next += 1;
                 found.as_ref().and_then(|each| each[next - 1].as_ref()).map_err(Code::of_read)
             });
@@ -203,7 +234,10 @@ pub(crate) async fn handle(
                 write_records(context.version, fetched, epochs, response);
             }
             response.end_bytes(start);
-            response.tags();
+            match accepted {
+                Err(Omitted::Diverged(end)) => write_diverging_epoch(end, response),
+                _ => response.tags(),
+            }
         });
         response.tags();
     });
@@ -230,6 +264,14 @@ fn write_bounds(
     if version >= 11 {
         response.i32(preferred.filter(|_| fetched.is_ok()).unwrap_or(-1));
     }
+}
+
+/// Ends a partition with one tagged field: its number 0, its size, and `DivergingEpoch`.
+fn write_diverging_epoch(end: FoundOffset, response: &mut Writer) {
+    response.buffer.extend([1, 0, 13]);
+    response.i32(end.epoch);
+    response.i64(end.offset.cast_signed());
+    response.tags();
 }
 
 /// Writes the records as batches, each of one leader epoch.

@@ -4,7 +4,13 @@
 //! without waiting for an outcome, as long as they fit into its window. Nothing is retried here: the
 //! client does that, and an idempotent one without duplicates.
 
-use std::{mem::take, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    mem::take,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::{
@@ -25,6 +31,7 @@ use quorate_proto::{
     is_legal_topic,
     kafka::v1::{InitProducerRequest, ProduceRequest, ProduceResponse},
 };
+use quorate_types::lock;
 
 /// How many bytes of a connection's records may be proposed and not applied yet.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -41,6 +48,9 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The longest pause that a response asks for, so that a producer soon notices a raised quota.
 const THROTTLE_MAX: Duration = Duration::from_secs(10);
 
+/// In how many partitions a connection follows its producers' pending batches.
+const PENDING_MAX: usize = 512;
+
 /// Only a closed connection notifies such a client of a failure.
 pub(crate) const ACKS_ZERO_FAILED: Malformed = Malformed("a batch with acks=0 has failed");
 
@@ -49,10 +59,49 @@ pub(crate) fn window() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(WINDOW_BYTES))
 }
 
+/// A producer with its epoch, a checksum of a topic, and a partition.
+type Sender = ([u8; 10], u32, i32);
+
+/// The lowest sequence number of each sender that is in flight on a connection, or has failed.
+///
+/// After a restore, a producer may leave a gap. Without this, a batch could overtake its predecessor.
+#[derive(Debug, Default)]
+pub(crate) struct Pending(Mutex<BTreeMap<Sender, u32>>);
+
+impl Pending {
+    /// Notes a batch, and returns whether it follows a pending one.
+    fn enter(&self, (sender, sequence): (Sender, u32)) -> bool {
+        let mut pending = lock(&self.0);
+        match pending.get(&sender) {
+            Some(lowest) if *lowest < sequence => return true,
+            None if pending.len() == PENDING_MAX => {}
+            _ => {
+                pending.insert(sender, sequence);
+            }
+        }
+        false
+    }
+
+    /// Notes that a batch was appended. The partition accepts no gap after it.
+    fn appended(&self, sender: Sender) {
+        lock(&self.0).remove(&sender);
+    }
+}
+
+fn sender_of(topic: TopicKey<'_>, (partition, records): &(i32, Bytes)) -> Option<(Sender, u32)> {
+    let topic = match topic {
+        TopicKey::Name(name) => crc32c::crc32c(name.as_bytes()),
+        TopicKey::Id(id) => crc32c::crc32c(&id),
+    };
+    let (producer, sequence) = batch::stated_sequence(records)?;
+    Some(((producer, topic, *partition), sequence))
+}
+
 /// The permit to propose the next batches of a connection.
 #[derive(Debug)]
 pub(crate) struct ProposalPermit {
     pub(crate) window: Arc<Semaphore>,
+    pub(crate) pending: Arc<Pending>,
     /// When it is dropped, the connection starts its next request.
     pub(crate) _proposed: oneshot::Sender<()>,
 }
@@ -140,6 +189,7 @@ impl Batches {
         (turn, context, call): (&ProposalPermit, &Context, &Call),
         topic: &Result<String, Failure>,
         (partition, records): &(i32, Bytes),
+        follows_pending: bool,
     ) -> Result<(), Failure> {
         if call.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Failure::new(Code::REQUEST_TIMED_OUT, "the request's time has passed"));
@@ -168,6 +218,7 @@ impl Batches {
             ProduceRequest { topic, partition, events, sequence, ..Default::default() };
         if context.api.kafka().has_level_2() {
             (request.codec, request.sent_bytes) = (batch::codec(records), records.len() as u32);
+            request.follows_pending = follows_pending;
         }
         let outcome = context.api.kafka().produce(request, call).await;
         self.proposed.push(Proposed { index: self.outcomes.len(), outcome, _held });
@@ -203,10 +254,14 @@ pub(crate) async fn handle(
     let mut batches = Batches::default();
     let keys: Vec<_> = topics.iter().map(|(key, _)| *key).collect();
     let names = context.full_names(&keys).await;
-    for (topic, (_, partitions)) in names.iter().zip(&topics) {
+    let pending = Arc::clone(&turn.pending);
+    for (topic, (key, partitions)) in names.iter().zip(&topics) {
         for partition in partitions {
+            let follows = sender_of(*key, partition).is_some_and(|batch| pending.enter(batch));
             let proposed = match &call {
-                Ok(call) => batches.propose((&turn, context, call), topic, partition).await,
+                Ok(call) => {
+                    batches.propose((&turn, context, call), topic, partition, follows).await
+                }
                 Err(failure) => Err(failure.clone()),
             };
             // A small batch can be much work if it is compressed, but then it fills the window or fails.
@@ -218,6 +273,13 @@ pub(crate) async fn handle(
     }
     drop(turn);
     batches.await_outcomes().await;
+    let sent = topics.iter().flat_map(|(key, all)| all.iter().map(|batch| sender_of(*key, batch)));
+    for (batch, outcome) in sent.zip(&batches.outcomes) {
+        if let (Some((sender, _)), Ok(ProduceResponse { duplicate: false, .. })) = (batch, outcome)
+        {
+            pending.appended(sender);
+        }
+    }
     let mut outcomes = batches.outcomes.iter();
     for (name, (_, partitions)) in names.iter().zip(&topics) {
         let name = name.as_ref().ok().and_then(|name| context.visible_name(name));

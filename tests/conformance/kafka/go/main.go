@@ -1,7 +1,8 @@
-// A client of test_clients.py on franz-go.
+// A client of test_clients.py and test_restore.py on franz-go.
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -59,6 +60,24 @@ func main() {
 			client.Close()
 		}
 		return
+	}
+	if action == "send" {
+		client := connect(kgo.DefaultProduceTopic(topic))
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); fmt.Println(lines.Text()) {
+			must(0, client.ProduceSync(context.Background(), kgo.StringRecord(lines.Text())).FirstErr())
+		}
+		return
+	}
+	if action == "follow" {
+		options := []kgo.Opt{kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd())}
+		for _, group := range arguments {
+			options = append(options, kgo.ConsumerGroup(group))
+		}
+		for client := connect(options...); ; {
+			fetches := client.PollFetches(context.Background())
+			fetches.EachError(func(_ string, _ int32, err error) { log.Print(err) })
+			fetches.EachRecord(func(record *kgo.Record) { fmt.Printf("%s\n", record.Value) })
+		}
 	}
 	client := connect(kgo.ConsumerGroup(arguments[0]), kgo.ConsumeTopics(topic))
 	defer client.Close()

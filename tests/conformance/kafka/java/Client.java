@@ -6,10 +6,11 @@ import java.util.Properties;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** A client of test_clients.py. */
+/** A client of test_clients.py and test_restore.py. */
 public class Client {
     public static void main(String[] arguments) throws Exception {
         var settings = new Properties();
@@ -26,6 +27,10 @@ public class Client {
         }
         if (arguments[0].equals("produce")) {
             produce(settings, arguments[1], List.of(arguments).subList(2, arguments.length));
+        } else if (arguments[0].equals("send")) {
+            send(settings, arguments[1]);
+        } else if (arguments[0].equals("follow")) {
+            follow(settings, arguments[1], arguments.length > 2 ? arguments[2] : null);
         } else {
             settings.put("group.id", arguments[2]);
             settings.put("auto.offset.reset", "earliest");
@@ -43,6 +48,29 @@ public class Client {
                     sent.get();
                 }
             }
+        }
+    }
+
+    static void send(Properties settings, String topic) throws Exception {
+        var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
+        var lines = new BufferedReader(new InputStreamReader(System.in));
+        for (String line; (line = lines.readLine()) != null; System.out.println(line)) {
+            producer.send(new ProducerRecord<>(topic, line)).get();
+        }
+    }
+
+    static void follow(Properties settings, String topic, String group) {
+        if (group != null) {
+            settings.put("group.id", group);
+        }
+        var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
+        if (group != null) {
+            consumer.subscribe(List.of(topic));
+        } else {
+            consumer.assign(List.of(new TopicPartition(topic, 0)));
+        }
+        while (true) {
+            consumer.poll(Duration.ofSeconds(1)).forEach(record -> System.out.println(record.value()));
         }
     }
 

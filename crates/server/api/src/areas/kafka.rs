@@ -27,7 +27,7 @@ use quorate_state_machine::{self as machine, Names, RequiredAccess, Requirement,
 use quorate_types::{Duration, Position};
 
 pub use brokers::{Broker, Brokers};
-pub use partitions::{FoundOffset, OffsetAt};
+pub use partitions::{FoundOffset, OffsetAt, ReadPosition};
 pub use quorate_state_machine::Epochs;
 pub use quorate_state_machine::{
     GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, StoredEvent, TopicInfo,

@@ -35,6 +35,9 @@ const QUEUED_MAX: usize = 1_024;
 /// How often a node without requests checks whether it coordinates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a group counts as one that ran before a restore, once such a member has shown up.
+const SURVIVOR_FOR: Duration = Duration::from_secs(600);
+
 type Reply = oneshot::Sender<Result<GroupResponse, Code>>;
 type Message = Box<(Input, Call, Reply)>;
 
@@ -58,6 +61,8 @@ struct Table {
     /// Whether each stored group with members has a task, so that dead members expire.
     is_complete: bool,
     tasks: BTreeMap<String, Entry>,
+    /// The groups of members from before a restore, each with its expiry; at most [`GROUPS_MAX`].
+    survivors: BTreeMap<String, Instant>,
 }
 
 struct Entry {
@@ -91,6 +96,28 @@ impl Groups {
             sent.map_err(|_| Code::COORDINATOR_NOT_AVAILABLE)?;
         }
         response.await.unwrap_or(Err(Code::NOT_COORDINATOR))
+    }
+
+    /// Notes that an unknown member of a group has this generation, which may precede a restore.
+    pub(super) async fn note_unknown_member(
+        &self,
+        group: &str,
+        generation: u32,
+    ) -> Result<(), Code> {
+        let restore = self.shared.api.kafka().restore_epoch().await;
+        if generation >= restore.map_err(|refusal| Code::of_coordinator(&refusal))? {
+            return Ok(());
+        }
+        let survivors = &mut self.shared.current()?.survivors;
+        if survivors.len() < GROUPS_MAX {
+            survivors.insert(group.to_owned(), Instant::now() + SURVIVOR_FOR);
+        }
+        Ok(())
+    }
+
+    /// Whether a member of the group has lately returned from before a restore.
+    pub(super) fn is_survivor(&self, group: &str) -> bool {
+        lock(&self.shared.table).survivors.contains_key(group)
     }
 
     /// Whether a group waits for joins, which its stored generation does not show.
@@ -149,7 +176,8 @@ async fn resume(shared: Arc<GroupsShared>) {
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        checks.tick().await;
+        let now = checks.tick().await;
+        lock(&shared.table).survivors.retain(|_, expires| *expires > now);
         let complete =
             |mut table: MutexGuard<'_, Table>| core::mem::replace(&mut table.is_complete, true);
         if shared.current().map_or(true, complete) {
@@ -210,7 +238,11 @@ impl GroupTask {
     async fn coordinate(&mut self) -> Result<(), Refusal> {
         let (api, clock) = (Arc::clone(&self.shared.api), Clock::start());
         let (group, revision) = api.kafka().load_group(&self.name).await?.unwrap_or_default();
-        let group = Group { name: self.name.clone(), ..group };
+        let mut group = Group { name: self.name.clone(), ..group };
+        // Generations leap with the leader epoch, so none from before a restore is used again.
+        if group.members.is_empty() {
+            group.generation = group.generation.max(api.kafka().restore_epoch().await?);
+        }
         let mut coordinator =
             Coordinator::new(group, revision, clock.now(), quorate_runtime::seed());
         for ticket in 0.. {

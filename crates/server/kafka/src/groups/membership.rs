@@ -60,8 +60,20 @@ async fn send_to_coordinator(
         if matches!(input, Input::Join(_) | Input::Sync { .. }) {
             call = call.into_waiting().map_err(refused)?;
         }
+        let generation = match input {
+            Input::Heartbeat { generation, .. } | Input::Sync { generation, .. } => {
+                Some(generation)
+            }
+            _ => None,
+        };
         // The original holds the permit for waiting.
-        groups.send_to_coordinator(&group, input, call.clone()).await
+        let answer = groups.send_to_coordinator(&group, input, call.clone()).await?;
+        if let (GroupResponse::Rejected(Rejection::UnknownMember), Some(own)) =
+            (&answer, generation)
+        {
+            groups.note_unknown_member(&group, own).await?;
+        }
+        Ok(answer)
     };
     let answer: Result<GroupResponse, Code> = asked.await;
     if is_throttled {

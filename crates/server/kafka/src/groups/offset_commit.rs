@@ -1,14 +1,22 @@
 //! OffsetCommit. Any node answers it, and the state machine fences it.
+//!
+//! An offset after records that a restore has lost is refused, because the group would skip new ones.
 
 use core::mem::take;
 
-use super::topics::{Topic, full_names};
+use super::{
+    driver::Groups,
+    topics::{Topic, full_names},
+};
 use crate::{
     codec::{Decoded, Reader, Writer},
     context::Context,
     errors::Code,
 };
-use quorate_api::kafka::NAMES_MAX;
+use quorate_api::{
+    Call, Refusal,
+    kafka::{NAMES_MAX, ReadPosition},
+};
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome},
     kafka::v1::{CommitOffsetsRequest, Offset},
@@ -43,9 +51,35 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commi
     Ok(Commit { group, generation, member_id, instance_id, topics })
 }
 
+/// Removes the offsets of a lost history from a commit. Returns for each offset whether it is one.
+async fn remove_lost(
+    context: &Context,
+    request: &mut CommitOffsetsRequest,
+    call: &Call,
+) -> Result<Vec<bool>, Refusal> {
+    let restore = context.api.kafka().restore_epoch().await?;
+    let is_new = |offset: &Offset| offset.leader_epoch.unwrap_or(0) >= restore;
+    // A member from before the restore is fenced, and must see that code.
+    if request.offsets.iter().all(is_new) || request.generation.is_some_and(|own| own < restore) {
+        return Ok(Vec::new());
+    }
+    let position = |offset: &Offset| ReadPosition {
+        topic: offset.topic.clone(),
+        partition: offset.partition,
+        offset: offset.offset,
+        // A member has joined after the restore, and Sarama repeats the epoch that it has found then.
+        epoch: offset.leader_epoch.filter(|_| request.generation.is_none()).map(u32::cast_signed),
+    };
+    let positions = request.offsets.iter().map(position).collect();
+    let ends = context.api.kafka().lost_positions(positions, call).await?;
+    let mut each = ends.iter();
+    request.offsets.retain(|_| each.next().is_some_and(Option::is_none));
+    Ok(ends.iter().map(Option::is_some).collect())
+}
+
 /// Stores the offsets in one command, and returns the code of each.
 async fn store(
-    context: &Context,
+    (groups, context): (&Groups, &Context),
     commit: &mut Commit<'_>,
     response: &mut Writer,
 ) -> Result<Vec<Code>, Code> {
@@ -84,6 +118,16 @@ async fn store(
             });
         }
     }
+    let lost = Box::pin(remove_lost(context, &mut request, &call)).await;
+    let lost = lost.map_err(|refusal| Code::of_coordinator(&refusal))?;
+    for (&index, _) in indexes.iter().zip(&lost).filter(|(_, is_lost)| **is_lost) {
+        codes[index] = Code::OFFSET_OUT_OF_RANGE;
+    }
+    if lost.contains(&true) {
+        indexes.retain(|&index| codes[index] == Code::NONE);
+        let cause = format!("group {group:?} commits after records that a restore has lost");
+        response.refuse("", Code::OFFSET_OUT_OF_RANGE, &cause);
+    }
     let refusal = match api.execute_retried(Op::CommitOffsets(request), call.clone()).await {
         Ok(outcome::Result::CommitOffsets(stored)) => {
             for &index in stored.unknown.iter().filter_map(|&index| indexes.get(index as usize)) {
@@ -94,6 +138,9 @@ async fn store(
         Ok(_) => return Err(Code::REQUEST_TIMED_OUT),
         Err(refusal) => refusal,
     };
+    if refusal.reason() == Reason::UnknownMember {
+        groups.note_unknown_member(&group, commit.generation.cast_unsigned()).await?;
+    }
     let code = match (refusal.reason(), commit.instance_id) {
         (Reason::PermissionDenied, _) => Code::TOPIC_AUTHORIZATION_FAILED,
         (Reason::TooLarge, _) => Code::INVALID_COMMIT_OFFSET_SIZE,
@@ -116,12 +163,13 @@ async fn store(
 
 /// Handles OffsetCommit.
 pub(crate) async fn handle(
+    groups: &Groups,
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
     let mut commit = decode(context.version, request)?;
-    let (stored, mut index) = (store(context, &mut commit, response).await, 0);
+    let (stored, mut index) = (store((groups, context), &mut commit, response).await, 0);
     if context.version >= 3 {
         response.throttle();
     }

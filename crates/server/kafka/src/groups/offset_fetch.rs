@@ -1,15 +1,22 @@
 //! OffsetFetch, for one group or several. Any node answers it.
 //!
 //! There are no transactions, so all offsets are stable, and no member has to identify itself.
+//!
+//! A restore may have lost all commits of a running group in a partition. By default its members would
+//! then skip to the end, so they get the partition's start (decision 76).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::topics::{Topic, full_names};
+use super::{
+    driver::Groups,
+    topics::{Topic, full_names},
+};
 use crate::{
     codec::{Decoded, Reader, Writer},
     context::Context,
     errors::Code,
 };
+use quorate_api::kafka::{NAMES_MAX, OffsetAt};
 use quorate_proto::{command::v1::Reason, kafka::v1::Offset};
 
 /// Once so many bytes of offsets were read, the client must ask again for the other groups.
@@ -56,6 +63,38 @@ async fn committed(context: &Context, group: &str) -> Result<Vec<Offset>, Code> 
     let refused = |refusal| Code::of_coordinator(&refusal);
     let (group, call) = (context.group(group)?, context.call().map_err(refused)?);
     context.api.kafka().committed(&group, &call).await.map_err(refused)
+}
+
+/// Adds the start of each wanted partition that has no offset.
+async fn with_starts(
+    context: &Context,
+    wanted: &[(Topic<'_>, Vec<i32>)],
+    mut offsets: Vec<Offset>,
+) -> Result<Vec<Offset>, Code> {
+    let refused = |refusal| Code::of_coordinator(&refusal);
+    let (call, mut places) = (context.call().map_err(refused)?, Vec::new());
+    for Answered { name, partitions, .. } in named(context, wanted.to_vec()).await? {
+        let Ok(name) = name else { continue };
+        let missing =
+            partitions.into_iter().filter(|index| find(&offsets, &name, *index).is_none());
+        let missing = missing.take(NAMES_MAX - places.len());
+        places.extend(missing.map(|index| (name.clone(), index.cast_unsigned(), OffsetAt::Start)));
+    }
+    let (starts, _) = context.api.kafka().offsets(places.clone(), &call).await.map_err(refused)?;
+    for ((topic, partition, _), start) in places.into_iter().zip(starts) {
+        if let Ok(Some(start)) = start {
+            let offset = start.offset.cast_signed();
+            offsets.push(Offset { topic, partition, offset, ..Offset::default() });
+        }
+    }
+    offsets.sort_unstable_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    Ok(offsets)
+}
+
+fn find<'a>(offsets: &'a [Offset], topic: &str, partition: i32) -> Option<&'a Offset> {
+    let at = (topic, partition.cast_unsigned());
+    let index = offsets.binary_search_by(|own| (own.topic.as_str(), own.partition).cmp(&at));
+    index.ok().map(|index| &offsets[index])
 }
 
 /// The partitions that the client names, each once.
@@ -124,11 +163,7 @@ async fn write_topics(
     response.array(topics.unwrap_or_default(), |response, Answered { topic, name, partitions }| {
         topic.write(response);
         response.array(partitions, |response, partition| {
-            let offset = name.as_ref().ok().and_then(|name| {
-                let at = (name, partition.cast_unsigned());
-                let index = offsets.binary_search_by_key(&at, |own| (&own.topic, own.partition));
-                index.ok().map(|index| &offsets[index])
-            });
+            let offset = name.as_ref().ok().and_then(|name| find(offsets, name, partition));
             response.i32(partition);
             response.i64(offset.map_or(-1, |offset| offset.offset));
             if version >= 5 {
@@ -150,6 +185,7 @@ async fn write_topics(
 
 /// Handles OffsetFetch.
 pub(crate) async fn handle(
+    coordinated: &Groups,
     context: &Context,
     request: Reader<'_>,
     response: &mut Writer,
@@ -163,11 +199,17 @@ pub(crate) async fn handle(
         response.count(groups.len());
     }
     for Wanted { group, topics } in groups {
-        let committed = if read_bytes < READ_BYTES_MAX {
+        let mut committed = if read_bytes < READ_BYTES_MAX {
             committed(context, group).await
         } else {
             Err(Code::COORDINATOR_LOAD_IN_PROGRESS)
         };
+        if let (Some(wanted), Ok(offsets)) = (&topics, &mut committed)
+            && context.group(group).is_ok_and(|name| coordinated.is_survivor(&name))
+        {
+            committed = Box::pin(with_starts(context, wanted, core::mem::take(offsets))).await;
+            read_bytes += SEARCH_BYTES;
+        }
         if version >= 8 {
             response.string(group);
         }

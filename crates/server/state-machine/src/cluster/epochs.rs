@@ -39,6 +39,9 @@ struct Restore {
     /// `Counters::id_base` after it, which identifies it.
     #[prost(uint64, tag = "4")]
     id_base: u64,
+    /// The number of the first entry after it.
+    #[prost(uint64, tag = "5")]
+    entry_number: u64,
 }
 
 /// The restores that have led to this state, oldest first.
@@ -63,7 +66,7 @@ fn narrow(epoch: u64) -> i32 {
 
 /// Stores the last restore, unless it is stored. The backup may have level 1 although the old cluster
 /// has reached level 2, so this also runs when the level is raised.
-pub(super) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+pub(crate) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let id_base = buffer.counters.id_base;
     if id_base == 0 || !buffer.has_level(2) {
         return Ok(());
@@ -81,9 +84,24 @@ pub(super) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreEr
     if restores.all.len() == RESTORES_MAX {
         restores.all.remove(0);
     }
-    restores.all.push(Restore { position, term, epoch, id_base });
+    restores.all.push(Restore {
+        position,
+        term,
+        epoch,
+        id_base,
+        entry_number: buffer.entry_number(),
+    });
     buffer.put(key(), restores.encode_to_vec());
     Ok(())
+}
+
+/// Whether the entry with this number preceded the last restore, in the backup or after it.
+pub(crate) fn precedes_restore(buffer: &WriteBuffer<'_>, number: u64) -> Result<bool, StoreError> {
+    if buffer.counters.id_base == 0 || !buffer.has_level(2) {
+        return Ok(false);
+    }
+    let restores = buffer.load::<Restores>(&key())?.unwrap_or_default();
+    Ok(restores.all.last().is_some_and(|last| number < last.entry_number))
 }
 
 /// The leader epochs of a state. Below feature level 2, each is [`Epochs::NONE`].
@@ -91,6 +109,7 @@ pub(super) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreEr
 pub struct Epochs {
     current: i32,
     restores: Vec<Restore>,
+    awaits_leap: bool,
 }
 
 impl Epochs {
@@ -101,6 +120,18 @@ impl Epochs {
     #[must_use]
     pub const fn current(&self) -> i32 {
         self.current
+    }
+
+    /// The first epoch after the last restore; 0 if there was none.
+    #[must_use]
+    pub fn of_restore(&self) -> i32 {
+        self.restores.last().map_or(0, |restore| narrow(restore.epoch))
+    }
+
+    /// Whether the state was just restored, and still has the epochs of the old cluster.
+    #[must_use]
+    pub const fn awaits_leap(&self) -> bool {
+        self.awaits_leap
     }
 
     /// The epoch of the event at a position.
@@ -142,6 +173,6 @@ impl View {
         let restores = stored.unwrap_or_default();
         let epoch = narrow(epoch_in(&restores.all, head.term.value()));
         let current = if counters.format >= 2 { epoch } else { Epochs::NONE };
-        Ok(Epochs { current, restores: restores.all })
+        Ok(Epochs { current, restores: restores.all, awaits_leap: counters.restored })
     }
 }

@@ -2,6 +2,7 @@
 
 mod compression;
 mod limits;
+mod restore;
 
 use crate::{
     RECORDS_MAX,

@@ -8,11 +8,12 @@ use crate::call::Call;
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE,
     cluster::v1::MemberState,
-    command::v1::Refusal,
+    command::v1::{Reason, Refusal},
     discovery::v1::{InstanceState, ResolveRequest},
+    refusal,
 };
 use quorate_replica::to_refusal;
-use quorate_state_machine::Epochs;
+use quorate_state_machine::{Epochs, View};
 
 /// The nodes that serve Kafka's clients, as this node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +40,15 @@ pub struct Broker {
     pub address: String,
     /// The broker's zone; may be empty.
     pub zone: String,
+}
+
+/// The epochs, unless they cannot distinguish a restored cluster from the old one yet.
+pub(super) fn read_epochs(view: &View) -> Result<Epochs, Refusal> {
+    let epochs = view.epochs().map_err(to_refusal)?;
+    if epochs.awaits_leap() {
+        return Err(refusal(Reason::NoQuorum, "the restored cluster is starting: try again"));
+    }
+    Ok(epochs)
 }
 
 impl Kafka<'_> {
@@ -89,14 +99,24 @@ impl Kafka<'_> {
     /// The leader epochs. If the caller has `seen` a later one, this node first tries to catch up.
     ///
     /// # Errors
-    /// If the state cannot be read.
+    /// If the state cannot be read; `NO_QUORUM` while a restored cluster starts.
     pub async fn epochs(self, seen: i32, call: &Call) -> Result<Epochs, Refusal> {
-        let read = || self.api.node.view().epochs().map_err(to_refusal);
+        let read = || read_epochs(&self.api.node.view());
         let epochs = self.api.node.read_intact(call.deadline, read).await?;
         if seen <= epochs.current().max(0) || self.try_catch_up(call).await.is_err() {
             return Ok(epochs);
         }
         self.api.node.read_intact(call.deadline, read).await
+    }
+
+    /// The first leader epoch after the last restore; 0 if there was none. Later generations of groups
+    /// are above it.
+    ///
+    /// # Errors
+    /// As [`Kafka::epochs`].
+    pub async fn restore_epoch(self) -> Result<u32, Refusal> {
+        let read = || read_epochs(&self.api.node.view());
+        Ok(self.api.node.read_intact(None, read).await?.of_restore().cast_unsigned())
     }
 
     /// The memory for the members of all groups, in bytes.

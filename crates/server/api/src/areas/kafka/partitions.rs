@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::{Each, Kafka, check_count};
+use super::{Each, Kafka, brokers::read_epochs, check_count};
 use crate::{call::Call, operation::Permission};
 use quorate_proto::command::v1::Refusal;
 use quorate_replica::to_refusal;
-use quorate_state_machine::{Epochs, Partition, View};
+use quorate_state_machine::{Epochs, Error, Partition, View};
 use quorate_store::StoreError;
 
 /// Selects an offset in a partition.
@@ -37,7 +37,50 @@ pub struct FoundOffset {
     pub epoch: i32,
 }
 
+/// How far a consumer has read a partition.
+#[derive(Clone, Debug)]
+pub struct ReadPosition {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The next offset to read.
+    pub offset: i64,
+    /// The leader epoch of the last record that it has read, if that is known.
+    pub epoch: Option<i32>,
+}
+
 impl Kafka<'_> {
+    /// For each position after records that a restore has lost, where it leaves this partition: at the
+    /// end of its epoch, or without one at the partition's end. The result is `None` for the others,
+    /// and for partitions that the caller cannot read.
+    ///
+    /// # Errors
+    /// As [`Kafka::offsets`].
+    pub async fn lost_positions(
+        self,
+        positions: Vec<ReadPosition>,
+        call: &Call,
+    ) -> Result<Vec<Option<FoundOffset>>, Refusal> {
+        check_count(positions.len())?;
+        let positions = Arc::new(positions);
+        let find = || {
+            let positions = Arc::clone(&positions);
+            self.api.scan_as(call, &Permission::Credential, move |view| {
+                let epochs = read_epochs(view)?;
+                let each = positions.iter().map(|position| find_lost(view, position, &epochs));
+                each.collect::<Result<Vec<_>, _>>().map_err(to_refusal)
+            })
+        };
+        let found = find().await?;
+        if found.iter().all(Option::is_none) {
+            return Ok(found);
+        }
+        // The consumer may have read from a node that is ahead of this one.
+        self.api.barrier(call.deadline).await?;
+        find().await
+    }
+
     /// Finds an offset for each topic, partition and [`OffsetAt`]. The offset is `None` if there is no
     /// such record or epoch. A partition's result may be `TOPIC_NOT_FOUND` or `PERMISSION_DENIED`.
     ///
@@ -54,7 +97,7 @@ impl Kafka<'_> {
         let attempt = || {
             let places = Arc::clone(&places);
             self.api.scan_as(call, &Permission::Credential, move |view| {
-                let epochs = view.epochs().map_err(to_refusal)?;
+                let epochs = read_epochs(view)?;
                 let find = |(topic, index, at): &(String, u32, OffsetAt)| {
                     let partition = view.partition(topic, *index).map_err(to_refusal)?;
                     find_offset(view, &partition, *at, &epochs).map_err(to_refusal)
@@ -87,6 +130,25 @@ impl Kafka<'_> {
         };
         self.api.scan_as(call, &Permission::Credential, read).await
     }
+}
+
+fn find_lost(
+    view: &View,
+    position: &ReadPosition,
+    epochs: &Epochs,
+) -> Result<Option<FoundOffset>, StoreError> {
+    let restore = epochs.of_restore();
+    if restore == 0 || position.epoch.is_some_and(|epoch| epoch >= restore) {
+        return Ok(None);
+    }
+    let partition = match view.partition(&position.topic, position.partition) {
+        Ok(partition) => partition,
+        Err(Error::Store(error)) => return Err(error),
+        Err(_) => return Ok(None),
+    };
+    let at = position.epoch.map_or(OffsetAt::End, OffsetAt::EndOfEpoch);
+    let end = find_offset(view, &partition, at, epochs)?;
+    Ok(end.filter(|end| end.offset.cast_signed() < position.offset))
 }
 
 fn find_offset(
