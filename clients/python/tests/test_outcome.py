@@ -35,12 +35,12 @@ def script(monkeypatch: pytest.MonkeyPatch) -> Script:
     def install(*failures: Exception | None) -> list[str]:
         ids: list[str] = []
 
-        async def unary(_: Any, path: str, request: bytes, timeout: float) -> bytes:
+        async def unary(_: Any, path: str, request: bytes, *rest: Any) -> tuple[bytes, str]:
             if path.endswith("/Put"):
                 ids.append(quorate.pb.kv.PutRequest.FromString(request).request_id)
                 if failure := failures[min(len(ids), len(failures)) - 1]:
                     raise failure
-            return b""
+            return b"", ""
 
         monkeypatch.setattr(_nodes.Node, "unary", unary)
         return ids

@@ -38,12 +38,12 @@ class Faults:
         self.by_method: dict[str, Exception] = {}
         unary, stream = _nodes.Node.unary, _nodes.Node.stream
 
-        async def faulty_unary(node: _nodes.Node, path: str, request: bytes, timeout: float | None) -> bytes:
+        async def faulty_unary(node: _nodes.Node, path: str, *rest: Any) -> tuple[bytes, str]:
             self._raise(path)
-            return await unary(node, path, request, timeout)
+            return await unary(node, path, *rest)
 
-        async def faulty_stream(node: _nodes.Node, path: str, request: bytes) -> AsyncGenerator[bytes]:
-            async for response in stream(node, path, request):
+        async def faulty_stream(node: _nodes.Node, path: str, *rest: Any) -> AsyncGenerator[Any]:
+            async for response in stream(node, path, *rest):
                 self._raise(path)
                 yield response
 

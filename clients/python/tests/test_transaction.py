@@ -271,8 +271,8 @@ def test_after_a_lost_response_only_the_answer_of_abort_counts(
 ) -> None:
     unary = _nodes.Node.unary
 
-    async def lossy(node: _nodes.Node, path: str, request: bytes, timeout: float | None) -> bytes:
-        response = await unary(node, path, request, timeout)
+    async def lossy(node: _nodes.Node, path: str, *rest: Any) -> tuple[bytes, str]:
+        response = await unary(node, path, *rest)
         if path.endswith("/Commit") or (abort_fails and path.endswith("/Abort")):
             # As if this had been a delayed copy, and the retry were refused.
             raise quorate.ResourceExhausted("disk full", code=grpc.StatusCode.RESOURCE_EXHAUSTED, reason="NO_SPACE")
