@@ -1,0 +1,197 @@
+//! `archive verify`: replays everything, and compares the state with each recorded hash and each
+//! later base. It continues after a fault, so that one run names all of them.
+
+use std::{collections::VecDeque, path::PathBuf};
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::{
+    fault::{Fault, say},
+    state::{Replay, directory, hash, scratch},
+};
+use crate::{
+    archive::{Archive, Base, Recorded},
+    args::Source,
+    failure::Failure,
+    output,
+    settings::Settings,
+};
+
+#[derive(Debug, Args)]
+#[command(
+    about = "Replay the whole archive and compare the cluster's hashes; exits with 1 at any fault",
+    after_help = "Example:\n  quorate archive verify --from s3://backups/prod --identity archive.key"
+)]
+pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    source: Source,
+    /// Where two replayed states are kept meanwhile [default: TMPDIR]
+    #[arg(long, value_name = "DIR", value_parser = directory)]
+    work_dir: Option<PathBuf>,
+}
+
+struct Verifier {
+    archive: Archive,
+    directory: PathBuf,
+    /// The hashes that are still ahead.
+    recorded: VecDeque<Recorded>,
+    /// `None` before the first usable base.
+    replay: Option<Replay>,
+    /// Whether the log after the replayed state is unusable.
+    is_stuck: bool,
+    entries: u64,
+    hashes: u64,
+    bases: u64,
+    problems: Vec<String>,
+}
+
+impl VerifyArgs {
+    pub(crate) async fn run(self, settings: &Settings) -> Result<(), Failure> {
+        let archive = self.source.open().await?;
+        let contents = archive.contents().await?;
+        let hashes = archive.hashes(0).await?;
+        let mut verifier = Verifier {
+            archive,
+            directory: self.work_dir.unwrap_or_else(std::env::temp_dir),
+            recorded: VecDeque::new(),
+            replay: None,
+            is_stuck: false,
+            entries: 0,
+            hashes: 0,
+            bases: 0,
+            problems: Vec::new(),
+        };
+        contents.faults.iter().for_each(|fault| verifier.problem(fault.to_string()));
+        for recorded in hashes {
+            match recorded {
+                Ok(recorded) => verifier.recorded.push_back(recorded),
+                Err(error) => verifier.note(error.into())?,
+            }
+        }
+        if contents.bases.is_empty() {
+            verifier.problem("the archive has no base, so nothing can be restored".to_owned());
+        }
+        for base in &contents.bases {
+            // The log need not reach a base that begins a range.
+            let is_after_gap =
+                contents.ranges.iter().any(|range| range.from.index == base.at.index);
+            verifier.replay_to(base.at.index, is_after_gap).await?;
+            verifier.compare(base).await?;
+        }
+        let end = contents.ranges.last().map_or(0, |range| range.until.index);
+        verifier.replay_to(end, false).await?;
+        let (mut until, mut last_hash) = (Value::Null, None);
+        if let Some(replay) = &verifier.replay {
+            (until, last_hash) = (replay.at().json(), Some(hash(replay.view()).await?));
+        }
+        let Verifier { entries, hashes, bases, problems, .. } = verifier;
+        let gaps = contents.ranges.len().saturating_sub(1);
+        let shown = json!({
+            "entries": entries, "hashes": hashes, "bases": bases, "gaps": gaps,
+            "problems": problems, "until": until, "hash": last_hash,
+        });
+        say(format_args!("the archive has {}", contents.describe()));
+        let columns = ["entries", "bases", "hashes", "gaps", "hash"];
+        output::show(
+            settings.format,
+            &shown,
+            &output::table(&columns, std::slice::from_ref(&shown)),
+        )?;
+        match problems.len() {
+            0 => Ok(()),
+            1 => Err(Failure::failed("the archive has 1 problem")),
+            count => Err(Failure::failed(format!("the archive has {count} problems"))),
+        }
+    }
+}
+
+impl Verifier {
+    fn problem(&mut self, text: String) {
+        if !self.problems.contains(&text) {
+            say(format_args!("problem: {text}"));
+            self.problems.push(text);
+        }
+    }
+
+    /// Records a fault of the archive, and fails with any other.
+    fn note(&mut self, fault: Fault) -> Result<(), Fault> {
+        if !fault.ends_log() {
+            return Err(fault);
+        }
+        if !fault.is_gap() {
+            self.problem(fault.to_string());
+        }
+        Ok(())
+    }
+
+    /// Replays through an index, or as far as the log is usable, and compares the hashes on the way.
+    async fn replay_to(&mut self, index: u64, may_end: bool) -> Result<(), Fault> {
+        let Some(mut replay) = self.replay.take_if(|_| !self.is_stuck) else { return Ok(()) };
+        let from = replay.at().index;
+        if let Err(fault) = self.compare_hashes(&mut replay, index).await {
+            if !(may_end && matches!(fault, Fault::Ended(_))) {
+                self.note(fault)?;
+            }
+            self.is_stuck = true;
+            self.read_rest(replay.at().index + 1, index).await?;
+        }
+        self.entries += replay.at().index - from;
+        self.replay = Some(replay);
+        Ok(())
+    }
+
+    async fn compare_hashes(&mut self, replay: &mut Replay, index: u64) -> Result<(), Fault> {
+        while let Some(next) = self.recorded.front().map(|recorded| recorded.index)
+            && next <= index
+        {
+            replay.reach(next).await?;
+            // One that is behind the state lies in a gap, or before the oldest base.
+            let recorded = self.recorded.pop_front().filter(|_| next == replay.at().index);
+            if let Some(Recorded { name, hash: expected, .. }) = recorded {
+                let found = hash(replay.view()).await?;
+                self.hashes += 1;
+                if found != expected {
+                    self.problem(format!(
+                        "the replayed state at index {next} has the hash {found}, but {name} has {expected}"
+                    ));
+                }
+            }
+        }
+        replay.reach(index).await
+    }
+
+    /// Checks the objects that the replay cannot reach.
+    async fn read_rest(&mut self, from: u64, until: u64) -> Result<(), Fault> {
+        let mut log = self.archive.log(from);
+        loop {
+            match log.next().await.map_err(Fault::from) {
+                Ok(Some(batch)) if batch.first <= until => {}
+                Ok(_) => return Ok(()),
+                Err(fault) if fault.is_gap() => return Ok(()),
+                Err(fault) => self.note(fault)?,
+            }
+        }
+    }
+
+    /// Loads a base, compares it with the replayed state, and continues from it.
+    async fn compare(&mut self, base: &Base) -> Result<(), Fault> {
+        let loaded = match Replay::load(&self.archive, base, scratch(&self.directory)?).await {
+            Ok(loaded) => loaded,
+            Err(fault) => return self.note(fault),
+        };
+        self.bases += 1;
+        if let Some(replay) = self.replay.take().filter(|replay| replay.at().index == base.at.index)
+        {
+            let (found, expected) = (hash(replay.view()).await?, hash(loaded.view()).await?);
+            if found != expected {
+                self.problem(format!(
+                    "the replayed state at index {} has the hash {found}, but {} has {expected}",
+                    base.at.index, base.name
+                ));
+            }
+        }
+        (self.replay, self.is_stuck) = (Some(loaded), false);
+        Ok(())
+    }
+}
