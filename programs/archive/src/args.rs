@@ -22,9 +22,14 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) async fn open(&self) -> Result<Archive, Failure> {
+        Ok(self.try_open().await??)
+    }
+
+    /// The outer error is one of the flags.
+    pub(crate) async fn try_open(&self) -> Result<Result<Archive, crate::archive::Error>, Failure> {
         let identities = Identities::load(&self.identity)?;
         let store = Store::at(&self.from, self.s3_endpoint.as_deref()).map_err(Failure::usage)?;
-        Ok(Archive::open(store, identities).await?)
+        Ok(Archive::open(store, identities).await)
     }
 }
 

@@ -129,7 +129,15 @@ impl FollowArgs {
                 self.data_dir.display()
             )));
         }
-        let archive = self.source.open().await?;
+        let archive = loop {
+            match self.source.try_open().await? {
+                Err(error @ archive::Error::Store(_)) => {
+                    tracing::warn!(%error, "cannot read the archive");
+                }
+                opened => break opened?,
+            }
+            wait(RETRY).await;
+        };
         let replay = match directory.open_state().map_err(standby::unusable)? {
             Some(store) => standby::resume(&archive, store)?,
             None => self.first_base(&mut directory, &archive).await?,
@@ -178,9 +186,12 @@ impl FollowArgs {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a store announces no new objects")]
 async fn wait(pause: Duration) {
-    if pause.is_zero() { tokio::task::yield_now().await } else { tokio::time::sleep(pause).await }
+    if pause.is_zero() {
+        tokio::task::yield_now().await
+    } else {
+        crate::signals::pause(pause).await
+    }
 }
 
 const DIVERGED: &str = "run `quorate archive verify`, and follow again in an empty directory";

@@ -1,7 +1,8 @@
 //! The commands that replay an archive.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde_json::Value;
 
 use crate::rig::{Rig, Running, eventually, fail, json, succeed};
@@ -203,4 +204,40 @@ fn a_standby_survives_a_kill_purges_crosses_a_gap_and_is_promoted() {
     rig.start_node("standby", &[]);
     assert!(call(&rig, "kv get last").contains("write"));
     call(&rig, "lock acquire free --wait 0s");
+}
+
+/// Never renew the fixture: every later program must replay what a cluster of level 1 has written.
+#[test]
+fn an_archive_of_level_1_keeps_its_hashes_and_a_state_with_another_hash_is_not_promoted() {
+    const HASH: &str = "10c18d29893b9c014e735b9095bbd2af";
+    let copy = tempfile::tempdir().expect("a directory");
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/level-1");
+    succeed(Command::new("cp").arg("-R").arg(fixture).arg(copy.path().join("archive")));
+    let archive = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-archive"));
+        command.args(line.split(' ')).current_dir(copy.path()).env_remove("QUORATE_ARCHIVE");
+        command
+    };
+    let verified = json(&mut archive("verify --from archive"));
+    assert_eq!((&verified["hash"], &verified["hashes"]), (&HASH.into(), &4.into()));
+    let expiry = succeed(&mut archive("log --from archive --name shop/t --since 8"));
+    assert!(expiry.contains("ExpireSessions") && !expiry.contains("Put"), "{expiry}");
+
+    let name = "hashes/00000000000000000012";
+    let mut object = fs::read(copy.path().join("archive").join(name)).expect("read");
+    object.truncate(object.len() - SHA256_OUTPUT_LEN);
+    let at = object.windows(HASH.len()).position(|part| part == HASH.as_bytes()).expect("found");
+    object[at] = b'2';
+    object.extend(digest(&SHA256, &object).as_ref());
+    fs::write(copy.path().join("archive").join(name), object).expect("written");
+    for line in ["verify --from archive", "follow --from archive --data-dir standby"] {
+        let error = fail(&mut archive(line), 1);
+        assert!(error.contains(&format!("has the hash {HASH}, but {name} has 2")), "{error}");
+    }
+    fail(&mut archive("follow --from archive --data-dir standby"), 2);
+    fail(&mut archive("promote --data-dir standby --offline"), 1);
+    assert_eq!(
+        json(&mut archive("promote --data-dir standby --offline --allow-damage"))["index"],
+        12
+    );
 }
