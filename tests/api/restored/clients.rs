@@ -143,7 +143,7 @@ async fn no_running_client_continues_silently_after_a_restore() {
     let mut subscription = client.events().subscribe(events).await.unwrap();
     while !subscription.next().await.unwrap().unwrap().caught_up {}
     let mut watch = client.kv().watch(Watch::key("key")).await.unwrap();
-    let mut query = client.sql("SELECT n FROM s").await.unwrap();
+    let mut query = client.sql("SELECT n FROM s EMIT CHANGES").await.unwrap();
     for _ in 0..3 {
         query.next_row().await.unwrap().unwrap();
     }

@@ -294,14 +294,14 @@ async fn first_since(
 
 /// The id of this cluster, unless a resumed subscription began at another one.
 async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Refusal> {
-    let known = || api.node.directory().cluster_id();
-    if known().is_none() {
+    if api.cluster_id().is_none() {
         api.barrier(call.deadline).await?;
     }
-    let id = known().map(|id| id.to_string()).unwrap_or_default();
-    if expected.is_empty() || id.is_empty() || id == expected {
+    let id = api.cluster_id().map(|id| id.to_string()).unwrap_or_default();
+    if expected.is_empty() || id == expected {
         return Ok(id);
     }
+    // A state without an id after a barrier is that of a new or restored cluster, and so of another one.
     let message = "the subscription began at another cluster, or before a restore; subscribe again \
                    from a position that this cluster has";
     Err(refusal(Reason::WrongIdentity, message).with("cluster_id", id))
