@@ -190,6 +190,17 @@ pub(crate) struct BaseReader {
 }
 
 impl Archive {
+    /// The newest part of each base above this index. It changes while one is uploaded.
+    pub(crate) async fn parts_after(&self, index: u64) -> Result<Vec<String>, Error> {
+        let mut newest = Vec::new();
+        for folder in self.store.children(names::PARTS).await? {
+            if names::index(&folder).is_some_and(|base| base > index) {
+                newest.extend(self.store.children(&folder).await?.pop());
+            }
+        }
+        Ok(newest)
+    }
+
     pub(crate) fn base(&self, base: &Base) -> BaseReader {
         BaseReader {
             archive: self.clone(),

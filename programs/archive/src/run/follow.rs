@@ -64,8 +64,8 @@ pub(super) struct Follower {
 /// Why no more entries are gathered for an object.
 enum End {
     Due,
-    /// No node has the next entry.
-    Truncated,
+    /// No node has the next entry, or the last ones before a stop have arrived.
+    Last,
 }
 
 impl Follower {
@@ -119,9 +119,8 @@ impl Follower {
         let mut log = client.cluster().follow_log(archive.cluster_id(), received);
         loop {
             let end = self.gather(&mut log, &mut received).await?;
-            let is_last = matches!(end, End::Truncated) || self.is_stopping();
             self.write().await?;
-            if is_last {
+            if matches!(end, End::Last) {
                 while !self.pending.is_empty() {
                     self.write().await?;
                 }
@@ -153,14 +152,14 @@ impl Follower {
                     {
                         self.accept(response, received)?;
                     }
-                    break;
+                    return Ok(End::Last);
                 }
                 next = timeout_at(deadline, log.next()) => next,
             };
             match next {
                 Ok(Ok(response)) => self.accept(response, received)?,
                 Ok(Err(error)) if error.reason() == Some(Reason::LogTruncated) => {
-                    return Ok(End::Truncated);
+                    return Ok(End::Last);
                 }
                 Ok(Err(error)) if is_other_cluster(&error) => {
                     self.write().await?;

@@ -11,6 +11,7 @@ use tokio::{
     time::{Duration, Instant},
 };
 use tracing::{info, warn};
+use uuid::Uuid;
 
 use super::shared::{Progress, Shared, Warnings};
 use crate::{
@@ -30,6 +31,12 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The first and the longest pause after a failure. A base that fails has cost much.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The longest random delay of a base, so that one of several archivers begins first.
+const JITTER_MAX: Duration = Duration::from_secs(10);
+
+/// After this time without a new part, another archiver's base counts as abandoned.
+const UPLOAD_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Schedule {
     pub(super) retention: Option<Duration>,
@@ -73,6 +80,10 @@ pub(super) struct Keeper {
     /// When it started, by the monotonic and by the wall clock.
     started: (Instant, u64),
     refreshed: Option<Instant>,
+    /// Set by each refresh: a base that was in flight during a cut leaves objects behind it.
+    needs_sweep: bool,
+    /// The newest parts of unfinished bases, and since when they are known.
+    uploads: (Vec<String>, Instant),
     /// Bases and cuts fail independently.
     bases: Backoff,
     cuts: Backoff,
@@ -105,7 +116,17 @@ impl Backoff {
 impl Keeper {
     pub(super) fn new(shared: Arc<Shared>, schedule: Schedule) -> Self {
         let (bases, cuts) = Default::default();
-        Self { shared, schedule, started: (Instant::now(), now_ms()), refreshed: None, bases, cuts }
+        let (started, uploads) = ((Instant::now(), now_ms()), (Vec::new(), Instant::now()));
+        Self {
+            shared,
+            schedule,
+            started,
+            refreshed: None,
+            needs_sweep: false,
+            uploads,
+            bases,
+            cuts,
+        }
     }
 
     /// Never returns. A snapshot in `opened` ends a gap, and goes before all other work.
@@ -156,6 +177,7 @@ impl Keeper {
             }
         }
         self.refreshed = Some(Instant::now());
+        self.needs_sweep = true;
         self.shared.progress().contents = Some(contents.clone());
         Ok(contents)
     }
@@ -165,16 +187,31 @@ impl Keeper {
         Ok(self.schedule.needs_base(&contents, &self.shared.progress(), now_ms()))
     }
 
+    /// Whether another archiver has taken the base that is due, or is uploading it.
+    async fn is_left_to_another(&mut self) -> Result<bool, Error> {
+        // While new entries cannot be restored, a second upload is better than a wait for a dead one.
+        let can_wait = self.contents().await?.restores_tip();
+        if can_wait {
+            let share = f64::from(Uuid::new_v4().as_bytes()[0]) / 256.0;
+            pause(JITTER_MAX.min(self.schedule.base_every / 4).mul_f64(share)).await;
+        }
+        self.refreshed = None;
+        if !self.needs_base().await? {
+            return Ok(true);
+        }
+        let newest = self.contents().await?.bases.last().map_or(0, |base| base.at.index);
+        let parts = self.shared.archive.parts_after(newest).await?;
+        if parts != self.uploads.0 {
+            self.uploads = (parts, Instant::now());
+        }
+        Ok(can_wait && !self.uploads.0.is_empty() && self.uploads.1.elapsed() < UPLOAD_SILENCE_MAX)
+    }
+
     async fn take_base(&mut self, opened: Option<Snapshot>) -> Result<(), Failure> {
         let snapshot = match opened {
             Some(snapshot) => snapshot,
             None => {
-                if !self.needs_base().await? {
-                    return Ok(());
-                }
-                // Another archiver may have taken it.
-                self.refreshed = None;
-                if !self.needs_base().await? {
+                if !self.needs_base().await? || self.is_left_to_another().await? {
                     return Ok(());
                 }
                 let tip = self.shared.progress().tip.clone();
@@ -195,9 +232,10 @@ impl Keeper {
         let local_ms = now_ms().min(self.started.1 + millis(self.started.0.elapsed()));
         let cluster_ms = self.shared.progress().cluster_ms;
         // The sweep of an earlier cut comes first, because it must not wait for a sound base.
-        if self.shared.progress().swept < contents.start {
+        if self.needs_sweep {
             let (swept, objects) = archive.sweep().await?;
             self.shared.progress().swept = swept;
+            self.needs_sweep = false;
             if objects > 0 {
                 info!(objects, before_index = swept, "deleted old objects");
             }

@@ -179,6 +179,10 @@ fn failed(doing: &str, name: &str, error: &Error) -> StoreError {
     } else {
         ""
     };
+    let element = |tag: &str| Some(why.split_once(&format!("<{tag}>"))?.1.split_once('<')?.0);
+    if let Some((code, text)) = element("Code").zip(element("Message")) {
+        why = format!("S3 answered {code}: {}", text.trim_end_matches('.'));
+    }
     let why = Vec::from_iter(why.split_whitespace()).join(" ");
     let message = format!("cannot {doing} {name}: {why}{advice}");
     StoreError { message, is_denied: is_forbidden || lacks_bucket(error) }

@@ -29,7 +29,8 @@ impl Directory {
     }
 
     pub(super) async fn prepare(&self) -> Result<(), StoreError> {
-        self.run("create", "", |_, root| make_folders(Path::new("/"), root)).await
+        let made = self.run("create", "", |_, root| make_folders(Path::new("/"), root)).await;
+        made.map_err(|error| StoreError { is_denied: true, ..error })
     }
 
     /// Returns false if the object exists.
