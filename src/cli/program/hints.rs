@@ -240,6 +240,9 @@ fn unknown_command(path: &str, parent: &Command, word: &str) -> String {
         found.extend(close.iter().map(|name| format!("`{path} {name}`")));
     }
     match found.len() {
+        0 if parent.get_name() == "restore" => {
+            format!("to restore a file, use `quorate node --restore FILE`; {}", all(parent))
+        }
         0 => all(parent),
         1..=4 => format!("did you mean {}?", found.join(" or ")),
         _ => format!("name the noun first, such as {}; {}", found[0], all(parent)),

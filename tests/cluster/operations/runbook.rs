@@ -64,6 +64,7 @@ stop 1; rm -r data-1
 quorate node --config 1.toml --restore backup.qrb 2>&1 || true
 kill -9 $(cat node-6/lock); stop 2; stop 3; rm -r data-?
 for n in 1 2 3; do start $n --restore backup.qrb; done
+until quorate restore release --locks --retention > /dev/null 2>&1; do sleep 0.2; done
 ready
 stop 1; start 1; ready
 quorate cluster members
