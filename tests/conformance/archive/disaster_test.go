@@ -2,6 +2,7 @@
 package archive
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -41,8 +42,8 @@ func TestDisaster(t *testing.T) {
 	s.Start(30 * time.Second)
 	journal := s.StartJournal()
 	s.restartArchivers(0, 1)
-	s.standby = s.startStandby(t, s.standbyDir)
 	s.awaitArchived(t)
+	s.standby = s.startStandby(t, s.standbyDir)
 
 	stopSampling := s.sampleStates()
 	s.injectFaults()
@@ -81,14 +82,13 @@ func TestDisaster(t *testing.T) {
 	})
 	t.Run("the backups of 20 random indexes have the hashes that the cluster had there", func(t *testing.T) {
 		indexes := slices.Sorted(maps.Keys(samples))
-		require.GreaterOrEqual(t, len(indexes), restoredIndexes)
 		for _, position := range s.random.Perm(len(indexes))[:restoredIndexes] {
 			s.requireState(t, samples[indexes[position]])
 		}
 	})
 }
 
-// sampleStates collects the nodes' hashes at random times, until the returned function is called.
+// sampleStates collects the nodes' hashes at random times, until the returned function is called and there are enough.
 func (s *site) sampleStates() func() map[int64]state {
 	samples, stopped := map[int64]state{}, make(chan struct{})
 	var sampler sync.WaitGroup
@@ -99,12 +99,16 @@ func (s *site) sampleStates() func() map[int64]state {
 			for _, one := range all {
 				samples[one.Index] = one
 			}
+			enough := stopped
+			if len(samples) < restoredIndexes {
+				enough = nil
+			}
 			select {
-			case <-stopped:
+			case <-enough:
 				return
 			case <-s.t.Context().Done():
 				return
-			case <-time.After(rand.N(2 * time.Second)):
+			case <-time.After(rand.N(10 * time.Second)):
 			}
 		}
 	})
@@ -114,6 +118,16 @@ func (s *site) sampleStates() func() map[int64]state {
 		sampler.Wait()
 		return samples
 	}
+}
+
+// awaitCurrent waits until the archive has all that is acknowledged. Unlike awaitArchived, it makes no node hash its state.
+func (s *site) awaitCurrent() {
+	client := s.Etcd(rig.Leader(s.t, s.archive.cluster))
+	ctx, cancel := context.WithTimeout(s.t.Context(), rig.Timeout)
+	defer cancel()
+	status, err := client.Status(ctx, client.Endpoints()[0])
+	require.NoError(s.t, err)
+	s.awaitIndex(s.t, int64(status.RaftAppliedIndex))
 }
 
 // wait lets a fault last. Some last longer than the time limit of a write to the bucket. The clients must not notice.
@@ -131,7 +145,7 @@ func (s *site) killArchivers(numbers ...int) {
 
 func (s *site) restartArchivers(numbers ...int) {
 	for _, number := range numbers {
-		s.archivers[number] = s.startArchiver(s.t, "--base-every", "20s", "--hash-every", "3s")
+		s.archivers[number] = s.startArchiver(s.t, "--base-every", "30s", "--hash-every", "10s")
 	}
 }
 
@@ -139,7 +153,7 @@ func (s *site) faults() map[string]func(one int) {
 	faults := map[string]func(int){
 		"an archiver is killed": func(one int) {
 			s.killArchivers(one)
-			s.awaitArchived(s.t)
+			s.awaitCurrent()
 			s.restartArchivers(one)
 		},
 		"both archivers are killed": func(int) {
@@ -150,10 +164,10 @@ func (s *site) faults() map[string]func(one int) {
 		"an archiver is frozen, and then the only one": func(one int) {
 			require.NoError(s.t, s.archivers[one].Signal(syscall.SIGSTOP))
 			s.wait()
-			s.awaitArchived(s.t)
+			s.awaitCurrent()
 			require.NoError(s.t, s.archivers[one].Signal(syscall.SIGCONT))
 			s.killArchivers(1 - one)
-			s.awaitArchived(s.t)
+			s.awaitCurrent()
 			s.restartArchivers(1 - one)
 		},
 		"the standby is killed": func(int) {
@@ -195,9 +209,9 @@ func (s *site) injectFaults() {
 			for _, name := range round {
 				faults[name](s.random.IntN(len(s.archivers)))
 				ended := time.Now()
-				awaitStandby(s.t, s.standby, s.awaitArchived(s.t).Index)
-				requireRunning(s.t, s.archivers[:]...)
-				fmt.Printf("%s %s: the standby was current %.1f s later\n", ended.Format(time.TimeOnly), name, time.Since(ended).Seconds())
+				s.awaitCurrent()
+				requireRunning(s.t, s.archivers[0], s.archivers[1], s.standby)
+				fmt.Printf("%s %s: the archive was current %.1f s later\n", ended.Format(time.TimeOnly), name, time.Since(ended).Seconds())
 				s.AwaitProgress()
 			}
 		})

@@ -14,8 +14,8 @@ import (
 func TestAfterALongAbsenceTheArchiveTakesANewBaseAndNamesTheGap(t *testing.T) {
 	c := cluster.ForTest(t, cluster.Options{Flags: []string{"--retained-log-bytes", "1MiB"}})
 	a, standbyDir := newArchive(t, startBucket(t), c, "gap"), rig.Dir(t)
-	standby := a.startStandby(t, standbyDir)
 	before := a.record(t, 1)[0]
+	standby := a.startStandby(t, standbyDir)
 	awaitStandby(t, standby, before.Index)
 	_, last := a.restore(t)
 

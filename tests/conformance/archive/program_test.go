@@ -165,18 +165,24 @@ var lastIndex = regexp.MustCompile(`"lastIndex": ?(\d+)`)
 func (a archive) awaitArchived(t *testing.T) state {
 	t.Helper()
 	marked := a.mark(t)
-	// The state may end with an archiver's own report, about which it sends no other.
+	a.awaitIndex(t, marked.Index)
+	return marked
+}
+
+// awaitIndex waits until the cluster knows that the archive has an index.
+func (a archive) awaitIndex(t *testing.T, wanted int64) {
+	t.Helper()
+	// The entry may be an archiver's own report, about which it sends no other.
 	a.quorate(t, "kv", "put", "mark", "")
 	rig.Await(t, "the archive has caught up", func() error {
 		list := a.quorate(t, "archive", "list", "-o", "jsonl")
 		if found := lastIndex.FindStringSubmatch(list); found != nil {
-			if index, _ := strconv.ParseInt(found[1], 10, 64); index >= marked.Index {
+			if index, _ := strconv.ParseInt(found[1], 10, 64); index >= wanted {
 				return nil
 			}
 		}
-		return fmt.Errorf("it lacks index %d: %s", marked.Index, list)
+		return fmt.Errorf("it lacks index %d: %s", wanted, list)
 	})
-	return marked
 }
 
 // awaitStandby returns the first report of a standby that has reached an index.
