@@ -46,7 +46,7 @@ def describe(crate):
     folder = Path(crate["manifest_path"]).parent
     files = sorted(path for path in folder.rglob("*") if LEGAL_FILE.match(path.name) and path.is_file())
     if not any(path.parent == folder for path in files):
-        standard = [f"{choice}.txt" for choice in licence.split(" OR ") if (STANDARD_TEXTS / f"{choice}.txt").exists()]
+        standard = [f"{choice}.txt" for choice in re.split(" OR |/", licence) if (STANDARD_TEXTS / f"{choice}.txt").exists()]
         if not standard:
             sys.exit(f"{name} has no licence file, and {STANDARD_TEXTS} has no text for {licence}")
         files.append(min(standard))

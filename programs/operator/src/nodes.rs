@@ -78,7 +78,7 @@ impl Nodes {
                 .collect(),
             members: members.ok().map(|list| list.members.iter().filter_map(member).collect()),
             tokens: (caller.ok().and_then(|caller| caller.user).zip(archiver.ok()))
-                .map(|(user, archiver)| self.tokens(&user, archiver.as_ref())),
+                .map(|(user, archiver)| Box::new(self.tokens(&user, archiver.as_ref()))),
             trust: trust
                 .map(|found| found.map(Box::new))
                 .map_err(|error| format!("{error:#}").into()),

@@ -149,7 +149,7 @@ pub struct View {
     /// The members, as confirmed by a quorum; `None` without one.
     pub members: Option<Vec<Member>>,
     /// `None` if the cluster has not named the token's user.
-    pub tokens: Option<Tokens>,
+    pub tokens: Option<Box<Tokens>>,
     /// The operator's issuer, if the cluster has it; or why that is unknown.
     pub trust: Result<Option<Box<Trust>>, Box<str>>,
 }

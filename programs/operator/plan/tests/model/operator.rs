@@ -147,11 +147,14 @@ impl World {
             } else {
                 Err("no quorum".into())
             },
-            tokens: self.has_quorum().then(|| Tokens {
-                expires: is_labelled.then_some(expires),
-                knows_next: admin.next.is_some_and(|next| cluster.tokens.contains_key(&next)),
-                archive_expires: (self.archiver)
-                    .and_then(|(token, expires)| (admin.archive == Some(token)).then_some(expires)),
+            tokens: self.has_quorum().then(|| {
+                Box::new(Tokens {
+                    expires: is_labelled.then_some(expires),
+                    knows_next: admin.next.is_some_and(|next| cluster.tokens.contains_key(&next)),
+                    archive_expires: (self.archiver).and_then(|(token, expires)| {
+                        (admin.archive == Some(token)).then_some(expires)
+                    }),
+                })
             }),
         })
     }
