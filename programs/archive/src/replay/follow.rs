@@ -167,7 +167,11 @@ impl FollowArgs {
     ) -> Result<Replay, Fault> {
         loop {
             let loaded = match archive.contents().await {
-                Ok(contents) if contents.bases.is_empty() => None,
+                // A bad object may be the only base's description, so waiting would hide it.
+                Ok(contents) if contents.bases.is_empty() => {
+                    let fault = contents.faults.into_iter().next().filter(|_| !self.allow_damage);
+                    fault.map(|fault| Err(fault.into()))
+                }
                 Ok(contents) => Some(
                     standby::load_base(directory, archive, &contents.bases, self.allow_damage)
                         .await,
