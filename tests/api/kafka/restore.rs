@@ -4,7 +4,7 @@ use quorate::testing::Cluster;
 use serde_json::{Value, json};
 
 use super::{
-    client::{Api, HEARTBEAT, INIT_PRODUCER_ID, Kafka, OFFSET_COMMIT, OFFSET_FETCH},
+    client::{Api, HEARTBEAT, INIT_PRODUCER_ID, JOIN_GROUP, Kafka, OFFSET_COMMIT, OFFSET_FETCH},
     groups::lone_member,
     wire::Batch,
 };
@@ -92,4 +92,8 @@ async fn after_a_restore_no_consumer_continues_or_commits_beyond_the_lost_record
         assert_eq!(kafka.call(HEARTBEAT, heartbeat).await[1], UNKNOWN_MEMBER_ID);
         assert_eq!(committed(&mut kafka, "young").await, expected);
     }
+    // After an outage, franz-go sends no heartbeat, but joins with its old id.
+    let join = json!(["joins", 60_000, 60_000, "member", null, "consumer", [["range", ""]]]);
+    assert_eq!(kafka.call(JOIN_GROUP, join).await[1], UNKNOWN_MEMBER_ID);
+    assert_eq!(committed(&mut kafka, "joins").await, 0);
 }

@@ -1,5 +1,6 @@
 """A client of test_clients.py and test_restore.py on librdkafka or kafka-python, as its first argument selects."""
 
+import contextlib
 import os
 import sys
 
@@ -52,8 +53,12 @@ elif action == "follow" and library == "librdkafka":
     while record := consumer.poll():
         print(record.error() or record.value().decode(), flush=True)
 elif action == "follow":
-    for record in kafka.KafkaConsumer(topic, **keywords):
-        print(record.value.decode(), flush=True)
+    consumer = kafka.KafkaConsumer(topic, **keywords)
+    while True:
+        # It raises this in any outage of all brokers.
+        with contextlib.suppress(kafka.errors.KafkaConnectionError):
+            for records in consumer.poll(1000).values():
+                print(*(record.value.decode() for record in records), sep="\n", flush=True)
 elif library == "librdkafka":
     consumer = confluent_kafka.Consumer(settings)
     consumer.subscribe([topic])

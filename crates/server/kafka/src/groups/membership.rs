@@ -68,10 +68,16 @@ async fn send_to_coordinator(
         };
         // The original holds the permit for waiting.
         let answer = groups.send_to_coordinator(&group, input, call.clone()).await?;
-        if let (GroupResponse::Rejected(Rejection::UnknownMember), Some(own)) =
-            (&answer, generation)
-        {
-            groups.note_unknown_member(&group, own).await?;
+        if matches!(answer, GroupResponse::Rejected(Rejection::UnknownMember)) {
+            // A join has no generation. Its id is as old as the group's last one, or older.
+            let generation = match generation {
+                Some(generation) => generation,
+                None => {
+                    let stored = Box::pin(context.api.kafka().group(&group, &call)).await;
+                    stored.map_err(refused)?.map_or(0, |(stored, _)| stored.generation)
+                }
+            };
+            groups.note_unknown_member(&group, generation).await?;
         }
         Ok(answer)
     };
