@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -51,7 +52,8 @@ func TestDisaster(t *testing.T) {
 	s.Finish()
 	archived := time.Now()
 	require.Positive(t, awaitStandby(t, s.standby, s.awaitArchived(t).Index).HashesChecked)
-	s.wait()
+	// Only the journal still writes. The disaster must not follow the archivers' rhythm.
+	time.Sleep(time.Duration(s.random.Int64N(int64(2 * time.Second))))
 	destroyed := s.destroy()
 	journal.Stop()
 
@@ -198,6 +200,8 @@ func (s *site) faults() map[string]func(one int) {
 
 func (s *site) injectFaults() {
 	faults := s.faults()
+	maps.DeleteFunc(faults, func(name string, _ func(int)) bool { return !strings.Contains(name, os.Getenv("ARCHIVE_FAULTS")) })
+	require.NotEmpty(s.t, faults, "ARCHIVE_FAULTS is in the name of no fault")
 	var rounds [][]string
 	for range rig.Setting(s.t, "ARCHIVE_ROUNDS", 1) {
 		names := slices.Sorted(maps.Keys(faults))

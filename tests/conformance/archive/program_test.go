@@ -19,6 +19,7 @@ import (
 
 	"quorate/conformance/cluster"
 	"quorate/conformance/rig"
+	"quorate/conformance/traffic"
 )
 
 // archive is an encrypted archive of a cluster. Only its readers get the secret key, and only its archivers the token.
@@ -150,10 +151,13 @@ func (a archive) quorate(t *testing.T, args ...string) string {
 	return string(output)
 }
 
+// markKey is among the keys that the traffic watches, whose revisions must have no gaps.
+const markKey = traffic.SparePrefix + "mark"
+
 // mark writes a key, and returns a state that has it.
 func (a archive) mark(t *testing.T) state {
 	t.Helper()
-	a.quorate(t, "kv", "put", "mark", "")
+	a.quorate(t, "kv", "put", markKey, "")
 	all, err := states(a.cluster)
 	require.NoError(t, err)
 	return slices.MaxFunc(all, func(one, other state) int { return int(one.Index - other.Index) })
@@ -173,7 +177,7 @@ func (a archive) awaitArchived(t *testing.T) state {
 func (a archive) awaitIndex(t *testing.T, wanted int64) {
 	t.Helper()
 	// The entry may be an archiver's own report, about which it sends no other.
-	a.quorate(t, "kv", "put", "mark", "")
+	a.quorate(t, "kv", "put", markKey, "")
 	rig.Await(t, "the archive has caught up", func() error {
 		list := a.quorate(t, "archive", "list", "-o", "jsonl")
 		if found := lastIndex.FindStringSubmatch(list); found != nil {
