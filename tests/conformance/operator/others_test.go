@@ -3,6 +3,7 @@ package operator
 // The steps that create a second cluster.
 
 import (
+	"bytes"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/json"
@@ -28,8 +29,8 @@ func (w *world) createSecret(t *testing.T, name string, data map[string][]byte) 
 	w.must(t, "POST", core+"secrets", fmt.Sprintf(`{"metadata": {"name": %q}, "data": %s}`, name, text))
 }
 
-// backUp waits for a scheduled backup, and returns its path on the claim `backups`.
-func backUp(t *testing.T, c qc) string {
+// backUp waits for a scheduled, encrypted backup, and returns its path on the claim `backups`.
+func backUp(t *testing.T, c qc, publicKey string) string {
 	c.must(t, "POST", core+"persistentvolumeclaims", `{"metadata": {"name": "backups"},
 		"spec": {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}}`)
 	folder := filepath.Join(c.folder(t, "backups"), c.name)
@@ -39,7 +40,7 @@ func backUp(t *testing.T, c qc) string {
 	for _, name := range []string{oldest, older, foreign} {
 		require.NoError(t, os.WriteFile(filepath.Join(folder, name), nil, 0o600))
 	}
-	c.change(t, `"backup": {"schedule": "* * * * *", "keep": 2, "claimName": "backups"}`)
+	c.change(t, fmt.Sprintf(`"backup": {"schedule": "* * * * *", "keep": 2, "claimName": "backups", "encryptTo": [%q]}`, publicKey))
 	cronJobs := "/apis/batch/v1/namespaces/team/cronjobs"
 	await(t, "a backup has succeeded", func() error {
 		job := get[struct {
@@ -53,7 +54,7 @@ func backUp(t *testing.T, c qc) string {
 		left := len(uids(t, c.world, cronJobs)) + len(get[standin.List[any]](t, c.world, core+"pods?labelSelector=job-name").Items)
 		return unless(left == 0, "%d objects are left", left)
 	})
-	files, err := filepath.Glob(filepath.Join(folder, "*.qrb"))
+	files, err := filepath.Glob(filepath.Join(folder, "*.qrb*"))
 	require.NoError(t, err)
 	require.Len(t, files, 2)
 	require.NoFileExists(t, filepath.Join(folder, oldest))
@@ -64,8 +65,17 @@ func backUp(t *testing.T, c qc) string {
 func backUpAndRestore(t *testing.T, c qc) {
 	c.awaitWrite(t)
 	acknowledged := c.revision(t)
-	path := backUp(t, c)
-	output, err := exec.Command(release.Program, "backup", "verify", "--output=json", filepath.Join(c.folder(t, "backups"), path)).Output()
+	keyFile := filepath.Join(t.TempDir(), "backup.key")
+	publicKey, err := exec.Command(os.Getenv("ARCHIVE_PROGRAM"), "keygen", keyFile).Output()
+	require.NoError(t, err)
+	identity, err := os.ReadFile(keyFile)
+	require.NoError(t, err)
+	c.createSecret(t, "backup-key", map[string][]byte{"identity": identity})
+	path := backUp(t, c, string(bytes.TrimSpace(publicKey)))
+	require.Equal(t, ".age", filepath.Ext(path))
+	verify := exec.Command(release.Program, "backup", "verify", "--output=json", "--identity", keyFile, filepath.Join(c.folder(t, "backups"), path))
+	verify.Env = append(os.Environ(), "PATH="+filepath.Dir(os.Getenv("ARCHIVE_PROGRAM")))
+	output, err := verify.Output()
 	require.NoError(t, err)
 	var backup struct{ Header struct{ Revision int } }
 	require.NoError(t, json.Unmarshal(output, &backup))
@@ -75,7 +85,13 @@ func backUpAndRestore(t *testing.T, c qc) {
 	c.createSecret(t, "restored-admin", map[string][]byte{"token": c.admin(t)["token"]})
 	c.disturb(t, func() {
 		require.NoError(t, restored.create(fmt.Sprintf(`"size": 3, "version": %q, "storage": {"size": "1Gi"},
-			"restore": {"claimName": "backups", "path": %q}, %s`, original.Version, path, calm)))
+			"restore": {"claimName": "backups", "path": %q, "identitySecretName": "backup-key"}, %s`, original.Version, path, calm)))
+		restored.until(t, "it is ready", func(r resource) bool { return r.is("Ready", "True") })
+		// Until then, `quorate status` exits with 1.
+		await(t, "the retention is released", func() error {
+			_, err := restored.quorate(t, "restore", "release", "--retention")
+			return err
+		})
 		status := restored.settle(t).Status
 		require.NotEqual(t, original.ClusterID, status.ClusterID)
 		require.Equal(t, original.FeatureLevel, status.FeatureLevel)

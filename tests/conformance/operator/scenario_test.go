@@ -30,7 +30,7 @@ var (
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
 		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"missing-image", missImage},
 		{"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
-		{"pods", adaptPods},
+		{"pods", adaptPods}, {"archive", runArchiver},
 		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
 		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}

@@ -30,7 +30,10 @@ const (
 	waitTimeout = 2 * rig.Timeout
 )
 
-var release = standin.Image{Program: os.Getenv("QUORATE_PROGRAM"), Path: "/usr/local/bin/quorate"}
+var release = standin.Image{
+	Program: os.Getenv("QUORATE_PROGRAM"), Path: "/usr/local/bin/quorate", Env: []string{"TMPDIR=/var/lib/quorate"},
+	Files: map[string]string{"/usr/local/bin/quorate-archive": os.Getenv("ARCHIVE_PROGRAM"), "/etc/ssl/certs/ca-certificates.crt": "/etc/ssl/certs/ca-certificates.crt"},
+}
 
 type event struct {
 	kind standin.Kind

@@ -90,7 +90,8 @@ type container struct {
 			SecretKeyRef *struct{ Name, Key string }
 		}
 	}
-	Ports []struct {
+	EnvFrom []struct{ SecretRef struct{ Name string } }
+	Ports   []struct {
 		Name          string
 		ContainerPort int
 	}

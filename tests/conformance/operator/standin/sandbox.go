@@ -39,6 +39,9 @@ func (s *StandIn) Run(box Sandbox) (*Process, error) {
 		// The programs of the real images are static; those of a test may need the C library.
 		"--ro-bind", "/lib", "/lib", "--ro-bind-try", "/lib64", "/lib64",
 	}
+	for path, file := range box.Image.Files {
+		options = append(options, "--ro-bind", file, path)
+	}
 	command := exec.CommandContext(s.t.Context(), "bwrap",
 		slices.Concat(options, box.Options, []string{"--remount-ro", "/", "--", box.Image.Path}, box.Args)...)
 	command.Env = append(slices.Concat(box.Image.Env, box.Env), "HOME=/")

@@ -35,6 +35,8 @@ const (
 type Image struct {
 	Program, Path string
 	Env           []string
+	// Files are the image's other files, by their paths in it.
+	Files map[string]string
 }
 
 // Kind is what happened to a pod.

@@ -59,6 +59,13 @@ func (w *worker) sandbox(c container, image Image) (box Sandbox, err error) {
 func (w *worker) variables(c container) (map[string]string, error) {
 	host, port, err := net.SplitHostPort(w.plane.Address)
 	variables := map[string]string{"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}
+	for _, from := range c.EnvFrom {
+		var secret Secret
+		err = errors.Join(err, w.call("GET", "secrets/"+from.SecretRef.Name, "", &secret))
+		for name, value := range secret.Data {
+			variables[name] = string(value)
+		}
+	}
 	for _, variable := range c.Env {
 		value, failure := expand(variable.Value, variables), error(nil)
 		if from := variable.ValueFrom; from != nil && from.SecretKeyRef != nil {
