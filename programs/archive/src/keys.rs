@@ -1,23 +1,20 @@
 //! Keys in the format of `age`: public ones encrypt, secret ones decrypt. No message contains a secret key.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs,
     io::{self, Read, Write},
-    os::unix::fs::OpenOptionsExt as _,
     path::PathBuf,
     sync::Arc,
 };
 
 use age::{
     DecryptError, Decryptor, Encryptor, IdentityFile, pq,
-    secrecy::ExposeSecret as _,
     stream::{StreamReader, StreamWriter},
     x25519,
 };
 use clap::Args;
-use serde_json::json;
 
-use crate::{failure::Failure, output, settings::Settings};
+use crate::failure::Failure;
 
 /// The public keys that a command encrypts for.
 #[derive(Args)]
@@ -122,35 +119,5 @@ impl Identities {
     /// Decrypts what is read.
     pub(crate) fn unwrap_reader<R: Read>(&self, input: R) -> Result<StreamReader<R>, DecryptError> {
         Decryptor::new(input)?.decrypt(self.0.iter().map(|key| key.as_ref() as &dyn age::Identity))
-    }
-}
-
-/// Write a new secret key to a file, and print its public key
-#[derive(Args)]
-#[command(after_help = "Example:\n  quorate archive keygen archive.key")]
-pub(crate) struct KeygenArgs {
-    /// Where to write the secret key; an existing file is never replaced
-    file: PathBuf,
-}
-
-impl KeygenArgs {
-    #[expect(
-        deprecated,
-        reason = "a post-quantum key has 2,000 letters, and every age reads this one"
-    )]
-    pub(crate) fn run(self, settings: &Settings) -> Result<(), Failure> {
-        let (secret, name) = (x25519::Identity::generate(), self.file.display());
-        let public = secret.to_public().to_string();
-        let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
-        let mut file =
-            created.map_err(|error| Failure::usage(format!("cannot create {name}: {error}")))?;
-        writeln!(file, "# public key: {public}\n{}", secret.to_string().expose_secret())
-            .and_then(|()| file.sync_all())
-            .and_then(|()| File::open(self.file.with_file_name("."))?.sync_all())
-            .map_err(|error| Failure::failed(format!("cannot write {name}: {error}")))?;
-        eprintln!(
-            "saved the secret key to {name}; keep copies away from the cluster and the archive"
-        );
-        output::show(settings.format, &json!({ "public_key": public }), &public)
     }
 }

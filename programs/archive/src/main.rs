@@ -8,6 +8,7 @@ mod archive;
 mod args;
 mod crypt;
 mod failure;
+mod keygen;
 mod keys;
 mod output;
 mod purge;
@@ -53,7 +54,7 @@ enum Command {
     Follow(replay::FollowArgs),
     Promote(replay::PromoteArgs),
     Purge(purge::PurgeArgs),
-    Keygen(keys::KeygenArgs),
+    Keygen(keygen::KeygenArgs),
     Encrypt(crypt::EncryptArgs),
     Decrypt(crypt::DecryptArgs),
 }

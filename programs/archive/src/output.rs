@@ -15,7 +15,7 @@ pub(crate) fn show(format: Format, value: &Value, text: &str) -> Result<(), Fail
     }
 }
 
-/// Prints a line. A reader that has gone is no failure.
+/// Prints a line. A reader that has left is no failure.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

@@ -1,4 +1,4 @@
-//! What the cluster is told of an archive, so that it keeps the log and shows lag and erased data.
+//! What an archiver reports to the cluster, so that it keeps the log and shows lag and erased data.
 
 use quorate_proto::cluster::v1::{Archive as Record, ArchiveGap};
 

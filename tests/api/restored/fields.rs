@@ -1,4 +1,4 @@
-//! Walks the numbers and tokens of all requests, so that none is forgotten. `fields.txt` has their fates.
+//! Walks the numbers and tokens of all requests, so that none is forgotten. `fields.txt` has their outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,18 +16,21 @@ use tonic_prost::ProstCodec;
 
 use super::{Site, append};
 
-/// The fate of each field, and the rest of its line.
-fn fates() -> BTreeMap<&'static str, (&'static str, &'static str)> {
-    let mut fates = BTreeMap::new();
+/// The outcome of each field, and the rest of its line.
+fn outcomes() -> BTreeMap<&'static str, (&'static str, &'static str)> {
+    let mut outcomes = BTreeMap::new();
     let lines = include_str!("fields.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with("//")) {
-        let (fate, rest) = line.split_once(' ').expect(line);
+        let (outcome, rest) = line.split_once(' ').expect(line);
         let (fields, example) = rest.split_once(" => ").unwrap_or((rest, ""));
         for field in fields.split(' ') {
-            assert!(fates.insert(field, (fate, example)).is_none(), "{field} is listed twice");
+            assert!(
+                outcomes.insert(field, (outcome, example)).is_none(),
+                "{field} is listed twice"
+            );
         }
     }
-    fates
+    outcomes
 }
 
 /// The RPCs of the client listener and of the etcd listener.
@@ -69,21 +72,25 @@ fn collect(message: &MessageDescriptor, seen: &mut BTreeSet<String>, found: &mut
 }
 
 #[test]
-fn every_number_of_every_request_has_a_fate_after_a_restore() {
-    let (fates, mut seen, mut fields) = (fates(), BTreeSet::new(), BTreeSet::new());
+fn every_number_of_every_request_has_an_outcome_after_a_restore() {
+    let (outcomes, mut seen, mut fields) = (outcomes(), BTreeSet::new(), BTreeSet::new());
     methods().iter().for_each(|method| collect(&method.input(), &mut seen, &mut fields));
     let any = |field: &str| format!("*.{}", field.rsplit('.').next().unwrap());
-    let is_known = |field: &str| fates.contains_key(field) || fates.contains_key(&*any(field));
+    let is_known =
+        |field: &str| outcomes.contains_key(field) || outcomes.contains_key(&*any(field));
     let missing = Vec::from_iter(fields.iter().filter(|field| !is_known(field)));
     assert!(missing.is_empty(), "add to tests/api/restored/fields.txt: {missing:#?}");
-    for (listed, (fate, example)) in fates.iter() {
+    for (listed, (outcome, example)) in outcomes.iter() {
         assert!(
             fields.iter().any(|field| field == listed || any(field) == *listed),
             "remove {listed}"
         );
-        assert!(["checked", "unique", "own", "plain", "blind"].contains(fate), "{listed}: {fate}");
+        assert!(
+            ["checked", "unique", "own", "plain", "blind"].contains(outcome),
+            "{listed}: {outcome}"
+        );
         assert_eq!(
-            *fate == "checked",
+            *outcome == "checked",
             !example.is_empty(),
             "{listed}: only a check has an example"
         );
@@ -127,8 +134,9 @@ async fn every_checked_field_refuses_a_lost_number_and_accepts_one_of_the_backup
         let error = grpc.server_streaming(request, path.parse().unwrap(), codec).await.err();
         error.is_some_and(|status| Error::from(status).reason() == Some(Reason::WrongIdentity))
     };
-    let examples =
-        Vec::from_iter(fates().into_values().map(|fate| fate.1).filter(|text| !text.is_empty()));
+    let examples = Vec::from_iter(
+        outcomes().into_values().map(|outcome| outcome.1).filter(|text| !text.is_empty()),
+    );
     for example in &examples {
         assert!(is_lost(example, 2).await, "{example}");
     }

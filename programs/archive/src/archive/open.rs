@@ -173,8 +173,8 @@ impl Archive {
         content: impl Serialize + Send + 'static,
         body: Vec<u8>,
     ) -> Result<(Bytes, String), Error> {
-        let (this, name) = (self.clone(), name.to_owned());
-        let work = move || seal(&this.identity, &this.recipients, &name, &content, &body);
+        let (archive, name) = (self.clone(), name.to_owned());
+        let work = move || seal(&archive.identity, &archive.recipients, &name, &content, &body);
         tokio::task::spawn_blocking(work).await.map_err(|error| Error::Refused(error.to_string()))
     }
 }

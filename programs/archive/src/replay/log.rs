@@ -163,7 +163,7 @@ impl LogArgs {
     }
 }
 
-/// Prints a line. If its reader has gone, as `head` does, the rest of the replay would be in vain.
+/// Prints a line. If its reader has left, as `head` does, the rest of the replay would be in vain.
 fn print(line: &str) -> Result<(), Failure> {
     match writeln!(io::stdout(), "{line}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),

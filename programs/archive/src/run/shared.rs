@@ -34,7 +34,7 @@ pub(super) struct Progress {
     pub(super) start: u64,
     /// No entry after this one is a change; the archiver's own calls are none.
     pub(super) changed_index: u64,
-    /// The cluster's clock in its last response; it stands still during an outage.
+    /// The cluster's clock in its last response; it is paused during an outage.
     pub(super) cluster_ms: u64,
     /// `None` until they were read.
     pub(super) contents: Option<Arc<Contents>>,
