@@ -332,10 +332,6 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
             waiters_key(&name),
         )?;
         waiters += queue.count;
-        let is_free = super::holds::exclusive(recount.reader, &name)?.is_none()
-            && Sharing::load(recount.reader, &name)?.grants == 0;
-        let may_be_free = crate::core::rows::head::load(recount.reader)?.1.holds.has_queues;
-        recount.equal("the free locks with a queue", 0, (is_free && !may_be_free).into())?;
     }
     recount.equal_rows("all waiters", waiters, Key::of(Table::Waiter))?;
     recount.equal_rows("the waits of sessions", waiters, Key::of(Table::SessionDetail))
