@@ -127,6 +127,12 @@ pub struct NodeStatus {
     /// The free space below which appends of events are rejected, in bytes; 0 disables the check.
     #[prost(uint64, tag = "224")]
     pub disk_events_min_free_bytes: u64,
+    /// How long the cluster still grants no lock after a restore; unset if it grants them.
+    #[prost(message, optional, tag = "250")]
+    pub restore_lock_wait: ::core::option::Option<::prost_types::Duration>,
+    /// Whether the cluster deletes nothing by age, because it was restored.
+    #[prost(bool, tag = "251")]
+    pub restore_holds_retention: bool,
 }
 impl ::prost::Name for NodeStatus {
     const NAME: &'static str = "NodeStatus";
@@ -219,6 +225,9 @@ pub struct StatusResponse {
     /// How many namespaces reject appends of events, because the rest of their quota is reserved.
     #[prost(uint32, tag = "30")]
     pub namespaces_rejecting_events: u32,
+    /// The archives according to the answering node, without their URLs.
+    #[prost(message, repeated, tag = "40")]
+    pub archives: ::prost::alloc::vec::Vec<ArchiveStatus>,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -1010,7 +1019,7 @@ impl ::prost::Name for SnapshotEnd {
     }
 }
 /// The contents of a snapshot file, as reported by `quorate cluster snapshot save` and `verify`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotSummary {
     /// The state in the snapshot.
     #[prost(message, optional, tag = "1")]
@@ -1040,6 +1049,9 @@ pub struct SnapshotSummary {
     /// The number of events.
     #[prost(uint64, tag = "9")]
     pub events: u64,
+    /// What a restore with the default settings would do now.
+    #[prost(message, optional, tag = "20")]
+    pub restore: ::core::option::Option<RestoreReport>,
 }
 impl ::prost::Name for SnapshotSummary {
     const NAME: &'static str = "SnapshotSummary";
@@ -1049,6 +1061,523 @@ impl ::prost::Name for SnapshotSummary {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.cluster.v1.SnapshotSummary".into()
+    }
+}
+/// What a restore holds back and brings back.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreReport {
+    /// The digest of the backup.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// The cluster that the backup is of.
+    #[prost(string, tag = "2")]
+    pub source_cluster_id: ::prost::alloc::string::String,
+    /// The time of the backup's last entry.
+    #[prost(message, optional, tag = "3")]
+    pub backup_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The position of the backup's last event. Later positions are used again.
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+    /// When the new cluster applied its first command; unset before that.
+    #[prost(message, optional, tag = "5")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the restore has raised the backup from feature level 1.
+    #[prost(bool, tag = "6")]
+    pub raised_level: bool,
+    /// The longest TTL among the backup's holders of locks, leaderships and shards; zero without any.
+    #[prost(message, optional, tag = "7")]
+    pub longest_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// For how long after its start the cluster grants none of these.
+    #[prost(message, optional, tag = "8")]
+    pub lock_wait: ::core::option::Option<::prost_types::Duration>,
+    /// What is left of that; unset once it has ended.
+    #[prost(message, optional, tag = "9")]
+    pub lock_wait_left: ::core::option::Option<::prost_types::Duration>,
+    /// What the release of retention would delete now; unset once retention is released.
+    #[prost(message, optional, tag = "10")]
+    pub overdue: ::core::option::Option<Overdue>,
+    /// The users of the backup that still exist, by name; at most 1,000.
+    #[prost(message, repeated, tag = "11")]
+    pub users: ::prost::alloc::vec::Vec<RestoredUser>,
+    /// The number of these users.
+    #[prost(uint64, tag = "12")]
+    pub user_count: u64,
+    /// The number of their tokens that are from the backup and still valid.
+    #[prost(uint64, tag = "13")]
+    pub token_count: u64,
+}
+impl ::prost::Name for RestoreReport {
+    const NAME: &'static str = "RestoreReport";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.RestoreReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.RestoreReport".into()
+    }
+}
+/// What is beyond its age limit.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Overdue {
+    /// The number of events. Of a compacted stream, those that compaction has removed count too.
+    #[prost(uint64, tag = "1")]
+    pub events: u64,
+    /// Their uncompressed size, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub event_bytes: u64,
+    /// The number of streams with such events.
+    #[prost(uint64, tag = "3")]
+    pub stream_count: u64,
+    /// The 100 streams with the most of them, in that order.
+    #[prost(message, repeated, tag = "4")]
+    pub streams: ::prost::alloc::vec::Vec<OverdueStream>,
+    /// The number of streams in which compaction by key would look for superseded events and tombstones.
+    #[prost(uint64, tag = "5")]
+    pub compacted_streams: u64,
+    /// The number of empty groups of Kafka's clients that would lose their offsets.
+    #[prost(uint64, tag = "6")]
+    pub kafka_groups: u64,
+    /// The number of Kafka's producers that partitions would forget.
+    #[prost(uint64, tag = "7")]
+    pub kafka_producers: u64,
+    /// The number of finished decisions of transactions.
+    #[prost(uint64, tag = "8")]
+    pub decisions: u64,
+    /// Whether there was too much to count, so that the numbers are lower bounds.
+    #[prost(bool, tag = "9")]
+    pub incomplete: bool,
+}
+impl ::prost::Name for Overdue {
+    const NAME: &'static str = "Overdue";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.Overdue".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.Overdue".into()
+    }
+}
+/// A stream with events beyond its age limit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverdueStream {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// The number of those events.
+    #[prost(uint64, tag = "2")]
+    pub events: u64,
+}
+impl ::prost::Name for OverdueStream {
+    const NAME: &'static str = "OverdueStream";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.OverdueStream".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.OverdueStream".into()
+    }
+}
+/// A user that a restore has brought back.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredUser {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The ids of its tokens that are from the backup and still valid.
+    #[prost(uint64, repeated, tag = "2")]
+    pub token_ids: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for RestoredUser {
+    const NAME: &'static str = "RestoredUser";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.RestoredUser".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.RestoredUser".into()
+    }
+}
+/// Requests the report of the restore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRestoreRequest {}
+impl ::prost::Name for GetRestoreRequest {
+    const NAME: &'static str = "GetRestoreRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.GetRestoreRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.GetRestoreRequest".into()
+    }
+}
+/// The response to a GetRestoreRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetRestoreResponse {
+    /// Unset if the cluster was founded empty, or restored at feature level 1.
+    #[prost(message, optional, tag = "1")]
+    pub restore: ::core::option::Option<RestoreReport>,
+}
+impl ::prost::Name for GetRestoreResponse {
+    const NAME: &'static str = "GetRestoreResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.GetRestoreResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.GetRestoreResponse".into()
+    }
+}
+/// Ends or changes what a restore holds back.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseRestoreRequest {
+    /// How long from now no lock is granted, at most 7 days; zero ends the wait. Unset leaves it.
+    #[prost(message, optional, tag = "1")]
+    pub lock_wait: ::core::option::Option<::prost_types::Duration>,
+    /// Whether deletion by age resumes. That cannot be undone.
+    #[prost(bool, tag = "2")]
+    pub retention: bool,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReleaseRestoreRequest {
+    const NAME: &'static str = "ReleaseRestoreRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ReleaseRestoreRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ReleaseRestoreRequest".into()
+    }
+}
+/// The response to a ReleaseRestoreRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseRestoreResponse {
+    /// What is left of the wait for locks; unset if it has ended.
+    #[prost(message, optional, tag = "1")]
+    pub lock_wait_left: ::core::option::Option<::prost_types::Duration>,
+    /// Whether the cluster still deletes nothing by age.
+    #[prost(bool, tag = "2")]
+    pub holds_retention: bool,
+}
+impl ::prost::Name for ReleaseRestoreResponse {
+    const NAME: &'static str = "ReleaseRestoreResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ReleaseRestoreResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ReleaseRestoreResponse".into()
+    }
+}
+/// Requests the committed log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowLogRequest {
+    /// The index of the last entry that the caller has.
+    #[prost(uint64, tag = "1")]
+    pub after_index: u64,
+    /// The cluster that `after_index` belongs to; any other refuses with FAILED_PRECONDITION. Empty accepts any.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for FollowLogRequest {
+    const NAME: &'static str = "FollowLogRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.FollowLogRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.FollowLogRequest".into()
+    }
+}
+/// The next entries of the log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FollowLogResponse {
+    /// The cluster's id.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The highest index that the node knows to be committed.
+    #[prost(uint64, tag = "2")]
+    pub commit_index: u64,
+    /// Consecutive entries, up to the one that reaches 1 MiB; none if there is nothing new.
+    #[prost(message, repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<LogEntry>,
+    /// How far log time is ahead of the time of day in the node's state, in milliseconds.
+    #[prost(uint64, tag = "8")]
+    pub time_offset_ms: u64,
+    /// The node's clock, in milliseconds since the Unix epoch. A retention needs it to agree with its own.
+    #[prost(uint64, tag = "9")]
+    pub clock_ms: u64,
+}
+impl ::prost::Name for FollowLogResponse {
+    const NAME: &'static str = "FollowLogResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.FollowLogResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.FollowLogResponse".into()
+    }
+}
+/// A committed entry, with all that a replay needs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEntry {
+    /// Its index.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// Its term.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// Its log time, in milliseconds since the Unix epoch. After RepairTime, log time is ahead of the time of day.
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
+    /// Its content. Never replay an entry without one: a later version has written it.
+    #[prost(oneof = "log_entry::Payload", tags = "4, 5, 6")]
+    pub payload: ::core::option::Option<log_entry::Payload>,
+}
+/// Nested message and enum types in `LogEntry`.
+pub mod log_entry {
+    /// Its content. Never replay an entry without one: a later version has written it.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Payload {
+        /// Always true: the first entry of a new leader.
+        #[prost(bool, tag = "4")]
+        Noop(bool),
+        /// The bytes of a command, as they were proposed. Their format is internal.
+        #[prost(bytes, tag = "5")]
+        Command(::prost::bytes::Bytes),
+        /// A membership.
+        #[prost(message, tag = "6")]
+        Membership(super::LogMembership),
+    }
+}
+impl ::prost::Name for LogEntry {
+    const NAME: &'static str = "LogEntry";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.LogEntry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.LogEntry".into()
+    }
+}
+/// The members according to an entry of the log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogMembership {
+    /// The voters.
+    #[prost(uint64, repeated, tag = "1")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    /// During a change, the earlier voters.
+    #[prost(uint64, repeated, tag = "2")]
+    pub outgoing: ::prost::alloc::vec::Vec<u64>,
+    /// The members without a vote.
+    #[prost(uint64, repeated, tag = "3")]
+    pub learners: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for LogMembership {
+    const NAME: &'static str = "LogMembership";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.LogMembership".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.LogMembership".into()
+    }
+}
+/// What an archive has, according to its archiver.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Archive {
+    /// Its name: 1 to 128 bytes without control characters.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Where it is: at most 1,024 bytes, without a user, a password or a query.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// The index of its oldest base. It has nothing from before that. 0 before the first base.
+    #[prost(uint64, tag = "3")]
+    pub first_index: u64,
+    /// The time of that base: the oldest moment that it can restore.
+    #[prost(message, optional, tag = "4")]
+    pub first_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The index of its newest entry or base; 0 before the first base.
+    #[prost(uint64, tag = "5")]
+    pub last_index: u64,
+    /// The time of that entry.
+    #[prost(message, optional, tag = "6")]
+    pub last_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// How long it keeps a moment; unset if it deletes nothing.
+    #[prost(message, optional, tag = "7")]
+    pub retention: ::core::option::Option<::prost_types::Duration>,
+    /// The longest time from a change to the next base.
+    #[prost(message, optional, tag = "8")]
+    pub base_interval: ::core::option::Option<::prost_types::Duration>,
+    /// Its newest gaps, oldest first; at most 16.
+    #[prost(message, repeated, tag = "9")]
+    pub gaps: ::prost::alloc::vec::Vec<ArchiveGap>,
+}
+impl ::prost::Name for Archive {
+    const NAME: &'static str = "Archive";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.Archive".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.Archive".into()
+    }
+}
+/// Moments that an archive cannot restore: those between an entry and the next base.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchiveGap {
+    /// The last entry before the gap.
+    #[prost(uint64, tag = "1")]
+    pub after_index: u64,
+    /// Its time.
+    #[prost(message, optional, tag = "2")]
+    pub after_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The index of the base that ends the gap.
+    #[prost(uint64, tag = "3")]
+    pub next_index: u64,
+    /// Its time.
+    #[prost(message, optional, tag = "4")]
+    pub next_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for ArchiveGap {
+    const NAME: &'static str = "ArchiveGap";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ArchiveGap".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ArchiveGap".into()
+    }
+}
+/// An archive as the cluster sees it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveStatus {
+    /// Its last report.
+    #[prost(message, optional, tag = "1")]
+    pub archive: ::core::option::Option<Archive>,
+    /// When that was recorded. A report without news is not recorded.
+    #[prost(message, optional, tag = "2")]
+    pub report_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The age of the oldest entry that it has not reported, except for reports; zero if there is none.
+    #[prost(message, optional, tag = "3")]
+    pub lag: ::core::option::Option<::prost_types::Duration>,
+    /// The index after which the log is kept for a base that was begun; 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub base_begun_index: u64,
+}
+impl ::prost::Name for ArchiveStatus {
+    const NAME: &'static str = "ArchiveStatus";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ArchiveStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ArchiveStatus".into()
+    }
+}
+/// Reports what an archive has.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportArchiveRequest {
+    /// The archive. It is ignored if the record has a higher `last_index`, as another archiver may report.
+    #[prost(message, optional, tag = "1")]
+    pub archive: ::core::option::Option<Archive>,
+    /// The cluster whose log it has; any other refuses with FAILED_PRECONDITION.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Set it once before each SaveSnapshot: the members then keep the log from this report on.
+    #[prost(bool, tag = "3")]
+    pub begins_base: bool,
+}
+impl ::prost::Name for ReportArchiveRequest {
+    const NAME: &'static str = "ReportArchiveRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ReportArchiveRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ReportArchiveRequest".into()
+    }
+}
+/// The response to a ReportArchiveRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportArchiveResponse {}
+impl ::prost::Name for ReportArchiveResponse {
+    const NAME: &'static str = "ReportArchiveResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ReportArchiveResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ReportArchiveResponse".into()
+    }
+}
+/// Requests the archives.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListArchivesRequest {
+    /// Reads the local state of the node without asking a quorum.
+    #[prost(bool, tag = "1")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListArchivesRequest {
+    const NAME: &'static str = "ListArchivesRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ListArchivesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ListArchivesRequest".into()
+    }
+}
+/// The response to a ListArchivesRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListArchivesResponse {
+    /// At most 16 archives, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub archives: ::prost::alloc::vec::Vec<ArchiveStatus>,
+}
+impl ::prost::Name for ListArchivesResponse {
+    const NAME: &'static str = "ListArchivesResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ListArchivesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ListArchivesResponse".into()
+    }
+}
+/// Deletes the record of an archive.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetArchiveRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ForgetArchiveRequest {
+    const NAME: &'static str = "ForgetArchiveRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ForgetArchiveRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ForgetArchiveRequest".into()
+    }
+}
+/// The response to a ForgetArchiveRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetArchiveResponse {}
+impl ::prost::Name for ForgetArchiveResponse {
+    const NAME: &'static str = "ForgetArchiveResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ForgetArchiveResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ForgetArchiveResponse".into()
     }
 }
 /// Requests a sample of a node's activity.
@@ -1362,6 +1891,12 @@ pub enum ProblemCode {
     ClockJump = 18,
     /// A member's certificate or CA expires within 14 days. Critical within 2 days.
     CertificateExpiring = 19,
+    /// An archive lacks changes that are more than a minute old.
+    ArchiveLagging = 30,
+    /// No member has the entries that an archive needs next. A notice once it has continued with a new base.
+    ArchiveGap = 31,
+    /// A restored cluster deletes nothing by age. A notice if it only grants no locks yet.
+    RestoreHold = 35,
     /// A service has no usable instance.
     ServiceWithoutInstances = 101,
     /// A consumer group is far behind.
@@ -1418,6 +1953,9 @@ impl ProblemCode {
             Self::ClockWrong => "PROBLEM_CODE_CLOCK_WRONG",
             Self::ClockJump => "PROBLEM_CODE_CLOCK_JUMP",
             Self::CertificateExpiring => "PROBLEM_CODE_CERTIFICATE_EXPIRING",
+            Self::ArchiveLagging => "PROBLEM_CODE_ARCHIVE_LAGGING",
+            Self::ArchiveGap => "PROBLEM_CODE_ARCHIVE_GAP",
+            Self::RestoreHold => "PROBLEM_CODE_RESTORE_HOLD",
             Self::ServiceWithoutInstances => "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES",
             Self::GroupLagging => "PROBLEM_CODE_GROUP_LAGGING",
             Self::KafkaGroupLagging => "PROBLEM_CODE_KAFKA_GROUP_LAGGING",
@@ -1457,6 +1995,9 @@ impl ProblemCode {
             "PROBLEM_CODE_CLOCK_WRONG" => Some(Self::ClockWrong),
             "PROBLEM_CODE_CLOCK_JUMP" => Some(Self::ClockJump),
             "PROBLEM_CODE_CERTIFICATE_EXPIRING" => Some(Self::CertificateExpiring),
+            "PROBLEM_CODE_ARCHIVE_LAGGING" => Some(Self::ArchiveLagging),
+            "PROBLEM_CODE_ARCHIVE_GAP" => Some(Self::ArchiveGap),
+            "PROBLEM_CODE_RESTORE_HOLD" => Some(Self::RestoreHold),
             "PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES" => {
                 Some(Self::ServiceWithoutInstances)
             }
@@ -2047,6 +2588,176 @@ pub mod cluster_service_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Streams the committed entries after an index, for an archive. The first response comes at once; then one
+        /// follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
+        /// this node's log no longer has the next entry; another node may still have it.
+        pub async fn follow_log(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FollowLogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FollowLogResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/FollowLog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "FollowLog"),
+                );
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
+        /// seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
+        pub async fn report_archive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportArchiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ReportArchive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReportArchive"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the archives that have reported.
+        pub async fn list_archives(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListArchivesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListArchivesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ListArchives",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListArchives"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
+        /// again. NOT_FOUND for an unknown name.
+        pub async fn forget_archive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetArchiveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ForgetArchive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ForgetArchive"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes the restore that has founded this cluster, and what it still holds back.
+        pub async fn get_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/GetRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "GetRestore"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
+        /// a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+        pub async fn release_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseRestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ReleaseRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "quorate.cluster.v1.ClusterService",
+                        "ReleaseRestore",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
         /// were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
         /// repair itself makes nothing expire or age. Changes nothing if log time is correct. Safe to
@@ -2209,6 +2920,62 @@ pub mod cluster_service_server {
             request: tonic::Request<super::SaveSnapshotRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::SaveSnapshotStream>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the FollowLog method.
+        type FollowLogStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FollowLogResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the committed entries after an index, for an archive. The first response comes at once; then one
+        /// follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
+        /// this node's log no longer has the next entry; another node may still have it.
+        async fn follow_log(
+            &self,
+            request: tonic::Request<super::FollowLogRequest>,
+        ) -> std::result::Result<tonic::Response<Self::FollowLogStream>, tonic::Status>;
+        /// Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
+        /// seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
+        async fn report_archive(
+            &self,
+            request: tonic::Request<super::ReportArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportArchiveResponse>,
+            tonic::Status,
+        >;
+        /// Lists the archives that have reported.
+        async fn list_archives(
+            &self,
+            request: tonic::Request<super::ListArchivesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListArchivesResponse>,
+            tonic::Status,
+        >;
+        /// Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
+        /// again. NOT_FOUND for an unknown name.
+        async fn forget_archive(
+            &self,
+            request: tonic::Request<super::ForgetArchiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetArchiveResponse>,
+            tonic::Status,
+        >;
+        /// Describes the restore that has founded this cluster, and what it still holds back.
+        async fn get_restore(
+            &self,
+            request: tonic::Request<super::GetRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRestoreResponse>,
+            tonic::Status,
+        >;
+        /// Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
+        /// a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+        async fn release_restore(
+            &self,
+            request: tonic::Request<super::ReleaseRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseRestoreResponse>,
             tonic::Status,
         >;
         /// Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
@@ -2883,6 +3650,278 @@ pub mod cluster_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/FollowLog" => {
+                    #[allow(non_camel_case_types)]
+                    struct FollowLogSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::ServerStreamingService<super::FollowLogRequest>
+                    for FollowLogSvc<T> {
+                        type Response = super::FollowLogResponse;
+                        type ResponseStream = T::FollowLogStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FollowLogRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::follow_log(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FollowLogSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ReportArchive" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportArchiveSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReportArchiveRequest>
+                    for ReportArchiveSvc<T> {
+                        type Response = super::ReportArchiveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportArchiveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::report_archive(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportArchiveSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ListArchives" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListArchivesSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ListArchivesRequest>
+                    for ListArchivesSvc<T> {
+                        type Response = super::ListArchivesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListArchivesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::list_archives(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListArchivesSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ForgetArchive" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetArchiveSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ForgetArchiveRequest>
+                    for ForgetArchiveSvc<T> {
+                        type Response = super::ForgetArchiveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForgetArchiveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::forget_archive(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetArchiveSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/GetRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRestoreSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::GetRestoreRequest>
+                    for GetRestoreSvc<T> {
+                        type Response = super::GetRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::get_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRestoreSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ReleaseRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReleaseRestoreSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReleaseRestoreRequest>
+                    for ReleaseRestoreSvc<T> {
+                        type Response = super::ReleaseRestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReleaseRestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::release_restore(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReleaseRestoreSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -22,7 +22,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 235, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 226, 145, 146, 147, 148, 149, 150, 151, 217"
+        tags = "10, 11, 12, 200, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 235, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 76, 80, 81, 82, 83, 84, 264, 85, 86, 87, 88, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 226, 145, 146, 147, 148, 149, 150, 151, 217"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -205,12 +205,21 @@ pub mod command {
         /// Sets a member's priority.
         #[prost(message, tag = "84")]
         SetPriority(super::super::super::cluster::v1::SetPriorityRequest),
+        /// Ends or changes what a restore holds back.
+        #[prost(message, tag = "264")]
+        ReleaseRestore(super::super::super::cluster::v1::ReleaseRestoreRequest),
         /// Binds a disk to a member's id.
         #[prost(message, tag = "85")]
         Join(super::super::super::raft::v1::JoinRequest),
         /// Ends the removal of members.
         #[prost(message, tag = "86")]
         RetireMembers(super::RetireMembers),
+        /// Records what an archive has.
+        #[prost(message, tag = "87")]
+        ReportArchive(super::super::super::cluster::v1::ReportArchiveRequest),
+        /// Deletes the record of an archive.
+        #[prost(message, tag = "88")]
+        ForgetArchive(super::super::super::cluster::v1::ForgetArchiveRequest),
         /// Creates the first administrator.
         #[prost(message, tag = "90")]
         InitAuth(super::super::super::auth::v1::InitRequest),
@@ -595,16 +604,16 @@ impl ::prost::Name for RecoverAdmin {
     }
 }
 /// Judges an administrative call that is about to run, and appends it to `$audit`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordCall {
     /// The call.
-    #[prost(oneof = "record_call::Call", tags = "1, 2, 3")]
+    #[prost(oneof = "record_call::Call", tags = "1, 2, 3, 10")]
     pub call: ::core::option::Option<record_call::Call>,
 }
 /// Nested message and enum types in `RecordCall`.
 pub mod record_call {
     /// The call.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Call {
         /// A transfer of leadership.
         #[prost(message, tag = "1")]
@@ -615,6 +624,9 @@ pub mod record_call {
         /// The acceptance of a jump of the clocks.
         #[prost(message, tag = "3")]
         AcceptClockJump(super::super::super::cluster::v1::RepairTimeRequest),
+        /// The start of a stream of the log.
+        #[prost(message, tag = "10")]
+        FollowLog(super::super::super::cluster::v1::FollowLogRequest),
     }
 }
 impl ::prost::Name for RecordCall {
@@ -1445,7 +1457,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 2, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 235, 146, 147, 148, 149, 151"
+        tags = "1, 2, 10, 11, 12, 13, 27, 160, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 264, 85, 87, 88, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 105, 106, 107, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 235, 146, 147, 148, 149, 151"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1583,9 +1595,18 @@ pub mod outcome {
         /// Of SetPriority.
         #[prost(message, tag = "84")]
         SetPriority(super::super::super::cluster::v1::SetPriorityResponse),
+        /// Of ReleaseRestore.
+        #[prost(message, tag = "264")]
+        ReleaseRestore(super::super::super::cluster::v1::ReleaseRestoreResponse),
         /// Of Join.
         #[prost(message, tag = "85")]
         Join(super::super::super::raft::v1::JoinResponse),
+        /// Of ReportArchive.
+        #[prost(message, tag = "87")]
+        ReportArchive(super::super::super::cluster::v1::ReportArchiveResponse),
+        /// Of ForgetArchive.
+        #[prost(message, tag = "88")]
+        ForgetArchive(super::super::super::cluster::v1::ForgetArchiveResponse),
         /// Of Init.
         #[prost(message, tag = "90")]
         InitAuth(super::super::super::auth::v1::InitResponse),
@@ -1779,7 +1800,7 @@ pub enum Reason {
     TransferAborted = 20,
     /// The session expired while its request was retried.
     SessionExpired = 21,
-    /// A node came back with another disk, or belongs to another cluster.
+    /// A node came back with another disk, or belongs to another cluster; or a number is of another history.
     WrongIdentity = 22,
     /// The sequence number is below the session's low-water mark.
     SequenceForgotten = 23,
@@ -1839,6 +1860,10 @@ pub enum Reason {
     MemberExists = 61,
     /// The change of members is not possible now.
     MembershipConflict = 62,
+    /// The node's log no longer has the entry.
+    LogTruncated = 63,
+    /// No archive has the name.
+    ArchiveNotFound = 64,
     /// The node failed, as on a damaged disk. The status has no details.
     Internal = 81,
     /// The request needs rows that are damaged on this node, and their repair has not ended in time.
@@ -1970,6 +1995,8 @@ impl Reason {
             Self::MemberNotFound => "REASON_MEMBER_NOT_FOUND",
             Self::MemberExists => "REASON_MEMBER_EXISTS",
             Self::MembershipConflict => "REASON_MEMBERSHIP_CONFLICT",
+            Self::LogTruncated => "REASON_LOG_TRUNCATED",
+            Self::ArchiveNotFound => "REASON_ARCHIVE_NOT_FOUND",
             Self::Internal => "REASON_INTERNAL",
             Self::StateDamaged => "REASON_STATE_DAMAGED",
             Self::DataLost => "REASON_DATA_LOST",
@@ -2064,6 +2091,8 @@ impl Reason {
             "REASON_MEMBER_NOT_FOUND" => Some(Self::MemberNotFound),
             "REASON_MEMBER_EXISTS" => Some(Self::MemberExists),
             "REASON_MEMBERSHIP_CONFLICT" => Some(Self::MembershipConflict),
+            "REASON_LOG_TRUNCATED" => Some(Self::LogTruncated),
+            "REASON_ARCHIVE_NOT_FOUND" => Some(Self::ArchiveNotFound),
             "REASON_INTERNAL" => Some(Self::Internal),
             "REASON_STATE_DAMAGED" => Some(Self::StateDamaged),
             "REASON_DATA_LOST" => Some(Self::DataLost),

@@ -1209,6 +1209,12 @@ pub struct Erasure {
     /// When it was done.
     #[prost(message, optional, tag = "8")]
     pub end_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The log index at which it was done; 0 before that, and below feature level 2.
+    #[prost(uint64, tag = "9")]
+    pub end_index: u64,
+    /// The archives that still have the data. An erasure neither changes them nor waits for them.
+    #[prost(message, repeated, tag = "10")]
+    pub archives: ::prost::alloc::vec::Vec<ArchivedCopy>,
 }
 impl ::prost::Name for Erasure {
     const NAME: &'static str = "Erasure";
@@ -1218,6 +1224,27 @@ impl ::prost::Name for Erasure {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.event.v1.Erasure".into()
+    }
+}
+/// An archive that has what an erasure removes from the members.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArchivedCopy {
+    /// The archive's name.
+    #[prost(string, tag = "1")]
+    pub archive: ::prost::alloc::string::String,
+    /// By when its retention deletes the data, if its archiver runs. Unset until the erasure is done, and
+    /// for an archive without a retention.
+    #[prost(message, optional, tag = "2")]
+    pub until: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for ArchivedCopy {
+    const NAME: &'static str = "ArchivedCopy";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.ArchivedCopy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.ArchivedCopy".into()
     }
 }
 /// An object that an erasure leaves alone.

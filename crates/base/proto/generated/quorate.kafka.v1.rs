@@ -223,6 +223,10 @@ pub struct ProduceRequest {
     /// as much, because the producer's clock has probably jumped too.
     #[prost(uint64, tag = "12")]
     pub clock_jump_ms: u64,
+    /// Whether an earlier batch of the producer in this partition is in flight on the same connection, or has failed.
+    /// A gap before this batch may then be that one, and not what a restore has lost.
+    #[prost(bool, tag = "13")]
+    pub follows_pending: bool,
 }
 impl ::prost::Name for ProduceRequest {
     const NAME: &'static str = "ProduceRequest";

@@ -22,7 +22,7 @@ reasons! {
     NotAVoter => FailedPrecondition, Reversible, 0;
     TransferAborted => Aborted, Reversible, 0;
     SessionExpired => FailedPrecondition, Reversible, 0;
-    WrongIdentity => FailedPrecondition, Final, 0;
+    WrongIdentity => FailedPrecondition, Reversible, 0;
     SequenceForgotten => FailedPrecondition, Reversible, 0;
     TooLarge => InvalidArgument, Conditional, 0;
     PutStreamGap => FailedPrecondition, Final, 0;
@@ -54,6 +54,8 @@ reasons! {
     MemberNotFound => NotFound, Reversible, 0;
     MemberExists => AlreadyExists, Reversible, 0;
     MembershipConflict => FailedPrecondition, Reversible, 0;
+    LogTruncated => OutOfRange, Reversible, 0;
+    ArchiveNotFound => NotFound, Reversible, 0;
     FeatureLevelTooLow => FailedPrecondition, Reversible, 0;
     Internal => Internal, InDoubt, 0;
     StateDamaged => Unavailable, Transient, 500;

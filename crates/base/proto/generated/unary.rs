@@ -188,6 +188,35 @@ impl crate::cluster::v1::SaveSnapshotRequest {
     /// Its method.
     pub const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "SaveSnapshot", path: "/quorate.cluster.v1.ClusterService/SaveSnapshot", effect: Effect::Read };
 }
+impl crate::cluster::v1::FollowLogRequest {
+    /// Its method.
+    pub const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "FollowLog", path: "/quorate.cluster.v1.ClusterService/FollowLog", effect: Effect::Read };
+}
+impl Unary for crate::cluster::v1::ReportArchiveRequest {
+    type Response = crate::cluster::v1::ReportArchiveResponse;
+    const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "ReportArchive", path: "/quorate.cluster.v1.ClusterService/ReportArchive", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::cluster::v1::ListArchivesRequest {
+    type Response = crate::cluster::v1::ListArchivesResponse;
+    const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "ListArchives", path: "/quorate.cluster.v1.ClusterService/ListArchives", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::cluster::v1::ForgetArchiveRequest {
+    type Response = crate::cluster::v1::ForgetArchiveResponse;
+    const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "ForgetArchive", path: "/quorate.cluster.v1.ClusterService/ForgetArchive", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
+impl Unary for crate::cluster::v1::GetRestoreRequest {
+    type Response = crate::cluster::v1::GetRestoreResponse;
+    const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "GetRestore", path: "/quorate.cluster.v1.ClusterService/GetRestore", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
+impl Unary for crate::cluster::v1::ReleaseRestoreRequest {
+    type Response = crate::cluster::v1::ReleaseRestoreResponse;
+    const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "ReleaseRestore", path: "/quorate.cluster.v1.ClusterService/ReleaseRestore", effect: Effect::Write };
+    fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }
+}
 impl Unary for crate::cluster::v1::RepairTimeRequest {
     type Response = crate::cluster::v1::RepairTimeResponse;
     const METHOD: Method = Method { service: "quorate.cluster.v1.ClusterService", name: "RepairTime", path: "/quorate.cluster.v1.ClusterService/RepairTime", effect: Effect::Once };

@@ -7,6 +7,8 @@ mod compatibility_tests;
 #[doc(hidden)]
 pub mod deep;
 mod grant;
+#[doc(hidden)]
+pub mod kept;
 #[cfg(test)]
 mod levels_tests;
 mod outcome;
@@ -20,6 +22,7 @@ mod txn;
 mod unary;
 
 pub use codec::Codec;
+pub use kept::CLUSTER_ID_KEY;
 pub use outcome::refusal;
 pub use partition::{
     KAFKA_ADDRESS_KEY, RECORD_TYPE, TYPE_HEADER, is_legal_topic, partition_stream, split_partition,

@@ -1,9 +1,9 @@
 //! The unary methods, found by their request.
 
 /// A request of a unary method. It is implemented for all of them.
-pub trait Unary: prost::Message {
+pub trait Unary: prost::Message + 'static {
     /// The method's response.
-    type Response: prost::Message + Default;
+    type Response: prost::Message + Default + 'static;
 
     /// The method.
     const METHOD: Method;

@@ -8,6 +8,8 @@ reads! {
     quorate_proto::auth::v1::ListIssuersRequest,
     quorate_proto::auth::v1::ListBindingsRequest,
     quorate_proto::cluster::v1::ListMembersRequest,
+    quorate_proto::cluster::v1::ListArchivesRequest,
+    quorate_proto::cluster::v1::GetRestoreRequest: linearizable,
     quorate_proto::config::v1::GetRequest,
     quorate_proto::config::v1::HistoryRequest,
     quorate_proto::config::v1::ListRequest,

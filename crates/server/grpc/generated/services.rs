@@ -37,6 +37,9 @@ macro_rules! service {
             r#replace_member(quorate_proto::cluster::v1::ReplaceMemberRequest) => change,
             r#promote_member(quorate_proto::cluster::v1::PromoteMemberRequest) => change,
             r#set_priority(quorate_proto::cluster::v1::SetPriorityRequest) => change,
+            r#forget_archive(quorate_proto::cluster::v1::ForgetArchiveRequest) => change,
+            r#get_restore(quorate_proto::cluster::v1::GetRestoreRequest) => read,
+            r#release_restore(quorate_proto::cluster::v1::ReleaseRestoreRequest) => change,
         $($own)* } $($rest)* }
     };
     (ConfigService unary { $($own:tt)* } $($rest:tt)*) => {

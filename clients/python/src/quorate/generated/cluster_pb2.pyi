@@ -176,6 +176,12 @@ class _ProblemCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     """The clocks of a quorum have jumped ahead, and log time has not followed."""
     PROBLEM_CODE_CERTIFICATE_EXPIRING: _ProblemCode.ValueType  # 19
     """A member's certificate or CA expires within 14 days. Critical within 2 days."""
+    PROBLEM_CODE_ARCHIVE_LAGGING: _ProblemCode.ValueType  # 30
+    """An archive lacks changes that are more than a minute old."""
+    PROBLEM_CODE_ARCHIVE_GAP: _ProblemCode.ValueType  # 31
+    """No member has the entries that an archive needs next. A notice once it has continued with a new base."""
+    PROBLEM_CODE_RESTORE_HOLD: _ProblemCode.ValueType  # 35
+    """A restored cluster deletes nothing by age. A notice if it only grants no locks yet."""
     PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES: _ProblemCode.ValueType  # 101
     """A service has no usable instance."""
     PROBLEM_CODE_GROUP_LAGGING: _ProblemCode.ValueType  # 102
@@ -250,6 +256,12 @@ PROBLEM_CODE_CLOCK_JUMP: ProblemCode.ValueType  # 18
 """The clocks of a quorum have jumped ahead, and log time has not followed."""
 PROBLEM_CODE_CERTIFICATE_EXPIRING: ProblemCode.ValueType  # 19
 """A member's certificate or CA expires within 14 days. Critical within 2 days."""
+PROBLEM_CODE_ARCHIVE_LAGGING: ProblemCode.ValueType  # 30
+"""An archive lacks changes that are more than a minute old."""
+PROBLEM_CODE_ARCHIVE_GAP: ProblemCode.ValueType  # 31
+"""No member has the entries that an archive needs next. A notice once it has continued with a new base."""
+PROBLEM_CODE_RESTORE_HOLD: ProblemCode.ValueType  # 35
+"""A restored cluster deletes nothing by age. A notice if it only grants no locks yet."""
 PROBLEM_CODE_SERVICE_WITHOUT_INSTANCES: ProblemCode.ValueType  # 101
 """A service has no usable instance."""
 PROBLEM_CODE_GROUP_LAGGING: ProblemCode.ValueType  # 102
@@ -418,6 +430,8 @@ class NodeStatus(google.protobuf.message.Message):
     CERTIFICATE_FILE_FIELD_NUMBER: builtins.int
     SETTINGS_PROBLEM_FIELD_NUMBER: builtins.int
     DISK_EVENTS_MIN_FREE_BYTES_FIELD_NUMBER: builtins.int
+    RESTORE_LOCK_WAIT_FIELD_NUMBER: builtins.int
+    RESTORE_HOLDS_RETENTION_FIELD_NUMBER: builtins.int
     node_id: builtins.int
     """The node's id."""
     client_address: builtins.str
@@ -496,6 +510,8 @@ class NodeStatus(google.protobuf.message.Message):
     """With ALARM_SETTINGS_INVALID: the mistake."""
     disk_events_min_free_bytes: builtins.int
     """The free space below which appends of events are rejected, in bytes; 0 disables the check."""
+    restore_holds_retention: builtins.bool
+    """Whether the cluster deletes nothing by age, because it was restored."""
     @property
     def alarms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Alarm.ValueType]:
         """Conditions that need an operator's attention."""
@@ -519,6 +535,10 @@ class NodeStatus(google.protobuf.message.Message):
     @property
     def certificate_expiry(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When the first of its certificates and CAs expires; unset without TLS."""
+
+    @property
+    def restore_lock_wait(self) -> google.protobuf.duration_pb2.Duration:
+        """How long the cluster still grants no lock after a restore; unset if it grants them."""
 
     def __init__(
         self,
@@ -563,9 +583,11 @@ class NodeStatus(google.protobuf.message.Message):
         certificate_file: builtins.str = ...,
         settings_problem: builtins.str = ...,
         disk_events_min_free_bytes: builtins.int = ...,
+        restore_lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
+        restore_holds_retention: builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["certificate_expiry", b"certificate_expiry", "clock", b"clock", "clock_jump", b"clock_jump", "restore_lock_wait", b"restore_lock_wait"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["alarms", b"alarms", "allowed_feature_level", b"allowed_feature_level", "applied_index", b"applied_index", "cannot_commit", b"cannot_commit", "catch_up_needs_bytes", b"catch_up_needs_bytes", "certificate_expiry", b"certificate_expiry", "certificate_file", b"certificate_file", "client_address", b"client_address", "clock", b"clock", "clock_jump", b"clock_jump", "commit_index", b"commit_index", "coordination_revision", b"coordination_revision", "disk_events_min_free_bytes", b"disk_events_min_free_bytes", "disk_free_bytes", b"disk_free_bytes", "disk_min_free_bytes", b"disk_min_free_bytes", "draining", b"draining", "error", b"error", "failing_links", b"failing_links", "feature_level", b"feature_level", "first_index", b"first_index", "last_index", b"last_index", "leader_id", b"leader_id", "leader_unreachable", b"leader_unreachable", "listeners", b"listeners", "node_id", b"node_id", "peer_address", b"peer_address", "position", b"position", "problem", b"problem", "reachable", b"reachable", "repair", b"repair", "replaceable_state_bytes", b"replaceable_state_bytes", "restore_holds_retention", b"restore_holds_retention", "restore_lock_wait", b"restore_lock_wait", "revision", b"revision", "role", b"role", "settings_problem", b"settings_problem", "state_bytes", b"state_bytes", "state_difference", b"state_difference", "storage_problem", b"storage_problem", "supported_feature_level", b"supported_feature_level", "term", b"term", "version", b"version"]) -> None: ...
 
 global___NodeStatus = NodeStatus
 
@@ -647,6 +669,7 @@ class StatusResponse(google.protobuf.message.Message):
     TERM_FIELD_NUMBER: builtins.int
     NODES_FIELD_NUMBER: builtins.int
     NAMESPACES_REJECTING_EVENTS_FIELD_NUMBER: builtins.int
+    ARCHIVES_FIELD_NUMBER: builtins.int
     cluster_id: builtins.str
     """The cluster's id; empty before the cluster is created."""
     node_id: builtins.int
@@ -661,6 +684,10 @@ class StatusResponse(google.protobuf.message.Message):
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeStatus]:
         """The nodes, ordered by id."""
 
+    @property
+    def archives(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchiveStatus]:
+        """The archives according to the answering node, without their URLs."""
+
     def __init__(
         self,
         *,
@@ -670,8 +697,9 @@ class StatusResponse(google.protobuf.message.Message):
         term: builtins.int = ...,
         nodes: collections.abc.Iterable[global___NodeStatus] | None = ...,
         namespaces_rejecting_events: builtins.int = ...,
+        archives: collections.abc.Iterable[global___ArchiveStatus] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "leader_id", b"leader_id", "namespaces_rejecting_events", b"namespaces_rejecting_events", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["archives", b"archives", "cluster_id", b"cluster_id", "leader_id", b"leader_id", "namespaces_rejecting_events", b"namespaces_rejecting_events", "node_id", b"node_id", "nodes", b"nodes", "term", b"term"]) -> None: ...
 
 global___StatusResponse = StatusResponse
 
@@ -1625,6 +1653,7 @@ class SnapshotSummary(google.protobuf.message.Message):
     INSTANCES_FIELD_NUMBER: builtins.int
     STREAMS_FIELD_NUMBER: builtins.int
     EVENTS_FIELD_NUMBER: builtins.int
+    RESTORE_FIELD_NUMBER: builtins.int
     digest: builtins.str
     """The file's digest: 32 hexadecimal digits. A cluster that was restored from this file reports
     it.
@@ -1647,6 +1676,10 @@ class SnapshotSummary(google.protobuf.message.Message):
     def header(self) -> global___SnapshotHeader:
         """The state in the snapshot."""
 
+    @property
+    def restore(self) -> global___RestoreReport:
+        """What a restore with the default settings would do now."""
+
     def __init__(
         self,
         *,
@@ -1659,11 +1692,656 @@ class SnapshotSummary(google.protobuf.message.Message):
         instances: builtins.int = ...,
         streams: builtins.int = ...,
         events: builtins.int = ...,
+        restore: global___RestoreReport | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["header", b"header"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["digest", b"digest", "events", b"events", "file_bytes", b"file_bytes", "header", b"header", "instances", b"instances", "keys", b"keys", "locks", b"locks", "sessions", b"sessions", "streams", b"streams"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["header", b"header", "restore", b"restore"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["digest", b"digest", "events", b"events", "file_bytes", b"file_bytes", "header", b"header", "instances", b"instances", "keys", b"keys", "locks", b"locks", "restore", b"restore", "sessions", b"sessions", "streams", b"streams"]) -> None: ...
 
 global___SnapshotSummary = SnapshotSummary
+
+@typing.final
+class RestoreReport(google.protobuf.message.Message):
+    """What a restore holds back and brings back."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: builtins.int
+    SOURCE_CLUSTER_ID_FIELD_NUMBER: builtins.int
+    BACKUP_TIME_FIELD_NUMBER: builtins.int
+    POSITION_FIELD_NUMBER: builtins.int
+    START_TIME_FIELD_NUMBER: builtins.int
+    RAISED_LEVEL_FIELD_NUMBER: builtins.int
+    LONGEST_TTL_FIELD_NUMBER: builtins.int
+    LOCK_WAIT_FIELD_NUMBER: builtins.int
+    LOCK_WAIT_LEFT_FIELD_NUMBER: builtins.int
+    OVERDUE_FIELD_NUMBER: builtins.int
+    USERS_FIELD_NUMBER: builtins.int
+    USER_COUNT_FIELD_NUMBER: builtins.int
+    TOKEN_COUNT_FIELD_NUMBER: builtins.int
+    digest: builtins.str
+    """The digest of the backup."""
+    source_cluster_id: builtins.str
+    """The cluster that the backup is of."""
+    position: builtins.int
+    """The position of the backup's last event. Later positions are used again."""
+    raised_level: builtins.bool
+    """Whether the restore has raised the backup from feature level 1."""
+    user_count: builtins.int
+    """The number of these users."""
+    token_count: builtins.int
+    """The number of their tokens that are from the backup and still valid."""
+    @property
+    def backup_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """The time of the backup's last entry."""
+
+    @property
+    def start_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When the new cluster applied its first command; unset before that."""
+
+    @property
+    def longest_ttl(self) -> google.protobuf.duration_pb2.Duration:
+        """The longest TTL among the backup's holders of locks, leaderships and shards; zero without any."""
+
+    @property
+    def lock_wait(self) -> google.protobuf.duration_pb2.Duration:
+        """For how long after its start the cluster grants none of these."""
+
+    @property
+    def lock_wait_left(self) -> google.protobuf.duration_pb2.Duration:
+        """What is left of that; unset once it has ended."""
+
+    @property
+    def overdue(self) -> global___Overdue:
+        """What the release of retention would delete now; unset once retention is released."""
+
+    @property
+    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoredUser]:
+        """The users of the backup that still exist, by name; at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        digest: builtins.str = ...,
+        source_cluster_id: builtins.str = ...,
+        backup_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        position: builtins.int = ...,
+        start_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        raised_level: builtins.bool = ...,
+        longest_ttl: google.protobuf.duration_pb2.Duration | None = ...,
+        lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
+        lock_wait_left: google.protobuf.duration_pb2.Duration | None = ...,
+        overdue: global___Overdue | None = ...,
+        users: collections.abc.Iterable[global___RestoredUser] | None = ...,
+        user_count: builtins.int = ...,
+        token_count: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["backup_time", b"backup_time", "lock_wait", b"lock_wait", "lock_wait_left", b"lock_wait_left", "longest_ttl", b"longest_ttl", "overdue", b"overdue", "start_time", b"start_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["backup_time", b"backup_time", "digest", b"digest", "lock_wait", b"lock_wait", "lock_wait_left", b"lock_wait_left", "longest_ttl", b"longest_ttl", "overdue", b"overdue", "position", b"position", "raised_level", b"raised_level", "source_cluster_id", b"source_cluster_id", "start_time", b"start_time", "token_count", b"token_count", "user_count", b"user_count", "users", b"users"]) -> None: ...
+
+global___RestoreReport = RestoreReport
+
+@typing.final
+class Overdue(google.protobuf.message.Message):
+    """What is beyond its age limit."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: builtins.int
+    EVENT_BYTES_FIELD_NUMBER: builtins.int
+    STREAM_COUNT_FIELD_NUMBER: builtins.int
+    STREAMS_FIELD_NUMBER: builtins.int
+    COMPACTED_STREAMS_FIELD_NUMBER: builtins.int
+    KAFKA_GROUPS_FIELD_NUMBER: builtins.int
+    KAFKA_PRODUCERS_FIELD_NUMBER: builtins.int
+    DECISIONS_FIELD_NUMBER: builtins.int
+    INCOMPLETE_FIELD_NUMBER: builtins.int
+    events: builtins.int
+    """The number of events. Of a compacted stream, those that compaction has removed count too."""
+    event_bytes: builtins.int
+    """Their uncompressed size, in bytes."""
+    stream_count: builtins.int
+    """The number of streams with such events."""
+    compacted_streams: builtins.int
+    """The number of streams in which compaction by key would look for superseded events and tombstones."""
+    kafka_groups: builtins.int
+    """The number of empty groups of Kafka's clients that would lose their offsets."""
+    kafka_producers: builtins.int
+    """The number of Kafka's producers that partitions would forget."""
+    decisions: builtins.int
+    """The number of finished decisions of transactions."""
+    incomplete: builtins.bool
+    """Whether there was too much to count, so that the numbers are lower bounds."""
+    @property
+    def streams(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OverdueStream]:
+        """The 100 streams with the most of them, in that order."""
+
+    def __init__(
+        self,
+        *,
+        events: builtins.int = ...,
+        event_bytes: builtins.int = ...,
+        stream_count: builtins.int = ...,
+        streams: collections.abc.Iterable[global___OverdueStream] | None = ...,
+        compacted_streams: builtins.int = ...,
+        kafka_groups: builtins.int = ...,
+        kafka_producers: builtins.int = ...,
+        decisions: builtins.int = ...,
+        incomplete: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["compacted_streams", b"compacted_streams", "decisions", b"decisions", "event_bytes", b"event_bytes", "events", b"events", "incomplete", b"incomplete", "kafka_groups", b"kafka_groups", "kafka_producers", b"kafka_producers", "stream_count", b"stream_count", "streams", b"streams"]) -> None: ...
+
+global___Overdue = Overdue
+
+@typing.final
+class OverdueStream(google.protobuf.message.Message):
+    """A stream with events beyond its age limit."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STREAM_FIELD_NUMBER: builtins.int
+    EVENTS_FIELD_NUMBER: builtins.int
+    stream: builtins.str
+    """Its name."""
+    events: builtins.int
+    """The number of those events."""
+    def __init__(
+        self,
+        *,
+        stream: builtins.str = ...,
+        events: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["events", b"events", "stream", b"stream"]) -> None: ...
+
+global___OverdueStream = OverdueStream
+
+@typing.final
+class RestoredUser(google.protobuf.message.Message):
+    """A user that a restore has brought back."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    TOKEN_IDS_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name."""
+    @property
+    def token_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The ids of its tokens that are from the backup and still valid."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        token_ids: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "token_ids", b"token_ids"]) -> None: ...
+
+global___RestoredUser = RestoredUser
+
+@typing.final
+class GetRestoreRequest(google.protobuf.message.Message):
+    """Requests the report of the restore."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___GetRestoreRequest = GetRestoreRequest
+
+@typing.final
+class GetRestoreResponse(google.protobuf.message.Message):
+    """The response to a GetRestoreRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RESTORE_FIELD_NUMBER: builtins.int
+    @property
+    def restore(self) -> global___RestoreReport:
+        """Unset if the cluster was founded empty, or restored at feature level 1."""
+
+    def __init__(
+        self,
+        *,
+        restore: global___RestoreReport | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["restore", b"restore"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["restore", b"restore"]) -> None: ...
+
+global___GetRestoreResponse = GetRestoreResponse
+
+@typing.final
+class ReleaseRestoreRequest(google.protobuf.message.Message):
+    """Ends or changes what a restore holds back."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LOCK_WAIT_FIELD_NUMBER: builtins.int
+    RETENTION_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    retention: builtins.bool
+    """Whether deletion by age resumes. That cannot be undone."""
+    request_id: builtins.str
+    """Makes retries safe: a UUID."""
+    @property
+    def lock_wait(self) -> google.protobuf.duration_pb2.Duration:
+        """How long from now no lock is granted, at most 7 days; zero ends the wait. Unset leaves it."""
+
+    def __init__(
+        self,
+        *,
+        lock_wait: google.protobuf.duration_pb2.Duration | None = ...,
+        retention: builtins.bool = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["lock_wait", b"lock_wait"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["lock_wait", b"lock_wait", "request_id", b"request_id", "retention", b"retention"]) -> None: ...
+
+global___ReleaseRestoreRequest = ReleaseRestoreRequest
+
+@typing.final
+class ReleaseRestoreResponse(google.protobuf.message.Message):
+    """The response to a ReleaseRestoreRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LOCK_WAIT_LEFT_FIELD_NUMBER: builtins.int
+    HOLDS_RETENTION_FIELD_NUMBER: builtins.int
+    holds_retention: builtins.bool
+    """Whether the cluster still deletes nothing by age."""
+    @property
+    def lock_wait_left(self) -> google.protobuf.duration_pb2.Duration:
+        """What is left of the wait for locks; unset if it has ended."""
+
+    def __init__(
+        self,
+        *,
+        lock_wait_left: google.protobuf.duration_pb2.Duration | None = ...,
+        holds_retention: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["lock_wait_left", b"lock_wait_left"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["holds_retention", b"holds_retention", "lock_wait_left", b"lock_wait_left"]) -> None: ...
+
+global___ReleaseRestoreResponse = ReleaseRestoreResponse
+
+@typing.final
+class FollowLogRequest(google.protobuf.message.Message):
+    """Requests the committed log."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    AFTER_INDEX_FIELD_NUMBER: builtins.int
+    CLUSTER_ID_FIELD_NUMBER: builtins.int
+    after_index: builtins.int
+    """The index of the last entry that the caller has."""
+    cluster_id: builtins.str
+    """The cluster that `after_index` belongs to; any other refuses with FAILED_PRECONDITION. Empty accepts any."""
+    def __init__(
+        self,
+        *,
+        after_index: builtins.int = ...,
+        cluster_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["after_index", b"after_index", "cluster_id", b"cluster_id"]) -> None: ...
+
+global___FollowLogRequest = FollowLogRequest
+
+@typing.final
+class FollowLogResponse(google.protobuf.message.Message):
+    """The next entries of the log."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: builtins.int
+    ENTRIES_FIELD_NUMBER: builtins.int
+    TIME_OFFSET_MS_FIELD_NUMBER: builtins.int
+    CLOCK_MS_FIELD_NUMBER: builtins.int
+    cluster_id: builtins.str
+    """The cluster's id."""
+    commit_index: builtins.int
+    """The highest index that the node knows to be committed."""
+    time_offset_ms: builtins.int
+    """How far log time is ahead of the time of day in the node's state, in milliseconds."""
+    clock_ms: builtins.int
+    """The node's clock, in milliseconds since the Unix epoch. A retention needs it to agree with its own."""
+    @property
+    def entries(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LogEntry]:
+        """Consecutive entries, up to the one that reaches 1 MiB; none if there is nothing new."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: builtins.str = ...,
+        commit_index: builtins.int = ...,
+        entries: collections.abc.Iterable[global___LogEntry] | None = ...,
+        time_offset_ms: builtins.int = ...,
+        clock_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["clock_ms", b"clock_ms", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "entries", b"entries", "time_offset_ms", b"time_offset_ms"]) -> None: ...
+
+global___FollowLogResponse = FollowLogResponse
+
+@typing.final
+class LogEntry(google.protobuf.message.Message):
+    """A committed entry, with all that a replay needs."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: builtins.int
+    TERM_FIELD_NUMBER: builtins.int
+    TIME_MS_FIELD_NUMBER: builtins.int
+    NOOP_FIELD_NUMBER: builtins.int
+    COMMAND_FIELD_NUMBER: builtins.int
+    MEMBERSHIP_FIELD_NUMBER: builtins.int
+    index: builtins.int
+    """Its index."""
+    term: builtins.int
+    """Its term."""
+    time_ms: builtins.int
+    """Its log time, in milliseconds since the Unix epoch. After RepairTime, log time is ahead of the time of day."""
+    noop: builtins.bool
+    """Always true: the first entry of a new leader."""
+    command: builtins.bytes
+    """The bytes of a command, as they were proposed. Their format is internal."""
+    @property
+    def membership(self) -> global___LogMembership:
+        """A membership."""
+
+    def __init__(
+        self,
+        *,
+        index: builtins.int = ...,
+        term: builtins.int = ...,
+        time_ms: builtins.int = ...,
+        noop: builtins.bool = ...,
+        command: builtins.bytes = ...,
+        membership: global___LogMembership | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["command", b"command", "membership", b"membership", "noop", b"noop", "payload", b"payload"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["command", b"command", "index", b"index", "membership", b"membership", "noop", b"noop", "payload", b"payload", "term", b"term", "time_ms", b"time_ms"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["payload", b"payload"]) -> typing.Literal["noop", "command", "membership"] | None: ...
+
+global___LogEntry = LogEntry
+
+@typing.final
+class LogMembership(google.protobuf.message.Message):
+    """The members according to an entry of the log."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VOTERS_FIELD_NUMBER: builtins.int
+    OUTGOING_FIELD_NUMBER: builtins.int
+    LEARNERS_FIELD_NUMBER: builtins.int
+    @property
+    def voters(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The voters."""
+
+    @property
+    def outgoing(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """During a change, the earlier voters."""
+
+    @property
+    def learners(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The members without a vote."""
+
+    def __init__(
+        self,
+        *,
+        voters: collections.abc.Iterable[builtins.int] | None = ...,
+        outgoing: collections.abc.Iterable[builtins.int] | None = ...,
+        learners: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["learners", b"learners", "outgoing", b"outgoing", "voters", b"voters"]) -> None: ...
+
+global___LogMembership = LogMembership
+
+@typing.final
+class Archive(google.protobuf.message.Message):
+    """What an archive has, according to its archiver."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    URL_FIELD_NUMBER: builtins.int
+    FIRST_INDEX_FIELD_NUMBER: builtins.int
+    FIRST_TIME_FIELD_NUMBER: builtins.int
+    LAST_INDEX_FIELD_NUMBER: builtins.int
+    LAST_TIME_FIELD_NUMBER: builtins.int
+    RETENTION_FIELD_NUMBER: builtins.int
+    BASE_INTERVAL_FIELD_NUMBER: builtins.int
+    GAPS_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name: 1 to 128 bytes without control characters."""
+    url: builtins.str
+    """Where it is: at most 1,024 bytes, without a user, a password or a query."""
+    first_index: builtins.int
+    """The index of its oldest base. It has nothing from before that. 0 before the first base."""
+    last_index: builtins.int
+    """The index of its newest entry or base; 0 before the first base."""
+    @property
+    def first_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """The time of that base: the oldest moment that it can restore."""
+
+    @property
+    def last_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """The time of that entry."""
+
+    @property
+    def retention(self) -> google.protobuf.duration_pb2.Duration:
+        """How long it keeps a moment; unset if it deletes nothing."""
+
+    @property
+    def base_interval(self) -> google.protobuf.duration_pb2.Duration:
+        """The longest time from a change to the next base."""
+
+    @property
+    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchiveGap]:
+        """Its newest gaps, oldest first; at most 16."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        url: builtins.str = ...,
+        first_index: builtins.int = ...,
+        first_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        last_index: builtins.int = ...,
+        last_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        retention: google.protobuf.duration_pb2.Duration | None = ...,
+        base_interval: google.protobuf.duration_pb2.Duration | None = ...,
+        gaps: collections.abc.Iterable[global___ArchiveGap] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["base_interval", b"base_interval", "first_time", b"first_time", "last_time", b"last_time", "retention", b"retention"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["base_interval", b"base_interval", "first_index", b"first_index", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_time", b"last_time", "name", b"name", "retention", b"retention", "url", b"url"]) -> None: ...
+
+global___Archive = Archive
+
+@typing.final
+class ArchiveGap(google.protobuf.message.Message):
+    """Moments that an archive cannot restore: those between an entry and the next base."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    AFTER_INDEX_FIELD_NUMBER: builtins.int
+    AFTER_TIME_FIELD_NUMBER: builtins.int
+    NEXT_INDEX_FIELD_NUMBER: builtins.int
+    NEXT_TIME_FIELD_NUMBER: builtins.int
+    after_index: builtins.int
+    """The last entry before the gap."""
+    next_index: builtins.int
+    """The index of the base that ends the gap."""
+    @property
+    def after_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """Its time."""
+
+    @property
+    def next_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """Its time."""
+
+    def __init__(
+        self,
+        *,
+        after_index: builtins.int = ...,
+        after_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        next_index: builtins.int = ...,
+        next_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["after_time", b"after_time", "next_time", b"next_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["after_index", b"after_index", "after_time", b"after_time", "next_index", b"next_index", "next_time", b"next_time"]) -> None: ...
+
+global___ArchiveGap = ArchiveGap
+
+@typing.final
+class ArchiveStatus(google.protobuf.message.Message):
+    """An archive as the cluster sees it."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ARCHIVE_FIELD_NUMBER: builtins.int
+    REPORT_TIME_FIELD_NUMBER: builtins.int
+    LAG_FIELD_NUMBER: builtins.int
+    BASE_BEGUN_INDEX_FIELD_NUMBER: builtins.int
+    base_begun_index: builtins.int
+    """The index after which the log is kept for a base that was begun; 0 if there is none."""
+    @property
+    def archive(self) -> global___Archive:
+        """Its last report."""
+
+    @property
+    def report_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When that was recorded. A report without news is not recorded."""
+
+    @property
+    def lag(self) -> google.protobuf.duration_pb2.Duration:
+        """The age of the oldest entry that it has not reported, except for reports; zero if there is none."""
+
+    def __init__(
+        self,
+        *,
+        archive: global___Archive | None = ...,
+        report_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        lag: google.protobuf.duration_pb2.Duration | None = ...,
+        base_begun_index: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["archive", b"archive", "lag", b"lag", "report_time", b"report_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["archive", b"archive", "base_begun_index", b"base_begun_index", "lag", b"lag", "report_time", b"report_time"]) -> None: ...
+
+global___ArchiveStatus = ArchiveStatus
+
+@typing.final
+class ReportArchiveRequest(google.protobuf.message.Message):
+    """Reports what an archive has."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ARCHIVE_FIELD_NUMBER: builtins.int
+    CLUSTER_ID_FIELD_NUMBER: builtins.int
+    BEGINS_BASE_FIELD_NUMBER: builtins.int
+    cluster_id: builtins.str
+    """The cluster whose log it has; any other refuses with FAILED_PRECONDITION."""
+    begins_base: builtins.bool
+    """Set it once before each SaveSnapshot: the members then keep the log from this report on."""
+    @property
+    def archive(self) -> global___Archive:
+        """The archive. It is ignored if the record has a higher `last_index`, as another archiver may report."""
+
+    def __init__(
+        self,
+        *,
+        archive: global___Archive | None = ...,
+        cluster_id: builtins.str = ...,
+        begins_base: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["archive", b"archive"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["archive", b"archive", "begins_base", b"begins_base", "cluster_id", b"cluster_id"]) -> None: ...
+
+global___ReportArchiveRequest = ReportArchiveRequest
+
+@typing.final
+class ReportArchiveResponse(google.protobuf.message.Message):
+    """The response to a ReportArchiveRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ReportArchiveResponse = ReportArchiveResponse
+
+@typing.final
+class ListArchivesRequest(google.protobuf.message.Message):
+    """Requests the archives."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STALE_FIELD_NUMBER: builtins.int
+    stale: builtins.bool
+    """Reads the local state of the node without asking a quorum."""
+    def __init__(
+        self,
+        *,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["stale", b"stale"]) -> None: ...
+
+global___ListArchivesRequest = ListArchivesRequest
+
+@typing.final
+class ListArchivesResponse(google.protobuf.message.Message):
+    """The response to a ListArchivesRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ARCHIVES_FIELD_NUMBER: builtins.int
+    @property
+    def archives(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchiveStatus]:
+        """At most 16 archives, ordered by name."""
+
+    def __init__(
+        self,
+        *,
+        archives: collections.abc.Iterable[global___ArchiveStatus] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["archives", b"archives"]) -> None: ...
+
+global___ListArchivesResponse = ListArchivesResponse
+
+@typing.final
+class ForgetArchiveRequest(google.protobuf.message.Message):
+    """Deletes the record of an archive."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """Its name."""
+    request_id: builtins.str
+    """Makes retries safe: a UUID."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "request_id", b"request_id"]) -> None: ...
+
+global___ForgetArchiveRequest = ForgetArchiveRequest
+
+@typing.final
+class ForgetArchiveResponse(google.protobuf.message.Message):
+    """The response to a ForgetArchiveRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ForgetArchiveResponse = ForgetArchiveResponse
 
 @typing.final
 class ObserveRequest(google.protobuf.message.Message):

@@ -100,6 +100,36 @@ class ClusterServiceStub(object):
                 request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.SaveSnapshotRequest.SerializeToString,
                 response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.SaveSnapshotResponse.FromString,
                 _registered_method=True)
+        self.FollowLog = channel.unary_stream(
+                '/quorate.cluster.v1.ClusterService/FollowLog',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.FollowLogRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.FollowLogResponse.FromString,
+                _registered_method=True)
+        self.ReportArchive = channel.unary_unary(
+                '/quorate.cluster.v1.ClusterService/ReportArchive',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReportArchiveRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReportArchiveResponse.FromString,
+                _registered_method=True)
+        self.ListArchives = channel.unary_unary(
+                '/quorate.cluster.v1.ClusterService/ListArchives',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListArchivesRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListArchivesResponse.FromString,
+                _registered_method=True)
+        self.ForgetArchive = channel.unary_unary(
+                '/quorate.cluster.v1.ClusterService/ForgetArchive',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ForgetArchiveRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ForgetArchiveResponse.FromString,
+                _registered_method=True)
+        self.GetRestore = channel.unary_unary(
+                '/quorate.cluster.v1.ClusterService/GetRestore',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.GetRestoreRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.GetRestoreResponse.FromString,
+                _registered_method=True)
+        self.ReleaseRestore = channel.unary_unary(
+                '/quorate.cluster.v1.ClusterService/ReleaseRestore',
+                request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReleaseRestoreRequest.SerializeToString,
+                response_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReleaseRestoreResponse.FromString,
+                _registered_method=True)
         self.RepairTime = channel.unary_unary(
                 '/quorate.cluster.v1.ClusterService/RepairTime',
                 request_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.RepairTimeRequest.SerializeToString,
@@ -219,6 +249,53 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FollowLog(self, request, context):
+        """Streams the committed entries after an index, for an archive. The first response comes at once; then one
+        follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
+        this node's log no longer has the next entry; another node may still have it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReportArchive(self, request, context):
+        """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
+        seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListArchives(self, request, context):
+        """Lists the archives that have reported.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ForgetArchive(self, request, context):
+        """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
+        again. NOT_FOUND for an unknown name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRestore(self, request, context):
+        """Describes the restore that has founded this cluster, and what it still holds back.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReleaseRestore(self, request, context):
+        """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
+        a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RepairTime(self, request, context):
         """Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
         were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
@@ -297,6 +374,36 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.SaveSnapshot,
                     request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.SaveSnapshotRequest.FromString,
                     response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.SaveSnapshotResponse.SerializeToString,
+            ),
+            'FollowLog': grpc.unary_stream_rpc_method_handler(
+                    servicer.FollowLog,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.FollowLogRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.FollowLogResponse.SerializeToString,
+            ),
+            'ReportArchive': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportArchive,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReportArchiveRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReportArchiveResponse.SerializeToString,
+            ),
+            'ListArchives': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListArchives,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListArchivesRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListArchivesResponse.SerializeToString,
+            ),
+            'ForgetArchive': grpc.unary_unary_rpc_method_handler(
+                    servicer.ForgetArchive,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ForgetArchiveRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ForgetArchiveResponse.SerializeToString,
+            ),
+            'GetRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRestore,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.GetRestoreRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.GetRestoreResponse.SerializeToString,
+            ),
+            'ReleaseRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReleaseRestore,
+                    request_deserializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReleaseRestoreRequest.FromString,
+                    response_serializer=quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReleaseRestoreResponse.SerializeToString,
             ),
             'RepairTime': grpc.unary_unary_rpc_method_handler(
                     servicer.RepairTime,
@@ -656,6 +763,168 @@ class ClusterService(object):
             '/quorate.cluster.v1.ClusterService/SaveSnapshot',
             quorate_dot_cluster_dot_v1_dot_cluster__pb2.SaveSnapshotRequest.SerializeToString,
             quorate_dot_cluster_dot_v1_dot_cluster__pb2.SaveSnapshotResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FollowLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/FollowLog',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.FollowLogRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.FollowLogResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportArchive(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/ReportArchive',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReportArchiveRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReportArchiveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListArchives(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/ListArchives',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListArchivesRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ListArchivesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ForgetArchive(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/ForgetArchive',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ForgetArchiveRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ForgetArchiveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/GetRestore',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.GetRestoreRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.GetRestoreResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReleaseRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.cluster.v1.ClusterService/ReleaseRestore',
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReleaseRestoreRequest.SerializeToString,
+            quorate_dot_cluster_dot_v1_dot_cluster__pb2.ReleaseRestoreResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -127,6 +127,51 @@ class ClusterServiceStub:
     already streams two snapshots; DEADLINE_EXCEEDED if the client read nothing for a minute.
     """
 
+    FollowLog: grpc.UnaryStreamMultiCallable[
+        quorate.generated.cluster_pb2.FollowLogRequest,
+        quorate.generated.cluster_pb2.FollowLogResponse,
+    ]
+    """Streams the committed entries after an index, for an archive. The first response comes at once; then one
+    follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
+    this node's log no longer has the next entry; another node may still have it.
+    """
+
+    ReportArchive: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ReportArchiveRequest,
+        quorate.generated.cluster_pb2.ReportArchiveResponse,
+    ]
+    """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
+    seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
+    """
+
+    ListArchives: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ListArchivesRequest,
+        quorate.generated.cluster_pb2.ListArchivesResponse,
+    ]
+    """Lists the archives that have reported."""
+
+    ForgetArchive: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ForgetArchiveRequest,
+        quorate.generated.cluster_pb2.ForgetArchiveResponse,
+    ]
+    """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
+    again. NOT_FOUND for an unknown name.
+    """
+
+    GetRestore: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.GetRestoreRequest,
+        quorate.generated.cluster_pb2.GetRestoreResponse,
+    ]
+    """Describes the restore that has founded this cluster, and what it still holds back."""
+
+    ReleaseRestore: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ReleaseRestoreRequest,
+        quorate.generated.cluster_pb2.ReleaseRestoreResponse,
+    ]
+    """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
+    a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+    """
+
     RepairTime: grpc.UnaryUnaryMultiCallable[
         quorate.generated.cluster_pb2.RepairTimeRequest,
         quorate.generated.cluster_pb2.RepairTimeResponse,
@@ -245,6 +290,51 @@ class ClusterServiceAsyncStub:
     end. It includes everything that was acknowledged before the call, unless `stale` is set. A
     stream without an end is incomplete and not a valid backup. RESOURCE_EXHAUSTED if the node
     already streams two snapshots; DEADLINE_EXCEEDED if the client read nothing for a minute.
+    """
+
+    FollowLog: grpc.aio.UnaryStreamMultiCallable[
+        quorate.generated.cluster_pb2.FollowLogRequest,
+        quorate.generated.cluster_pb2.FollowLogResponse,
+    ]
+    """Streams the committed entries after an index, for an archive. The first response comes at once; then one
+    follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
+    this node's log no longer has the next entry; another node may still have it.
+    """
+
+    ReportArchive: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ReportArchiveRequest,
+        quorate.generated.cluster_pb2.ReportArchiveResponse,
+    ]
+    """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
+    seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
+    """
+
+    ListArchives: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ListArchivesRequest,
+        quorate.generated.cluster_pb2.ListArchivesResponse,
+    ]
+    """Lists the archives that have reported."""
+
+    ForgetArchive: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ForgetArchiveRequest,
+        quorate.generated.cluster_pb2.ForgetArchiveResponse,
+    ]
+    """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
+    again. NOT_FOUND for an unknown name.
+    """
+
+    GetRestore: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.GetRestoreRequest,
+        quorate.generated.cluster_pb2.GetRestoreResponse,
+    ]
+    """Describes the restore that has founded this cluster, and what it still holds back."""
+
+    ReleaseRestore: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.cluster_pb2.ReleaseRestoreRequest,
+        quorate.generated.cluster_pb2.ReleaseRestoreResponse,
+    ]
+    """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
+    a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
     """
 
     RepairTime: grpc.aio.UnaryUnaryMultiCallable[
@@ -391,6 +481,63 @@ class ClusterServiceServicer(metaclass=abc.ABCMeta):
         end. It includes everything that was acknowledged before the call, unless `stale` is set. A
         stream without an end is incomplete and not a valid backup. RESOURCE_EXHAUSTED if the node
         already streams two snapshots; DEADLINE_EXCEEDED if the client read nothing for a minute.
+        """
+
+    @abc.abstractmethod
+    def FollowLog(
+        self,
+        request: quorate.generated.cluster_pb2.FollowLogRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[collections.abc.Iterator[quorate.generated.cluster_pb2.FollowLogResponse], collections.abc.AsyncIterator[quorate.generated.cluster_pb2.FollowLogResponse]]:
+        """Streams the committed entries after an index, for an archive. The first response comes at once; then one
+        follows about 5 times a second while there are entries, and once a second otherwise. OUT_OF_RANGE if
+        this node's log no longer has the next entry; another node may still have it.
+        """
+
+    @abc.abstractmethod
+    def ReportArchive(
+        self,
+        request: quorate.generated.cluster_pb2.ReportArchiveRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.cluster_pb2.ReportArchiveResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ReportArchiveResponse]]:
+        """Records what an archive has, so that the members keep the log that it lacks. Repeat it every few
+        seconds: a report without news writes nothing. RESOURCE_EXHAUSTED above 16 archives.
+        """
+
+    @abc.abstractmethod
+    def ListArchives(
+        self,
+        request: quorate.generated.cluster_pb2.ListArchivesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.cluster_pb2.ListArchivesResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ListArchivesResponse]]:
+        """Lists the archives that have reported."""
+
+    @abc.abstractmethod
+    def ForgetArchive(
+        self,
+        request: quorate.generated.cluster_pb2.ForgetArchiveRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.cluster_pb2.ForgetArchiveResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ForgetArchiveResponse]]:
+        """Deletes the record of an archive, but none of its objects. An archiver that still runs reports it
+        again. NOT_FOUND for an unknown name.
+        """
+
+    @abc.abstractmethod
+    def GetRestore(
+        self,
+        request: quorate.generated.cluster_pb2.GetRestoreRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.cluster_pb2.GetRestoreResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.GetRestoreResponse]]:
+        """Describes the restore that has founded this cluster, and what it still holds back."""
+
+    @abc.abstractmethod
+    def ReleaseRestore(
+        self,
+        request: quorate.generated.cluster_pb2.ReleaseRestoreRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.cluster_pb2.ReleaseRestoreResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ReleaseRestoreResponse]]:
+        """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
+        a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
         """
 
     @abc.abstractmethod

@@ -1586,6 +1586,8 @@ class Erasure(google.protobuf.message.Message):
     REMAINDERS_FIELD_NUMBER: builtins.int
     START_TIME_FIELD_NUMBER: builtins.int
     END_TIME_FIELD_NUMBER: builtins.int
+    END_INDEX_FIELD_NUMBER: builtins.int
+    ARCHIVES_FIELD_NUMBER: builtins.int
     erasure_id: builtins.int
     """Its id, from 1."""
     stream_hash: builtins.str
@@ -1594,6 +1596,8 @@ class Erasure(google.protobuf.message.Message):
     """How far it is."""
     erases_name: builtins.bool
     """Whether it removes the stream's name too."""
+    end_index: builtins.int
+    """The log index at which it was done; 0 before that, and below feature level 2."""
     @property
     def waiting_node_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
         """The members that have not purged their files yet."""
@@ -1610,6 +1614,10 @@ class Erasure(google.protobuf.message.Message):
     def end_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When it was done."""
 
+    @property
+    def archives(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ArchivedCopy]:
+        """The archives that still have the data. An erasure neither changes them nor waits for them."""
+
     def __init__(
         self,
         *,
@@ -1621,11 +1629,40 @@ class Erasure(google.protobuf.message.Message):
         remainders: collections.abc.Iterable[global___Remainder] | None = ...,
         start_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         end_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        end_index: builtins.int = ...,
+        archives: collections.abc.Iterable[global___ArchivedCopy] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["end_time", b"end_time", "start_time", b"start_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["end_time", b"end_time", "erases_name", b"erases_name", "erasure_id", b"erasure_id", "remainders", b"remainders", "start_time", b"start_time", "state", b"state", "stream_hash", b"stream_hash", "waiting_node_ids", b"waiting_node_ids"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["archives", b"archives", "end_index", b"end_index", "end_time", b"end_time", "erases_name", b"erases_name", "erasure_id", b"erasure_id", "remainders", b"remainders", "start_time", b"start_time", "state", b"state", "stream_hash", b"stream_hash", "waiting_node_ids", b"waiting_node_ids"]) -> None: ...
 
 global___Erasure = Erasure
+
+@typing.final
+class ArchivedCopy(google.protobuf.message.Message):
+    """An archive that has what an erasure removes from the members."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ARCHIVE_FIELD_NUMBER: builtins.int
+    UNTIL_FIELD_NUMBER: builtins.int
+    archive: builtins.str
+    """The archive's name."""
+    @property
+    def until(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """By when its retention deletes the data, if its archiver runs. Unset until the erasure is done, and
+        for an archive without a retention.
+        """
+
+    def __init__(
+        self,
+        *,
+        archive: builtins.str = ...,
+        until: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["until", b"until"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["archive", b"archive", "until", b"until"]) -> None: ...
+
+global___ArchivedCopy = ArchivedCopy
 
 @typing.final
 class Remainder(google.protobuf.message.Message):

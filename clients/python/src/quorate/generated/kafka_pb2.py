@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from quorate.generated import event_pb2 as quorate_dot_event_dot_v1_dot_event__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cquorate/kafka/v1/kafka.proto\x12\x10quorate.kafka.v1\x1a\x1cquorate/event/v1/event.proto\"\xa6\x01\n\x05Topic\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x62\x61ses\x18\x02 \x03(\x04\x12\x35\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32$.quorate.kafka.v1.Topic.ConfigsEntry\x12\n\n\x02id\x18\n \x01(\x0c\x12\r\n\x05grown\x18\x07 \x01(\x08\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"O\n\x17\x43reatePartitionsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\r\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x81\x02\n\x12\x43reateTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\r\x12.\n\x06limits\x18\x03 \x01(\x0b\x32\x1e.quorate.event.v1.StreamLimits\x12\x42\n\x07\x63onfigs\x18\x04 \x03(\x0b\x32\x31.quorate.kafka.v1.CreateTopicRequest.ConfigsEntry\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x11\n\tas_writer\x18\x0b \x01(\x08\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xd8\x01\n\x11\x41lterTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12.\n\x06limits\x18\x02 \x01(\x0b\x32\x1e.quorate.event.v1.StreamLimits\x12\x41\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32\x30.quorate.kafka.v1.AlterTopicRequest.ConfigsEntry\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"B\n\x12\x44\x65leteTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\x0c\"\x15\n\x13InitProducerRequest\"+\n\x14InitProducerResponse\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x04\"N\n\x10ProducerSequence\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x04\x12\r\n\x05\x65poch\x18\x02 \x01(\r\x12\x16\n\x0e\x66irst_sequence\x18\x03 \x01(\r\"\xcb\x01\n\x0eProduceRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\'\n\x06\x65vents\x18\x03 \x03(\x0b\x32\x17.quorate.event.v1.Event\x12\x34\n\x08sequence\x18\x04 \x01(\x0b\x32\".quorate.kafka.v1.ProducerSequence\x12\r\n\x05\x63odec\x18\x05 \x01(\r\x12\x12\n\nsent_bytes\x18\x0b \x01(\r\x12\x15\n\rclock_jump_ms\x18\x0c \x01(\x04\"\x7f\n\x0fProduceResponse\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x04\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x04\x12\x11\n\tduplicate\x18\x03 \x01(\x08\x12\x1b\n\x0e\x61ppend_time_ms\x18\x0b \x01(\x03H\x00\x88\x01\x01\x42\x11\n\x0f_append_time_ms\"f\n\x14\x44\x65leteRecordsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x1a\n\rbefore_offset\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x10\n\x0e_before_offset\"-\n\x15\x44\x65leteRecordsResponse\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x04\"\x9f\x01\n\x05Group\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\ngeneration\x18\x02 \x01(\r\x12\x15\n\rprotocol_type\x18\x03 \x01(\t\x12\x10\n\x08protocol\x18\x04 \x01(\t\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12)\n\x07members\x18\x06 \x03(\x0b\x32\x18.quorate.kafka.v1.Member\x12\x10\n\x08\x61ssigned\x18\x07 \x01(\x08\"\xcd\x01\n\x06Member\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x18\n\x0binstance_id\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x11\n\tclient_id\x18\x03 \x01(\t\x12\x13\n\x0b\x63lient_host\x18\x04 \x01(\t\x12\x1a\n\x12session_timeout_ms\x18\x05 \x01(\r\x12\x1c\n\x14rebalance_timeout_ms\x18\x06 \x01(\r\x12\x10\n\x08metadata\x18\x07 \x01(\x0c\x12\x12\n\nassignment\x18\x08 \x01(\x0c\x42\x0e\n\x0c_instance_id\"i\n\x10SaveGroupRequest\x12&\n\x05group\x18\x01 \x01(\x0b\x32\x17.quorate.kafka.v1.Group\x12\x19\n\x11\x65xpected_revision\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"%\n\x11SaveGroupResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"6\n\x12\x44\x65leteGroupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"x\n\x06Offset\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x10\n\x08metadata\x18\x04 \x01(\t\x12\x19\n\x0cleader_epoch\x18\x05 \x01(\rH\x00\x88\x01\x01\x42\x0f\n\r_leader_epoch\"2\n\x0eTopicPartition\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\"\x8a\x01\n\x14\x44\x65leteOffsetsRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\x19\n\x11\x65xpected_revision\x18\x02 \x01(\x04\x12\x34\n\npartitions\x18\x03 \x03(\x0b\x32 .quorate.kafka.v1.TopicPartition\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\x9f\x01\n\x14\x43ommitOffsetsRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\x17\n\ngeneration\x18\x02 \x01(\rH\x00\x88\x01\x01\x12\x11\n\tmember_id\x18\x03 \x01(\t\x12)\n\x07offsets\x18\x04 \x03(\x0b\x32\x18.quorate.kafka.v1.Offset\x12\x12\n\nrequest_id\x18\x05 \x01(\tB\r\n\x0b_generation\"(\n\x15\x43ommitOffsetsResponse\x12\x0f\n\x07unknown\x18\x01 \x03(\rBL\n\x10quorate.kafka.v1B\nKafkaProtoP\x01Z*quorate.example/client/pb/kafka/v1;kafkav1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cquorate/kafka/v1/kafka.proto\x12\x10quorate.kafka.v1\x1a\x1cquorate/event/v1/event.proto\"\xa6\x01\n\x05Topic\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x62\x61ses\x18\x02 \x03(\x04\x12\x35\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32$.quorate.kafka.v1.Topic.ConfigsEntry\x12\n\n\x02id\x18\n \x01(\x0c\x12\r\n\x05grown\x18\x07 \x01(\x08\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"O\n\x17\x43reatePartitionsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\r\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x81\x02\n\x12\x43reateTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x01(\r\x12.\n\x06limits\x18\x03 \x01(\x0b\x32\x1e.quorate.event.v1.StreamLimits\x12\x42\n\x07\x63onfigs\x18\x04 \x03(\x0b\x32\x31.quorate.kafka.v1.CreateTopicRequest.ConfigsEntry\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x11\n\tas_writer\x18\x0b \x01(\x08\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xd8\x01\n\x11\x41lterTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12.\n\x06limits\x18\x02 \x01(\x0b\x32\x1e.quorate.event.v1.StreamLimits\x12\x41\n\x07\x63onfigs\x18\x03 \x03(\x0b\x32\x30.quorate.kafka.v1.AlterTopicRequest.ConfigsEntry\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x1a.\n\x0c\x43onfigsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"B\n\x12\x44\x65leteTopicRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\x0c\"\x15\n\x13InitProducerRequest\"+\n\x14InitProducerResponse\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x04\"N\n\x10ProducerSequence\x12\x13\n\x0bproducer_id\x18\x01 \x01(\x04\x12\r\n\x05\x65poch\x18\x02 \x01(\r\x12\x16\n\x0e\x66irst_sequence\x18\x03 \x01(\r\"\xe4\x01\n\x0eProduceRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\'\n\x06\x65vents\x18\x03 \x03(\x0b\x32\x17.quorate.event.v1.Event\x12\x34\n\x08sequence\x18\x04 \x01(\x0b\x32\".quorate.kafka.v1.ProducerSequence\x12\r\n\x05\x63odec\x18\x05 \x01(\r\x12\x12\n\nsent_bytes\x18\x0b \x01(\r\x12\x15\n\rclock_jump_ms\x18\x0c \x01(\x04\x12\x17\n\x0f\x66ollows_pending\x18\r \x01(\x08\"\x7f\n\x0fProduceResponse\x12\x13\n\x0b\x62\x61se_offset\x18\x01 \x01(\x04\x12\x14\n\x0cstart_offset\x18\x02 \x01(\x04\x12\x11\n\tduplicate\x18\x03 \x01(\x08\x12\x1b\n\x0e\x61ppend_time_ms\x18\x0b \x01(\x03H\x00\x88\x01\x01\x42\x11\n\x0f_append_time_ms\"f\n\x14\x44\x65leteRecordsRequest\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x1a\n\rbefore_offset\x18\x03 \x01(\x04H\x00\x88\x01\x01\x42\x10\n\x0e_before_offset\"-\n\x15\x44\x65leteRecordsResponse\x12\x14\n\x0cstart_offset\x18\x01 \x01(\x04\"\x9f\x01\n\x05Group\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\ngeneration\x18\x02 \x01(\r\x12\x15\n\rprotocol_type\x18\x03 \x01(\t\x12\x10\n\x08protocol\x18\x04 \x01(\t\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12)\n\x07members\x18\x06 \x03(\x0b\x32\x18.quorate.kafka.v1.Member\x12\x10\n\x08\x61ssigned\x18\x07 \x01(\x08\"\xcd\x01\n\x06Member\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x18\n\x0binstance_id\x18\x02 \x01(\tH\x00\x88\x01\x01\x12\x11\n\tclient_id\x18\x03 \x01(\t\x12\x13\n\x0b\x63lient_host\x18\x04 \x01(\t\x12\x1a\n\x12session_timeout_ms\x18\x05 \x01(\r\x12\x1c\n\x14rebalance_timeout_ms\x18\x06 \x01(\r\x12\x10\n\x08metadata\x18\x07 \x01(\x0c\x12\x12\n\nassignment\x18\x08 \x01(\x0c\x42\x0e\n\x0c_instance_id\"i\n\x10SaveGroupRequest\x12&\n\x05group\x18\x01 \x01(\x0b\x32\x17.quorate.kafka.v1.Group\x12\x19\n\x11\x65xpected_revision\x18\x02 \x01(\x04\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"%\n\x11SaveGroupResponse\x12\x10\n\x08revision\x18\x01 \x01(\x04\"6\n\x12\x44\x65leteGroupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\"x\n\x06Offset\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x10\n\x08metadata\x18\x04 \x01(\t\x12\x19\n\x0cleader_epoch\x18\x05 \x01(\rH\x00\x88\x01\x01\x42\x0f\n\r_leader_epoch\"2\n\x0eTopicPartition\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\"\x8a\x01\n\x14\x44\x65leteOffsetsRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\x19\n\x11\x65xpected_revision\x18\x02 \x01(\x04\x12\x34\n\npartitions\x18\x03 \x03(\x0b\x32 .quorate.kafka.v1.TopicPartition\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\x9f\x01\n\x14\x43ommitOffsetsRequest\x12\r\n\x05group\x18\x01 \x01(\t\x12\x17\n\ngeneration\x18\x02 \x01(\rH\x00\x88\x01\x01\x12\x11\n\tmember_id\x18\x03 \x01(\t\x12)\n\x07offsets\x18\x04 \x03(\x0b\x32\x18.quorate.kafka.v1.Offset\x12\x12\n\nrequest_id\x18\x05 \x01(\tB\r\n\x0b_generation\"(\n\x15\x43ommitOffsetsResponse\x12\x0f\n\x07unknown\x18\x01 \x03(\rBL\n\x10quorate.kafka.v1B\nKafkaProtoP\x01Z*quorate.example/client/pb/kafka/v1;kafkav1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -62,31 +62,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PRODUCERSEQUENCE']._serialized_start=945
   _globals['_PRODUCERSEQUENCE']._serialized_end=1023
   _globals['_PRODUCEREQUEST']._serialized_start=1026
-  _globals['_PRODUCEREQUEST']._serialized_end=1229
-  _globals['_PRODUCERESPONSE']._serialized_start=1231
-  _globals['_PRODUCERESPONSE']._serialized_end=1358
-  _globals['_DELETERECORDSREQUEST']._serialized_start=1360
-  _globals['_DELETERECORDSREQUEST']._serialized_end=1462
-  _globals['_DELETERECORDSRESPONSE']._serialized_start=1464
-  _globals['_DELETERECORDSRESPONSE']._serialized_end=1509
-  _globals['_GROUP']._serialized_start=1512
-  _globals['_GROUP']._serialized_end=1671
-  _globals['_MEMBER']._serialized_start=1674
-  _globals['_MEMBER']._serialized_end=1879
-  _globals['_SAVEGROUPREQUEST']._serialized_start=1881
-  _globals['_SAVEGROUPREQUEST']._serialized_end=1986
-  _globals['_SAVEGROUPRESPONSE']._serialized_start=1988
-  _globals['_SAVEGROUPRESPONSE']._serialized_end=2025
-  _globals['_DELETEGROUPREQUEST']._serialized_start=2027
-  _globals['_DELETEGROUPREQUEST']._serialized_end=2081
-  _globals['_OFFSET']._serialized_start=2083
-  _globals['_OFFSET']._serialized_end=2203
-  _globals['_TOPICPARTITION']._serialized_start=2205
-  _globals['_TOPICPARTITION']._serialized_end=2255
-  _globals['_DELETEOFFSETSREQUEST']._serialized_start=2258
-  _globals['_DELETEOFFSETSREQUEST']._serialized_end=2396
-  _globals['_COMMITOFFSETSREQUEST']._serialized_start=2399
-  _globals['_COMMITOFFSETSREQUEST']._serialized_end=2558
-  _globals['_COMMITOFFSETSRESPONSE']._serialized_start=2560
-  _globals['_COMMITOFFSETSRESPONSE']._serialized_end=2600
+  _globals['_PRODUCEREQUEST']._serialized_end=1254
+  _globals['_PRODUCERESPONSE']._serialized_start=1256
+  _globals['_PRODUCERESPONSE']._serialized_end=1383
+  _globals['_DELETERECORDSREQUEST']._serialized_start=1385
+  _globals['_DELETERECORDSREQUEST']._serialized_end=1487
+  _globals['_DELETERECORDSRESPONSE']._serialized_start=1489
+  _globals['_DELETERECORDSRESPONSE']._serialized_end=1534
+  _globals['_GROUP']._serialized_start=1537
+  _globals['_GROUP']._serialized_end=1696
+  _globals['_MEMBER']._serialized_start=1699
+  _globals['_MEMBER']._serialized_end=1904
+  _globals['_SAVEGROUPREQUEST']._serialized_start=1906
+  _globals['_SAVEGROUPREQUEST']._serialized_end=2011
+  _globals['_SAVEGROUPRESPONSE']._serialized_start=2013
+  _globals['_SAVEGROUPRESPONSE']._serialized_end=2050
+  _globals['_DELETEGROUPREQUEST']._serialized_start=2052
+  _globals['_DELETEGROUPREQUEST']._serialized_end=2106
+  _globals['_OFFSET']._serialized_start=2108
+  _globals['_OFFSET']._serialized_end=2228
+  _globals['_TOPICPARTITION']._serialized_start=2230
+  _globals['_TOPICPARTITION']._serialized_end=2280
+  _globals['_DELETEOFFSETSREQUEST']._serialized_start=2283
+  _globals['_DELETEOFFSETSREQUEST']._serialized_end=2421
+  _globals['_COMMITOFFSETSREQUEST']._serialized_start=2424
+  _globals['_COMMITOFFSETSREQUEST']._serialized_end=2583
+  _globals['_COMMITOFFSETSRESPONSE']._serialized_start=2585
+  _globals['_COMMITOFFSETSRESPONSE']._serialized_end=2625
 # @@protoc_insertion_point(module_scope)

@@ -306,6 +306,7 @@ class ProduceRequest(google.protobuf.message.Message):
     CODEC_FIELD_NUMBER: builtins.int
     SENT_BYTES_FIELD_NUMBER: builtins.int
     CLOCK_JUMP_MS_FIELD_NUMBER: builtins.int
+    FOLLOWS_PENDING_FIELD_NUMBER: builtins.int
     topic: builtins.str
     """The topic's name."""
     partition: builtins.int
@@ -319,6 +320,10 @@ class ProduceRequest(google.protobuf.message.Message):
     clock_jump_ms: builtins.int
     """How far the nodes' clocks have jumped ahead of log time, in milliseconds. Timestamps may be further ahead by
     as much, because the producer's clock has probably jumped too.
+    """
+    follows_pending: builtins.bool
+    """Whether an earlier batch of the producer in this partition is in flight on the same connection, or has failed.
+    A gap before this batch may then be that one, and not what a restore has lost.
     """
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[quorate.generated.event_pb2.Event]:
@@ -338,9 +343,10 @@ class ProduceRequest(google.protobuf.message.Message):
         codec: builtins.int = ...,
         sent_bytes: builtins.int = ...,
         clock_jump_ms: builtins.int = ...,
+        follows_pending: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["sequence", b"sequence"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["clock_jump_ms", b"clock_jump_ms", "codec", b"codec", "events", b"events", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["clock_jump_ms", b"clock_jump_ms", "codec", b"codec", "events", b"events", "follows_pending", b"follows_pending", "partition", b"partition", "sent_bytes", b"sent_bytes", "sequence", b"sequence", "topic", b"topic"]) -> None: ...
 
 global___ProduceRequest = ProduceRequest
 
