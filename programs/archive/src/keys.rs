@@ -1,6 +1,7 @@
 //! Keys in the format of `age`: public ones encrypt, secret ones decrypt. No message contains a secret key.
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::{self, Read, Write},
     path::PathBuf,
@@ -13,6 +14,7 @@ use age::{
     x25519,
 };
 use clap::Args;
+use ring::digest::{SHA256, digest};
 
 use crate::failure::Failure;
 
@@ -31,7 +33,8 @@ pub(crate) struct RecipientArgs {
 impl RecipientArgs {
     pub(crate) fn load(&self) -> Result<Recipients, Failure> {
         let parse = |text: &str, place: &str| {
-            public_key(text.trim()).ok_or_else(|| {
+            let text = text.trim();
+            public_key(text).map(|key| (text.to_lowercase(), key)).ok_or_else(|| {
                 Failure::usage(format!(
                     "{place} is no public key such as age1...; `quorate archive keygen FILE` prints one"
                 ))
@@ -54,13 +57,29 @@ impl RecipientArgs {
                 return Err(Failure::usage(format!("{name} contains no public key")));
             }
         }
-        let recipients = Recipients(keys);
+        let recipients = Recipients::new(keys.into_iter().collect());
         if !recipients.is_empty() {
             // A post-quantum key cannot be combined with a classic one.
             let tried = recipients.wrap(io::sink());
             tried.map_err(|error| Failure::usage(format!("--encrypt-to: {error}")))?;
         }
         Ok(recipients)
+    }
+}
+
+/// The keys of a command that writes to an archive.
+#[derive(Args)]
+pub(crate) struct WriterKeyArgs {
+    #[command(flatten)]
+    recipients: RecipientArgs,
+    /// Confirm that the public keys change; the old secret keys do not read what is written then
+    #[arg(long, env = "QUORATE_ARCHIVE_CHANGE_KEYS", hide_env_values = true)]
+    pub(crate) change_keys: bool,
+}
+
+impl WriterKeyArgs {
+    pub(crate) fn load(&self) -> Result<Recipients, Failure> {
+        Ok(Recipients { may_differ: self.change_keys, ..self.recipients.load()? })
     }
 }
 
@@ -76,16 +95,30 @@ fn public_key(text: &str) -> Option<PublicKey> {
 
 /// Public keys. The secret key of any one of them decrypts.
 #[derive(Clone, Default)]
-pub(crate) struct Recipients(pub(crate) Vec<PublicKey>);
+pub(crate) struct Recipients {
+    keys: Vec<PublicKey>,
+    /// Identifies the set of keys; empty if there is none.
+    pub(crate) fingerprint: String,
+    /// Whether an operator has confirmed that they replace the archive's keys.
+    pub(crate) may_differ: bool,
+}
 
 impl Recipients {
+    /// Takes the keys by their texts.
+    pub(crate) fn new(keys: BTreeMap<String, PublicKey>) -> Self {
+        let hash = digest(&SHA256, String::from_iter(keys.keys().cloned()).as_bytes());
+        let bytes = hash.as_ref().iter().take(if keys.is_empty() { 0 } else { 8 });
+        let fingerprint = bytes.map(|byte| format!("{byte:02x}")).collect();
+        Self { keys: keys.into_values().collect(), fingerprint, may_differ: false }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     /// Encrypts what is written. The output is complete only after `finish`.
     pub(crate) fn wrap<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
-        let keys = self.0.iter().map(|key| key.as_ref() as &dyn age::Recipient);
+        let keys = self.keys.iter().map(|key| key.as_ref() as &dyn age::Recipient);
         Encryptor::with_recipients(keys).map_err(io::Error::other)?.wrap_output(output)
     }
 }

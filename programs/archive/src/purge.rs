@@ -16,7 +16,7 @@ use crate::{
     archive::{Archive, Base, Contents, Cut, Moment},
     args::Source,
     failure::Failure,
-    keys::RecipientArgs,
+    keys::WriterKeyArgs,
     output, record,
     settings::Settings,
     signals::pause,
@@ -48,7 +48,7 @@ pub(crate) struct PurgeArgs {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    recipients: RecipientArgs,
+    keys: WriterKeyArgs,
 }
 
 impl PurgeArgs {
@@ -57,7 +57,7 @@ impl PurgeArgs {
         if self.before > units::now_ms() + CLOCK_ERROR_MS {
             return Err(Failure::usage(format!("--before {before} is in the future; use `now`")));
         }
-        let (client, recipients) = (settings.client()?, self.recipients.load()?);
+        let (client, recipients) = (settings.client()?, self.keys.load()?);
         // Only an administrator may list them.
         client.cluster().archives().await?;
         let cluster_id = client.cluster().status(StatusRequest { local: true }).await?.cluster_id;
@@ -85,9 +85,14 @@ impl PurgeArgs {
             Some(planned) => planned,
             None => self.plan_new_base(&client, &archive).await?,
         };
-        archive.cut(&cut).await?;
+        archive.cut(&cut, self.keys.change_keys).await.map_err(|error| match error {
+            error if error.is_fault() => Failure::failed(format!(
+                "nothing was deleted, because {error}; put back a good copy, or name a later time with --before"
+            )),
+            error => error.into(),
+        })?;
         let (swept, objects) = archive.sweep().await?;
-        let contents = archive.contents().await?;
+        let contents = archive.surveyed_contents().await?;
         let deleted = going.map(|_| json!({ "from": oldest.json(), "before": at.json() }));
         let text = match deleted {
             Some(_) => {
@@ -113,7 +118,6 @@ impl PurgeArgs {
             if let Some(cut) = archive.plan_cut(base).await?
                 && cut.leftover.is_none_or(|first| first.time_ms >= self.before)
             {
-                archive.check_parts(base).await?;
                 return Ok(Some((base.at, cut)));
             }
         }
@@ -170,7 +174,7 @@ async fn take_base(client: &Client, archive: &Archive) -> Result<Base, Failure> 
     Ok(base)
 }
 
-/// Updates the cluster's record of the archive, if it has one.
+/// Updates the cluster's records of the archive.
 async fn report(
     client: &Client,
     archive: &Archive,
@@ -178,15 +182,17 @@ async fn report(
     swept: u64,
 ) -> Result<(), Failure> {
     let records = client.cluster().archives().await?.into_iter().filter_map(|known| known.archive);
-    // Several records with one URL may be archives on different machines.
-    let [known] = &Vec::from_iter(records.filter(|known| known.url == archive.url()))[..] else {
+    let records = Vec::from_iter(records.filter(|known| record::is_of(known, archive)));
+    if records.is_empty() {
         eprintln!("the cluster learns of this from the archiver's next report");
-        return Ok(());
-    };
-    let request = ReportArchiveRequest {
-        archive: Some(record::describe(known, contents, &contents.tip, swept)),
-        cluster_id: archive.cluster_id().to_owned(),
-        begins_base: false,
-    };
-    Ok(client.cluster().report_archive(request).await?)
+    }
+    for known in &records {
+        let request = ReportArchiveRequest {
+            archive: Some(record::describe(known, contents, &contents.tip, swept)),
+            cluster_id: archive.cluster_id().to_owned(),
+            begins_base: false,
+        };
+        client.cluster().report_archive(request).await?;
+    }
+    Ok(())
 }

@@ -3,12 +3,22 @@
 use quorate_proto::cluster::v1::{Archive as Record, ArchiveGap};
 
 use crate::{
-    archive::{Contents, Tip},
+    archive::{Archive, Contents, Range, Tip},
     units::to_timestamp,
 };
 
 /// The most gaps that the cluster accepts.
 const GAPS_MAX: usize = 16;
+
+/// The URL in a record. It ends with the archive's id, because equal paths may be on two machines.
+pub(crate) fn url(archive: &Archive) -> String {
+    format!("{}#{}", archive.url(), archive.id())
+}
+
+/// Whether a record is that of this archive, wherever its archiver sees it.
+pub(crate) fn is_of(record: &Record, archive: &Archive) -> bool {
+    record.url.rsplit_once('#').is_some_and(|(_, id)| id == archive.id())
+}
 
 /// Fills in the moments that the archive has. `tip` may be newer than `contents`. `swept` is the
 /// newest cut whose objects are all deleted.
@@ -19,7 +29,11 @@ pub(crate) fn describe(settings: &Record, contents: &Contents, tip: &Tip, swept:
     // The entries after a gap count only once its base is complete.
     let is_continued = contents.restores_tip() && contents.knows_gaps_of(tip);
     let end = if is_continued && tip.last.index > last.until.index { tip.last } else { last.until };
-    let gaps = contents.ranges.windows(2).map(|pair| ArchiveGap {
+    // The entries up to a new base may still be in flight, which is no gap.
+    let is_gap = |pair: &&[Range]| {
+        pair[0].until.index < contents.tip.last.index || !contents.faults.is_empty()
+    };
+    let gaps = contents.ranges.windows(2).filter(is_gap).map(|pair| ArchiveGap {
         after_index: pair[0].until.index,
         after_time: Some(to_timestamp(pair[0].until.time_ms)),
         next_index: pair[1].from.index,

@@ -22,7 +22,7 @@ pub(crate) struct StatusArgs {
 impl StatusArgs {
     pub(crate) async fn run(self, settings: &Settings) -> Result<(), Failure> {
         let archive = self.source.open().await?;
-        let contents = archive.contents().await?;
+        let contents = archive.surveyed_contents().await?;
         let mut lines = vec![
             format!("archive    {}", archive.url()),
             format!("cluster    {}", archive.cluster_id()),
@@ -35,7 +35,7 @@ impl StatusArgs {
             if let Some(next) = contents.ranges.get(number + 1) {
                 lines.push(format!("lacks      after {until} and before {}", next.from));
                 missing.push(json!({ "after": until.json(), "before": next.from.json() }));
-            } else if contents.tip.last.index > until.index {
+            } else if !contents.restores_tip() {
                 lines.push(format!("lacks      after {until}, until a base is complete"));
                 missing.push(json!({ "after": until.json(), "before": null }));
             }

@@ -20,6 +20,7 @@ use super::{
     error::Error,
     moment::Moment,
     names,
+    object::Object,
     open::Archive,
 };
 use crate::{
@@ -46,7 +47,7 @@ pub(crate) struct Description {
     /// The version of the node that sent it.
     version: String,
     bytes: u64,
-    pub(super) parts: u64,
+    parts: u64,
     /// The hash of the last part.
     hash: String,
     /// The archiver's clock when it began the base.
@@ -54,6 +55,12 @@ pub(crate) struct Description {
     /// The end of the chain at that time.
     pub(crate) archived_index: u64,
     pub(crate) log_bytes: u64,
+    /// The fingerprint of the public keys for which its parts are encrypted.
+    #[serde(default)]
+    pub(crate) keys: String,
+    /// Whether an operator has confirmed that these replace earlier keys.
+    #[serde(default)]
+    pub(super) changes_keys: bool,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -105,6 +112,8 @@ impl BaseWriter {
             begun_ms: now_ms(),
             archived_index: tip.last.index,
             log_bytes: tip.log_bytes,
+            keys: archive.recipients.fingerprint.clone(),
+            changes_keys: archive.recipients.may_differ,
             ..Description::default()
         };
         Self {
@@ -222,7 +231,25 @@ impl BaseReader {
         Ok(self.chunks.pop_front())
     }
 
+    /// Verifies the hashes and the order of all parts. That needs no key.
+    pub(super) async fn check(mut self) -> Result<(), Error> {
+        while self.parts < self.base.description.parts {
+            self.hash = self.download().await?.hash;
+            self.parts += 1;
+        }
+        Ok(())
+    }
+
     async fn read_part(&mut self) -> Result<(), Error> {
+        let part = self.download().await?;
+        self.chunks = part.body::<Chunks>(&self.archive.keys)?.chunks.into();
+        self.hash = part.hash;
+        self.parts += 1;
+        Ok(())
+    }
+
+    /// The next part, if it continues the verified ones.
+    async fn download(&mut self) -> Result<Object<Part>, Error> {
         let Description { parts, hash: last_hash, .. } = &self.base.description;
         let numbers = (self.parts..*parts).take(DOWNLOADS_MAX).skip(self.downloads.len());
         for name in numbers.map(|number| names::part(&self.base.name, number)) {
@@ -242,9 +269,6 @@ impl BaseReader {
             let why = "its hashes do not fit the rest of its base".to_owned();
             return Err(Error::Reordered { name, why });
         }
-        self.chunks = part.body::<Chunks>(&self.archive.keys)?.chunks.into();
-        self.hash = part.hash;
-        self.parts += 1;
-        Ok(())
+        Ok(part)
     }
 }

@@ -40,6 +40,12 @@ pub(super) struct Link {
     pub(super) earlier_gap: u64,
     /// The size of all entries up to its last one.
     pub(super) log_bytes: u64,
+    /// One more than that of the object before it, so that a listing shows if one is missing.
+    #[serde(default)]
+    pub(super) number: u64,
+    /// The fingerprint of the public keys for which its entries are encrypted.
+    #[serde(default)]
+    pub(super) keys: String,
 }
 
 impl Link {
@@ -66,12 +72,14 @@ pub(crate) struct Tip {
     /// The first index of the newest gap.
     pub(crate) gap: u64,
     pub(super) hash: String,
+    pub(super) number: u64,
 }
 
 impl Tip {
     pub(super) fn of(link: &Link, hash: String) -> Self {
         let gap = if link.is_gap() { link.after.index + 1 } else { link.earlier_gap };
-        Self { last: link.last, stamp: link.last_stamp, log_bytes: link.log_bytes, gap, hash }
+        let Link { last, last_stamp: stamp, log_bytes, number, .. } = *link;
+        Self { last, stamp, log_bytes, gap, hash, number }
     }
 
     /// The start of the link that follows.
@@ -81,6 +89,7 @@ impl Tip {
             after: self.last,
             earlier_gap: self.gap,
             log_bytes: self.log_bytes,
+            number: self.number + 1,
             ..Link::default()
         }
     }
@@ -156,6 +165,7 @@ impl Archive {
             last: Moment { index: last.index, time_ms: time_of_day(last) },
             last_stamp: Some((last.term, last.time_ms)),
             log_bytes: tip.log_bytes + body.len() as u64,
+            keys: self.recipients.fingerprint.clone(),
             ..tip.link()
         };
         self.extend(link, body).await

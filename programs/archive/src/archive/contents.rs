@@ -1,5 +1,6 @@
 //! Which moments an archive can restore. It reads the bases' descriptions, the gaps and the newest
-//! log object, so it needs no key, and does not notice damage elsewhere.
+//! log object, so it needs no key, and does not notice damage elsewhere. A survey adds the log
+//! objects that are missing in the middle.
 
 use serde::de::IgnoredAny;
 
@@ -19,6 +20,13 @@ pub(crate) struct Range {
     pub(crate) until: Moment,
 }
 
+/// Entries that were archived, and are lost: those after `range.from` up to `range.until`.
+pub(crate) struct Hole {
+    pub(super) range: Range,
+    /// Names the first object.
+    pub(super) fault: Error,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
     /// Oldest first.
@@ -33,6 +41,10 @@ pub(crate) struct Contents {
     pub(crate) start: u64,
     /// No entry up to this index is in the log. A cut leaves the whole object that continues a base.
     pub(crate) log_after: u64,
+    /// The chain has reached this index. It is after `tip` if the newest log objects are lost.
+    pub(super) reached: u64,
+    /// The entries that the log lacks before `tip`.
+    gaps: Vec<Range>,
 }
 
 impl Contents {
@@ -53,14 +65,43 @@ impl Contents {
 
     /// Whether the end of the chain can be restored.
     pub(crate) fn restores_tip(&self) -> bool {
-        self.ranges.last().is_some_and(|range| range.until.index >= self.tip.last.index)
+        self.ranges.last().is_some_and(|range| range.until.index >= self.reached)
+    }
+
+    /// Removes the moments that need the entries of these holes.
+    pub(crate) fn without(mut self, holes: &[Hole]) -> Self {
+        for Hole { range, fault } in holes {
+            // Otherwise a cut has passed it.
+            if range.until.index > self.log_after {
+                self.gaps.push(*range);
+                self.note(fault.clone());
+            }
+        }
+        self.ranges.clear();
+        for base in &self.bases {
+            if self.ranges.last().is_some_and(|range| range.until.index >= base.at.index) {
+                continue;
+            }
+            let later = self.gaps.iter().filter(|gap| gap.until.index > base.at.index);
+            let gap = later.min_by_key(|gap| gap.from.index);
+            let end = gap.map_or(self.tip.last, |gap| gap.from);
+            let until = if end.index > base.at.index { end } else { base.at };
+            self.ranges.push(Range { from: base.at, until });
+        }
+        self
+    }
+
+    fn note(&mut self, fault: Error) {
+        if !self.faults.contains(&fault) {
+            self.faults.push(fault);
+        }
     }
 
     /// Notes a bad object; any other error ends the reading.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Err(error) if error.is_fault() => {
-                self.faults.push(error);
+                self.note(error);
                 Ok(None)
             }
             result => result.map(Some),
@@ -96,29 +137,36 @@ impl Archive {
             let Some(before) = first.checked_sub(1) else { break };
             index = before;
         }
-        // Newest first.
-        let mut gaps = Vec::new();
+        self.check_end(&mut contents).await?;
         let mut first = contents.tip.gap;
         while first >= start.log.max(1)
             && let Some(gap) = contents.tolerate(self.link(first).await)?
         {
             let link = gap.content;
-            gaps.push(Range { from: link.after, until: link.last });
+            contents.gaps.push(Range { from: link.after, until: link.last });
             if first == start.log {
                 contents.log_after = link.last.index;
             }
             first = link.earlier_gap.min(first - 1);
         }
-        for base in &contents.bases {
-            if contents.ranges.last().is_some_and(|range| range.until.index >= base.at.index) {
-                continue;
-            }
-            let gap = gaps.iter().rfind(|gap| gap.until.index > base.at.index);
-            let end = gap.map_or(contents.tip.last, |gap| gap.from);
-            let until = if end.index > base.at.index { end } else { base.at };
-            contents.ranges.push(Range { from: base.at, until });
+        Ok(contents.without(&[]))
+    }
+
+    /// Notices the loss of the newest log objects. A hash is written only after its entry, and a
+    /// base, which may be ahead of the chain, names the end that the chain had before it.
+    async fn check_end(&self, contents: &mut Contents) -> Result<(), Error> {
+        let end = contents.tip.last.index.max(contents.log_after);
+        let hashes = self.hashes(end.saturating_add(1)).await?;
+        let hashed = hashes.iter().flatten().map(|recorded| recorded.index);
+        // The chain begins before the first base.
+        let based = contents.bases.iter().map(|base| base.description.archived_index.max(1));
+        let highest = hashed.chain(based).max().unwrap_or_default();
+        contents.reached = contents.tip.last.index;
+        // If the next object is there, it was written meanwhile.
+        if highest > end && contents.tolerate(self.link(end + 1).await)?.is_none() {
+            contents.reached = highest;
         }
-        Ok(contents)
+        Ok(())
     }
 
     async fn read_bases(&self, start: Start, contents: &mut Contents) -> Result<(), Error> {

@@ -1,11 +1,13 @@
 //! Deletes what is older than a base.
 //!
-//! A cut first writes a mark, from which on the older objects count as deleted for readers and
-//! writers. A sweep then deletes them; any writer finishes the sweep of one that was killed.
+//! A cut proves that the base can replace the older objects. Only then it writes a mark, from which
+//! on they count as deleted for readers and writers. A sweep then deletes them; any writer finishes
+//! the sweep of one that was killed.
 
 use super::{
     base::Base,
     chain::Tip,
+    contents::Contents,
     error::Error,
     moment::Moment,
     names::{self, Start},
@@ -14,6 +16,7 @@ use super::{
 
 /// A possible cut.
 pub(crate) struct Cut {
+    base: Base,
     start: Start,
     anchor: Anchor,
     /// The oldest entry that would remain, if it is not after the base.
@@ -39,28 +42,51 @@ impl Archive {
                     let anchor = Anchor { previous, time_ms, log_bytes: link.log_bytes };
                     let leftover =
                         link.first_time_ms.map(|time_ms| Moment { index: first, time_ms });
-                    return Ok(Some(Cut { start, anchor, leftover }));
+                    return Ok(Some(Cut { base: base.clone(), start, anchor, leftover }));
                 }
             }
         };
         let Tip { last, log_bytes, hash: previous, .. } = before;
         let anchor = Anchor { previous, time_ms: last.time_ms, log_bytes };
         let start = Start { base: index, log: last.index + 1 };
-        Ok((last.index >= index).then_some(Cut { start, anchor, leftover: None }))
+        Ok((last.index >= index).then(|| Cut { base: base.clone(), start, anchor, leftover: None }))
     }
 
-    /// Fails unless all parts of the base are listed. After a cut, nothing could replace it.
-    pub(crate) async fn check_parts(&self, base: &Base) -> Result<(), Error> {
-        let folder = base.name.replacen(names::BASES, names::PARTS, 1);
-        let listed = self.store.children(&folder).await?;
-        let mut parts = (0..base.description.parts).map(|number| names::part(&base.name, number));
-        let missing = parts.find(|name| listed.binary_search(name).is_err());
-        missing.map_or(Ok(()), |name| Err(Error::Missing { name }))
-    }
-
-    /// Writes the mark. A sweep must follow.
-    pub(crate) async fn cut(&self, cut: &Cut) -> Result<(), Error> {
+    /// Writes the mark, if what remains is restorable. A sweep must follow.
+    pub(crate) async fn cut(&self, cut: &Cut, may_change_keys: bool) -> Result<(), Error> {
+        self.prove(&cut.base, may_change_keys).await?;
         self.write(&cut.start.name(), &cut.anchor).await
+    }
+
+    /// Reads a base and the log from it to the next one, and checks their hashes, their order and
+    /// their public keys. Later moments do not depend on what a cut at this base deletes.
+    async fn prove(&self, base: &Base, may_change_keys: bool) -> Result<(), Error> {
+        let Contents { bases, reached, .. } = self.contents().await?;
+        let confirmed = bases.iter().filter(|base| base.description.changes_keys);
+        let accepted = Vec::from_iter(bases.first().into_iter().chain(confirmed));
+        let check_keys = |name: &str, keys: &str| {
+            if may_change_keys || accepted.iter().any(|base| base.description.keys == keys) {
+                return Ok(());
+            }
+            Err(Error::Key(format!(
+                "the object {name} is encrypted for other public keys than the oldest base; give all archivers the same keys, and confirm them with --change-keys"
+            )))
+        };
+        check_keys(&base.name, &base.description.keys)?;
+        let next = bases.iter().map(|next| next.at.index).find(|next| *next > base.at.index);
+        let (mut passed, mut log) = (base.at.index, self.log(base.at.index + 1));
+        while passed < next.unwrap_or(reached).min(reached) {
+            match log.next_object().await {
+                Ok(Some((_, object))) => {
+                    check_keys(&object.name, &object.content.keys)?;
+                    passed = object.content.last.index;
+                }
+                Ok(None) => return Err(Error::Missing { name: names::log(passed + 1) }),
+                Err(Error::Gap { .. }) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        self.base(base).check().await
     }
 
     /// Deletes all that is older than the newest mark. Returns the index of its base, and the
@@ -70,6 +96,11 @@ impl Archive {
         if start == Start::FIRST {
             return Ok((0, 0));
         }
+        match self.read::<Anchor>(&start.name()).await {
+            // A foreign or damaged mark does not show that a base was proven.
+            Err(error) if error.is_fault() => return Ok((0, 0)),
+            mark => mark?,
+        };
         let mut deleted = 0;
         let below_base = |folder| (folder, format!("{folder}/{:020}", start.base));
         for (folder, end) in [

@@ -3,7 +3,7 @@
 use super::moment::Moment;
 use crate::{failure::Failure, store::StoreError};
 
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(crate) enum Error {
     #[error("the object {name} is missing")]
     Missing { name: String },
@@ -18,7 +18,7 @@ pub(crate) enum Error {
     Gap { after: Moment, until: Moment },
     #[error("the retention or a purge has deleted entry {index}")]
     Purged { index: u64 },
-    /// No secret key fits.
+    /// No secret key fits, or the public keys differ.
     #[error("{0}")]
     Key(String),
     /// The store failed; try again.

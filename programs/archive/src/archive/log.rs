@@ -10,6 +10,7 @@ use super::{
     chain::{Entries, Link},
     error::Error,
     names::{self, Start},
+    object::Object,
     open::Archive,
 };
 use crate::store::StoreError;
@@ -64,6 +65,18 @@ impl LogReader {
     /// After [`Error::Store`] the next call tries the same object again. After any other error it
     /// continues behind the bad object or the gap.
     pub(crate) async fn next(&mut self) -> Result<Option<Batch>, Error> {
+        let Some((wanted, object)) = self.next_object().await? else { return Ok(None) };
+        let Link { after, last, .. } = object.content;
+        let mut entries = object.body::<Entries>(&self.archive.keys)?.entries;
+        if !entries.iter().map(|entry| entry.index).eq(after.index + 1..=last.index) {
+            return Err(Error::damaged(&object.name, "its entries do not fit its header"));
+        }
+        entries.retain(|entry| entry.index >= wanted);
+        Ok(Some(Batch { first: wanted, entries }))
+    }
+
+    /// Like [`Self::next`], but it needs no key: the first wanted index, and the object that has it.
+    pub(super) async fn next_object(&mut self) -> Result<Option<(u64, Object<Link>)>, Error> {
         loop {
             let handled = match self.handled {
                 Some(handled) => handled,
@@ -87,8 +100,8 @@ impl LogReader {
                     return Err(self.skip_to(start));
                 }
             }
-            if let Some(batch) = self.check(first, data.as_ref())? {
-                return Ok(Some(batch));
+            if let Some(found) = self.check(first, data.as_ref())? {
+                return Ok(Some(found));
             }
         }
     }
@@ -143,8 +156,12 @@ impl LogReader {
         Ok(result.map_err(|error| Error::Store(error.to_string()))??)
     }
 
-    /// Moves past an object, and returns its wanted entries if it has some.
-    fn check(&mut self, first: u64, data: Option<&Bytes>) -> Result<Option<Batch>, Error> {
+    /// Moves past an object, and returns it if it has wanted entries.
+    fn check(
+        &mut self,
+        first: u64,
+        data: Option<&Bytes>,
+    ) -> Result<Option<(u64, Object<Link>)>, Error> {
         if self.upcoming.front().is_some_and(|object| object.first == first) {
             self.upcoming.pop_front();
         }
@@ -178,11 +195,6 @@ impl LogReader {
         if link.is_gap() {
             return Err(Error::Gap { after: link.after, until: link.last });
         }
-        let mut entries = object.body::<Entries>(&self.archive.keys)?.entries;
-        if !entries.iter().map(|entry| entry.index).eq(first..=link.last.index) {
-            return Err(Error::damaged(&name, "its entries do not fit its header"));
-        }
-        entries.retain(|entry| entry.index >= wanted);
-        Ok(Some(Batch { first: wanted, entries }))
+        Ok(Some((wanted, object)))
     }
 }

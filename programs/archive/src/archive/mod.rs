@@ -15,17 +15,19 @@ mod moment;
 mod names;
 mod object;
 mod open;
+mod survey;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::{
     base::{Base, BaseWriter},
     chain::{Appended, Tip, persist},
-    contents::{Contents, Range},
+    contents::{Contents, Hole, Range},
     cut::Cut,
     error::Error,
     hashes::Recorded,
     log::LogReader,
     moment::Moment,
     open::Archive,
+    survey::Survey,
 };

@@ -39,7 +39,7 @@ pub(crate) struct Archive {
     pub(super) store: Store,
     pub(super) identity: Arc<Identity>,
     pub(super) keys: Arc<Identities>,
-    recipients: Arc<Recipients>,
+    pub(crate) recipients: Arc<Recipients>,
     /// The descriptions of bases that were read, by name. They never change.
     pub(super) descriptions: Arc<Mutex<BTreeMap<String, Bytes>>>,
 }
@@ -82,7 +82,8 @@ impl Archive {
         Ok(archive)
     }
 
-    /// Refuses a writer that would mix two histories, write plain text, or replace objects.
+    /// Refuses a writer that would mix two histories, write plain text, change the keys by
+    /// mistake, or replace objects.
     pub(crate) async fn for_writing(
         self,
         cluster_id: &str,
@@ -94,6 +95,9 @@ impl Archive {
             (false, false) => {
                 "is not encrypted; omit --encrypt-to, or start an encrypted one at a new URL"
             }
+            (true, false) if !recipients.may_differ && self.has_other_keys(&recipients).await? => {
+                "is encrypted for other public keys; correct --encrypt-to, or confirm the new ones with --change-keys"
+            }
             // The same bytes again, so a store that fails this test loses nothing.
             _ if write_identity(&self.store, &self.identity).await?.is_none()
                 && write_identity(&self.store, &self.identity).await?.is_none() =>
@@ -103,6 +107,11 @@ impl Archive {
             _ => return Ok(Self { recipients: Arc::new(recipients), ..self }),
         };
         Err(Error::Refused(format!("the archive at {} {refusal}", self.url())))
+    }
+
+    async fn has_other_keys(&self, recipients: &Recipients) -> Result<bool, Error> {
+        let newest = self.contents().await?.bases.pop();
+        Ok(newest.is_some_and(|base| base.description.keys != recipients.fingerprint))
     }
 
     fn new(store: Store, identity: Identity, keys: Identities, recipients: Recipients) -> Self {

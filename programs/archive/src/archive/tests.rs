@@ -11,7 +11,7 @@ use super::{Archive, Base, BaseWriter, Error, Moment, Tip, names};
 use crate::{
     keys::{Identities, Recipients},
     record,
-    store::{Fault, Store},
+    store::{Fault, PAGE_NAMES, Store},
     units::to_timestamp,
 };
 
@@ -26,6 +26,14 @@ struct Rig {
 
 fn store(dir: &TempDir) -> Store {
     Store::at(&dir.path().to_string_lossy(), None).expect("it is a path")
+}
+
+fn recipients(key: &x25519::Identity) -> Recipients {
+    Recipients::new([(key.to_public().to_string(), Arc::new(key.to_public()) as _)].into())
+}
+
+fn missing(first: u64) -> Error {
+    Error::Missing { name: names::log(first) }
 }
 
 const fn moment(index: u64) -> Moment {
@@ -76,11 +84,22 @@ impl Rig {
         writer.finish().await.expect("finished")
     }
 
-    async fn cut(&self, base: &Base) {
-        let cut =
-            self.archive.plan_cut(base).await.expect("read").expect("the chain has reached it");
-        self.archive.cut(&cut).await.expect("marked");
+    async fn try_cut(&self, base: &Base) -> Result<(), Error> {
+        let cut = self.archive.plan_cut(base).await?.expect("the chain has reached it");
+        let marked = self.archive.cut(&cut, false).await;
         self.archive.sweep().await.expect("swept");
+        marked
+    }
+
+    async fn cut(&self, base: &Base) {
+        self.try_cut(base).await.expect("marked");
+    }
+
+    /// The ranges and the faults, after a survey.
+    async fn surveyed(&self) -> (Vec<(u64, u64)>, Vec<Error>) {
+        let contents = self.archive.surveyed_contents().await.expect("read");
+        let ranges = contents.ranges.iter().map(|range| (range.from.index, range.until.index));
+        (ranges.collect(), contents.faults)
     }
 
     fn path(&self, first: u64) -> PathBuf {
@@ -213,7 +232,7 @@ async fn a_reader_notices_an_object_that_continues_another_chain() {
 #[expect(deprecated, reason = "`keygen` makes such keys")]
 async fn only_the_right_key_reads_an_encrypted_archive_and_none_is_needed_for_its_ranges() {
     let key = x25519::Identity::generate();
-    let mut rig = Rig::new(Recipients(vec![Arc::new(key.to_public())])).await;
+    let mut rig = Rig::new(recipients(&key)).await;
     rig.append(20).await;
     assert_eq!(rig.ranges().await, [(10, 20)]);
     for name in [rig.objects("log").await, rig.objects("parts").await].concat() {
@@ -243,4 +262,102 @@ async fn a_store_that_replaces_objects_and_another_cluster_are_refused() {
         let created = Archive::create(store, cluster, Recipients::default()).await;
         assert!(created.is_err_and(|error| error.to_string().contains(why)), "{why}");
     }
+}
+
+#[tokio::test]
+async fn a_cut_deletes_nothing_unless_its_base_and_the_log_after_it_are_sound() {
+    let mut rig = Rig::with(&[20]).await;
+    let base = rig.base(20).await;
+    rig.append(30).await;
+    rig.append(40).await;
+    for name in [names::part(&base.name, 0), names::log(21)] {
+        let path = rig.dir.path().join(&name);
+        let good = fs::read(&path).expect("it exists");
+        let mut flipped = good.clone();
+        flipped[good.len() - 40] ^= 1;
+        for bad in [Some(flipped), None] {
+            bad.map_or_else(|| fs::remove_file(&path), |bad| fs::write(&path, bad))
+                .expect("changed");
+            assert!(rig.try_cut(&base).await.is_err_and(|error| error.to_string().contains(&name)));
+        }
+        fs::write(path, good).expect("repaired");
+    }
+    assert_eq!(rig.ranges().await, [(10, 40)]);
+    // Nor does a mark that no cut of this archive has written delete anything.
+    let mark = names::Start { base: 99, log: 100 }.name();
+    fs::write(rig.dir.path().join(mark), "foreign").expect("written");
+    assert_eq!(rig.archive.sweep().await, Ok((0, 0)));
+}
+
+#[tokio::test]
+#[expect(deprecated, reason = "`keygen` makes such keys")]
+async fn other_public_keys_write_and_replace_nothing_unless_the_change_is_confirmed() {
+    let [old, new] = [(); 2].map(|()| recipients(&x25519::Identity::generate()));
+    let mut rig = Rig::new(old).await;
+    rig.append(20).await;
+    let with_old_keys = rig.base(20).await;
+    let refused = Archive::create(store(&rig.dir), CLUSTER, new.clone()).await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("--change-keys")));
+    // A writer that started before the first base was not refused.
+    rig.archive.recipients = Arc::new(new.clone());
+    rig.append(30).await;
+    for base in [with_old_keys, rig.base(30).await] {
+        assert!(matches!(rig.try_cut(&base).await, Err(Error::Key(_))));
+    }
+    assert_eq!(rig.ranges().await, [(10, 30)]);
+    let mut confirmed = new.clone();
+    confirmed.may_differ = true;
+    rig.archive = Archive::create(store(&rig.dir), CLUSTER, confirmed).await.expect("confirmed");
+    rig.append(40).await;
+    let base = rig.base(40).await;
+    rig.archive = Archive::create(store(&rig.dir), CLUSTER, new).await.expect("its keys now");
+    rig.cut(&base).await;
+}
+
+#[tokio::test]
+async fn a_later_hash_or_base_shows_that_the_newest_log_objects_are_missing() {
+    for has_hash in [true, false] {
+        let rig = Rig::with(&[20, 30]).await;
+        // A base may be ahead of the chain.
+        if has_hash {
+            rig.archive.record_hash(25, String::new()).await.expect("written");
+        } else {
+            rig.base(35).await;
+        }
+        let contents = rig.archive.contents().await.expect("read");
+        let record = record::describe(&Default::default(), &contents, &rig.tip, 0);
+        assert!(contents.faults.is_empty() && record.gaps.is_empty());
+        fs::remove_file(rig.path(21)).expect("removed");
+        let contents = rig.archive.contents().await.expect("read");
+        assert_eq!((contents.restores_tip(), contents.faults), (!has_hash, vec![missing(21)]));
+    }
+}
+
+#[tokio::test]
+async fn a_survey_finds_each_missing_log_object_and_a_later_base_ends_the_loss() {
+    let rig = Rig::with(&Vec::from_iter(11..=30)).await;
+    assert_eq!(rig.surveyed().await, (vec![(10, 30)], Vec::new()));
+    for first in 11..30 {
+        let good = fs::read(rig.path(first)).expect("it exists");
+        fs::remove_file(rig.path(first)).expect("removed");
+        assert_eq!(rig.surveyed().await, (vec![(10, first - 1)], vec![missing(first)]));
+        fs::write(rig.path(first), good).expect("repaired");
+    }
+    for first in [14, 15, 22] {
+        fs::remove_file(rig.path(first)).expect("removed");
+    }
+    let base = rig.base(25).await;
+    assert_eq!(rig.surveyed().await, (vec![(10, 13), (25, 30)], vec![missing(14), missing(22)]));
+    rig.cut(&base).await;
+    assert_eq!(rig.surveyed().await, (vec![(25, 30)], Vec::new()));
+}
+
+#[tokio::test]
+async fn a_survey_finds_the_object_that_is_missing_between_two_pages() {
+    let last = 20 + PAGE_NAMES as u64;
+    let rig = Rig::with(&Vec::from_iter(11..=last)).await;
+    assert_eq!(rig.surveyed().await, (vec![(10, last)], Vec::new()));
+    // The first page also has the gap before the base.
+    fs::remove_file(rig.path(last - 10)).expect("removed");
+    assert_eq!(rig.surveyed().await, (vec![(10, last - 11)], vec![missing(last - 10)]));
 }

@@ -274,6 +274,9 @@ impl Follower<'_> {
             return Ok(POLL);
         }
         let (contents, index) = (self.archive.contents().await?, self.replay.at().index);
+        if let Some(fault) = contents.faults.last() {
+            self.warn(fault);
+        }
         let bases = bases_after(&contents.bases, index);
         let is_behind_gap = contents.ranges.last().is_some_and(|range| range.from.index > index);
         if bases.is_empty() || fault.is_none() && !is_behind_gap {

@@ -92,6 +92,9 @@ impl VerifyArgs {
             "problems": problems, "until": until, "hash": last_hash,
         });
         say(format_args!("the archive has {}", contents.describe()));
+        if hashes == 0 {
+            say("warning: no hash of the cluster was compared; a running archiver records them");
+        }
         let columns = ["entries", "bases", "hashes", "gaps", "hash"];
         output::show(
             settings.format,

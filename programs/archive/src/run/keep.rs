@@ -1,10 +1,10 @@
-//! Takes bases, and applies the retention.
+//! Takes bases, applies the retention, and looks for missing log objects.
 //!
 //! A base is old only if the archiver's clock and the cluster's agree on that, each by its own
 //! stamp on it. So one wrong clock deletes nothing early. The newest old base stays, because the
 //! retained moments up to the next one are replayed from it.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use tokio::{
     sync::mpsc,
@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::shared::{Progress, Shared, Warnings};
 use crate::{
-    archive::{Base, Contents, Error},
+    archive::{Base, Contents, Error, Hole, Survey},
     failure::Failure,
     signals::pause,
     snapshot::Snapshot,
@@ -27,6 +27,9 @@ const TICK: Duration = Duration::from_millis(200);
 
 /// How often it looks for the work of other archivers without a sign of it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pause between two surveys of the chain.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The first and the longest pause after a failure. A base that fails has cost much.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -84,9 +87,17 @@ pub(super) struct Keeper {
     needs_sweep: bool,
     /// The newest parts of unfinished bases, and since when they are known.
     uploads: (Vec<String>, Instant),
-    /// Bases and cuts fail independently.
+    /// The survey in progress, and what the last one has found.
+    survey: Survey,
+    holes: Vec<Hole>,
+    /// The bases at which a cut was refused since then.
+    unfit: Vec<String>,
+    /// Whether the keys may have changed, and it has taken no base with them yet.
+    has_new_keys: bool,
+    /// Bases, cuts and surveys fail independently.
     bases: Backoff,
     cuts: Backoff,
+    surveys: Backoff,
 }
 
 #[derive(Default)]
@@ -115,17 +126,22 @@ impl Backoff {
 
 impl Keeper {
     pub(super) fn new(shared: Arc<Shared>, schedule: Schedule) -> Self {
-        let (bases, cuts) = Default::default();
+        let (bases, cuts, surveys) = Default::default();
         let (started, uploads) = ((Instant::now(), now_ms()), (Vec::new(), Instant::now()));
         Self {
+            has_new_keys: shared.archive.recipients.may_differ,
             shared,
             schedule,
             started,
             refreshed: None,
             needs_sweep: false,
             uploads,
+            survey: Survey::default(),
+            holes: Vec::new(),
+            unfit: Vec::new(),
             bases,
             cuts,
+            surveys,
         }
     }
 
@@ -155,7 +171,25 @@ impl Keeper {
                 warn!(%error, "cannot apply the retention; retrying");
             }
         }
+        if self.surveys.is_over() {
+            match self.shared.archive.survey_page(&mut self.survey).await {
+                Ok(true) => self.end_survey(),
+                result => {
+                    if let Some(error) = self.surveys.note(result.map(drop)) {
+                        warn!(%error, "cannot look for missing objects; retrying");
+                    }
+                }
+            }
+        }
         pause(TICK).await;
+    }
+
+    fn end_survey(&mut self) {
+        self.holes = mem::take(&mut self.survey).holes;
+        self.surveys.until = Some(Instant::now() + SURVEY_INTERVAL);
+        self.refreshed = None;
+        // Their objects may have been put back.
+        self.unfit.clear();
     }
 
     /// The archive's contents; read again if they may have changed.
@@ -170,7 +204,7 @@ impl Keeper {
         if let Some(contents) = before.clone().filter(|_| is_recent && is_current) {
             return Ok(contents);
         }
-        let contents = Arc::new(self.shared.archive.contents().await?);
+        let contents = Arc::new(self.shared.archive.contents().await?.without(&self.holes));
         if before.is_none_or(|before| before.faults.len() != contents.faults.len()) {
             for error in &contents.faults {
                 warn!(%error, "the archive has a bad object");
@@ -184,13 +218,22 @@ impl Keeper {
 
     async fn needs_base(&mut self) -> Result<bool, Error> {
         let contents = self.contents().await?;
-        Ok(self.schedule.needs_base(&contents, &self.shared.progress(), now_ms()))
+        let is_due = self.schedule.needs_base(&contents, &self.shared.progress(), now_ms());
+        Ok(is_due || self.must_replace_newest(&contents))
+    }
+
+    fn must_replace_newest(&self, contents: &Contents) -> bool {
+        let keys = &self.shared.archive.recipients.fingerprint;
+        contents.bases.last().is_some_and(|base| {
+            self.unfit.contains(&base.name) || (self.has_new_keys && base.description.keys != *keys)
+        })
     }
 
     /// Whether another archiver has taken the base that is due, or is uploading it.
     async fn is_left_to_another(&mut self) -> Result<bool, Error> {
         // While new entries cannot be restored, a second upload is better than a wait for a dead one.
-        let can_wait = self.contents().await?.restores_tip();
+        let contents = self.contents().await?;
+        let can_wait = contents.restores_tip() && !self.must_replace_newest(&contents);
         if can_wait {
             let share = f64::from(Uuid::new_v4().as_bytes()[0]) / 256.0;
             pause(JITTER_MAX.min(self.schedule.base_every / 4).mul_f64(share)).await;
@@ -221,6 +264,7 @@ impl Keeper {
         info!(at = %snapshot.at(), "began a base");
         let base = snapshot.upload().await?;
         info!(at = %base.at, bytes = base.bytes, "completed a base");
+        self.has_new_keys = false;
         self.refreshed = None;
         self.contents().await?;
         Ok(())
@@ -240,15 +284,24 @@ impl Keeper {
                 info!(objects, before_index = swept, "deleted old objects");
             }
         }
-        if let Some(base) = self.schedule.oldest_needed(&contents.bases, local_ms, cluster_ms)
-            && base.at.index > contents.start
-            && let Some(cut) = archive.plan_cut(base).await?
-        {
-            archive.check_parts(base).await?;
-            self.refreshed = None;
-            archive.cut(&cut).await?;
-        }
-        Ok(())
+        let fit = contents.bases.iter().filter(|base| !self.unfit.contains(&base.name));
+        let fit = Vec::from_iter(fit.cloned());
+        let oldest = self.schedule.oldest_needed(&fit, local_ms, cluster_ms);
+        let Some(base) = oldest.filter(|base| base.at.index > contents.start) else {
+            return Ok(());
+        };
+        self.cut(base).await.inspect_err(|error| {
+            if error.is_fault() || matches!(error, Error::Key(_)) {
+                self.unfit.push(base.name.clone());
+            }
+        })
+    }
+
+    async fn cut(&mut self, base: &Base) -> Result<(), Error> {
+        let archive = &self.shared.archive;
+        let Some(cut) = archive.plan_cut(base).await? else { return Ok(()) };
+        self.refreshed = None;
+        archive.cut(&cut, archive.recipients.may_differ).await
     }
 }
 

@@ -6,7 +6,7 @@ use quorate_proto::cluster::v1::{StateHashRequest, StatusRequest};
 use tokio::time::{Duration, Instant};
 use tracing::{info, warn};
 
-use super::shared::{Shared, Warnings, is_other_cluster};
+use super::shared::{Shared, Unreported, Warnings, is_other_cluster};
 use crate::{failure::Failure, signals::pause};
 
 /// A report without news writes nothing.
@@ -24,14 +24,17 @@ const HASH_PAUSE_FACTOR: u32 = 20;
 /// The longest pause after a hash that failed.
 const HASH_RETRY_PAUSE: Duration = Duration::from_secs(60);
 
-/// Returns only for a cluster with another history.
+/// Returns only for a cluster with another history, or with another archive of this name.
 pub(super) async fn send_reports(shared: Arc<Shared>) -> Result<(), Failure> {
     let mut warnings = Warnings::default();
     loop {
         pause(REPORT_INTERVAL).await;
         match shared.report(false).await {
             Ok(()) if warnings.clear() => info!("reporting to the cluster again"),
-            Err(error) if is_other_cluster(&error) => return Err(shared.other_history(error)),
+            Err(Unreported::Cluster(error)) if is_other_cluster(&error) => {
+                return Err(shared.other_history(error));
+            }
+            Err(error @ Unreported::NameTaken(_)) => return Err(Failure::usage(error)),
             Err(error) if warnings.is_due() => {
                 warn!(%error, "cannot report to the cluster, which may not keep its log; retrying");
             }
@@ -58,10 +61,10 @@ pub(super) async fn record_hashes(shared: Arc<Shared>, interval: Duration) -> Re
             continue;
         }
         match record_hash(&shared).await {
-            Ok(index) => {
+            Ok((index, took)) => {
                 (hashed_index, hashed_base) = (index, base);
                 due = began + interval;
-                earliest = began + began.elapsed() * HASH_PAUSE_FACTOR;
+                earliest = began + took * HASH_PAUSE_FACTOR;
             }
             Err(error) => {
                 earliest = Instant::now() + interval.min(HASH_RETRY_PAUSE);
@@ -73,17 +76,23 @@ pub(super) async fn record_hashes(shared: Arc<Shared>, interval: Duration) -> Re
     }
 }
 
-/// Returns its index.
-async fn record_hash(shared: &Shared) -> Result<u64, Failure> {
+/// Returns its index, and how long the node took.
+async fn record_hash(shared: &Shared) -> Result<(u64, Duration), Failure> {
     let Shared { client, archive, .. } = shared;
     let patient = client.with_timeout(HASH_TIMEOUT).cluster();
+    let began = Instant::now();
     let hash = patient.state_hash(StateHashRequest::default()).await?;
+    let took = began.elapsed();
     // The response does not name its cluster.
     if client.cluster().status(StatusRequest { local: true }).await?.cluster_id
         != archive.cluster_id()
     {
         return Err(archive.other_cluster().into());
     }
+    // For a reader, a hash beyond the end of the chain means that log objects are lost.
+    while shared.progress().tip.last.index < hash.applied_index {
+        pause(TICK).await;
+    }
     archive.record_hash(hash.applied_index, hash.full_hash).await?;
-    Ok(hash.applied_index)
+    Ok((hash.applied_index, took))
 }

@@ -42,12 +42,38 @@ pub(super) struct Progress {
     pub(super) swept: u64,
 }
 
+/// Why a report was not recorded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unreported {
+    #[error(transparent)]
+    Cluster(#[from] Error),
+    #[error(
+        "the cluster has another archive named {:?}, at {}; pass another --name, or retire that one with `quorate archive forget`",
+        .0.name, .0.url
+    )]
+    NameTaken(Box<Record>),
+}
+
 impl Shared {
     pub(super) fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().expect("no holder panics")
     }
 
-    pub(super) async fn report(&self, begins_base: bool) -> Result<(), Error> {
+    /// The cluster merges all reports of one name, which would hide an archive's lag and erased data.
+    pub(super) async fn check_name(&self) -> Result<(), Unreported> {
+        let all = self.client.cluster().archives().await?;
+        let mut records = all.into_iter().filter_map(|known| known.archive);
+        match records.find(|known| known.name == self.settings.name) {
+            Some(known) if !record::is_of(&known, &self.archive) => {
+                Err(Unreported::NameTaken(Box::new(known)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn report(&self, begins_base: bool) -> Result<(), Unreported> {
+        // Each time, because another archiver may have started together with this one.
+        self.check_name().await?;
         let record = {
             let Progress { contents, tip, swept, .. } = &*self.progress();
             match contents {
@@ -58,7 +84,7 @@ impl Shared {
         };
         let cluster_id = self.archive.cluster_id().to_owned();
         let request = ReportArchiveRequest { archive: Some(record), cluster_id, begins_base };
-        self.client.cluster().report_archive(request).await
+        Ok(self.client.cluster().report_archive(request).await?)
     }
 
     /// Asks the members to keep the log from now on, and then for a snapshot.

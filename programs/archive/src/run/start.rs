@@ -16,12 +16,13 @@ use super::{
     follow::Follower,
     keep::{Keeper, Schedule},
     report,
-    shared::{Progress, Shared, Warnings},
+    shared::{Progress, Shared, Unreported, Warnings},
 };
 use crate::{
     archive::{Archive, persist},
     failure::Failure,
-    keys::{RecipientArgs, Recipients},
+    keys::{Recipients, WriterKeyArgs},
+    record,
     settings::Settings,
     signals::{pause, stopped},
     store::Store,
@@ -48,7 +49,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "URL")]
     s3_endpoint: Option<String>,
     #[command(flatten)]
-    recipients: RecipientArgs,
+    keys: WriterKeyArgs,
     /// How long each moment stays restorable, or `forever`
     #[arg(long, env = "QUORATE_ARCHIVE_RETENTION", hide_env_values = true, default_value = "7d")]
     #[arg(value_name = "DURATION", value_parser = retention)]
@@ -86,7 +87,7 @@ impl RunArgs {
         let mut signal = Box::pin(stopped());
         let store = Store::at(&self.to, self.s3_endpoint.as_deref()).map_err(Failure::usage)?;
         let shared = tokio::select! {
-            shared = self.connect(settings.client()?, store, self.recipients.load()?) => shared?,
+            shared = self.connect(settings.client()?, store, self.keys.load()?) => shared?,
             () = &mut signal => return Ok(()),
         };
         let (base_every, base_after) = (self.base_every, self.base_after);
@@ -130,14 +131,19 @@ impl RunArgs {
         let span = |duration| prost_types::Duration::try_from(duration).ok();
         let settings = Record {
             name: self.name.clone().or(name(url).ok()).unwrap_or_else(|| archive.id().to_owned()),
-            url: url.to_owned(),
+            url: record::url(&archive),
             retention: self.retention.0.and_then(span),
             base_interval: span(self.base_every),
             ..Record::default()
         };
         let progress =
             Mutex::new(Progress { changed_index: tip.last.index, tip, ..Progress::default() });
-        Ok(Arc::new(Shared { client, archive, settings, progress }))
+        let shared = Shared { client, archive, settings, progress };
+        match shared.check_name().await {
+            Err(error @ Unreported::NameTaken(_)) => Err(Failure::usage(error)),
+            // Each report checks it again.
+            _ => Ok(Arc::new(shared)),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::{path, sync::Arc};
 
 use bytes::Bytes;
 
-pub(crate) use self::types::{Listed, OBJECT_BYTES_MAX, StoreError};
+pub(crate) use self::types::{Listed, OBJECT_BYTES_MAX, PAGE_NAMES, StoreError};
 use self::{bucket::Bucket, directory::Directory};
 
 /// What a test does to a write.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::rig::{Rig, eventually, fail, json, succeed};
+use crate::rig::{Rig, Running, eventually, fail, json, succeed};
 
 #[test]
 fn two_archivers_keep_one_history_through_a_kill_and_an_outage_of_the_store() {
@@ -57,4 +57,52 @@ fn the_retention_deletes_old_bases_and_a_restored_cluster_is_refused() {
     assert_eq!(archiver.exit_code(), Some(1));
     assert!(fail(&mut rig.archive("run"), 1).contains("an archive of its own at a new URL"));
     assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 1);
+}
+
+#[test]
+fn the_retention_waits_for_a_sound_base_and_takes_one() {
+    let rig = Rig::start();
+    let archiver = rig.archiver("--base-every 100ms");
+    succeed(&mut rig.quorate("kv put key value"));
+    eventually("a second base", || rig.files("archive/bases").get(1).cloned());
+    rig.wait_archived();
+    archiver.stop();
+    let (bases, status) = (rig.files("archive/bases"), json(&mut rig.archive("status")));
+    let first_index = format!("{:020}", status["bases"][0]["index"].as_u64().expect("an index"));
+    for part in rig.files("archive/parts") {
+        if !part.to_string_lossy().contains(&first_index) {
+            fs::write(part, "damaged").expect("written");
+        }
+    }
+    let _archiver = rig.archiver("--retention 100ms");
+    eventually("the retention", || bases.iter().all(|path| !path.exists()).then_some(()));
+    assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 1);
+}
+
+#[test]
+fn a_restarted_archiver_reports_a_missing_log_object_and_takes_a_base() {
+    let rig = Rig::start();
+    let archiver = rig.archiver("");
+    for key in ["a", "b"] {
+        succeed(&mut rig.quorate(&format!("kv put {key} value")));
+        rig.wait_archived();
+    }
+    archiver.stop();
+    fs::remove_file(&rig.files("archive/log")[1]).expect("removed");
+    assert!(fail(&mut rig.archive("status"), 1).contains("is missing"));
+    let _archiver = rig.archiver("");
+    assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 2);
+    eventually("the gap in the cluster's record", || {
+        json(&mut rig.quorate("archive list"))["archives"][0]["archive"]["gaps"].get(0).cloned()
+    });
+}
+
+#[test]
+fn another_archive_cannot_take_a_name_even_at_the_same_path() {
+    let rig = Rig::start();
+    rig.archiver("--name ours").stop();
+    fs::rename(rig.path("archive"), rig.path("moved")).expect("moved");
+    assert_eq!(Running::spawn(&mut rig.archive("run --name ours")).exit_code(), Some(2));
+    succeed(&mut rig.quorate("archive forget ours"));
+    rig.archiver("--name ours").stop();
 }
