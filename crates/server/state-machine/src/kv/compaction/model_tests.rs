@@ -345,9 +345,10 @@ fn both_counters_leap_after_a_restore() {
     h.put("a", "2");
     restore_with(&*h.store, "digest", RestoreOptions { level_max: 1, lock_wait: None }).unwrap();
     h.machine = Machine::open(h.store.clone(), MachineConfig::default()).unwrap();
-    let leap = h.now_ms * 1_000;
+    // The clock of keys starts in 2026, after the time of this test, so they leap without it.
+    let (leap, locks) = (2 << 40, h.now_ms * 1_000);
     h.put("a", "3");
-    assert_eq!(revisions(&h), [leap + 1, leap]);
+    assert_eq!(revisions(&h), [leap + 1, locks]);
     let at = |revision| h.view().range(&range("a", "", revision)).decided();
     assert_eq!(at(leap).unwrap().kvs[0].value, "2");
     assert_eq!(at(leap - 1).unwrap_err().reason(), Reason::Compacted);
