@@ -31,6 +31,7 @@ const NOUNS: &[[&str; 2]] = &[
     ["namespace", "namespaces"],
     ["outbox", "outboxes"],
     ["resource", "resources"],
+    ["restore", "restores"],
     ["role", "roles"],
     ["saga", "sagas"],
     ["service", "services"],

@@ -84,7 +84,9 @@ fn the_page_has_the_defaults_of_nodes() {
         let bare = value.parse::<u64>().is_ok() || value.parse::<bool>().is_ok();
         match value {
             "required" => required.push(key.to_owned()),
-            "the container's limit" => {}
+            // The node computes these.
+            "the container's limit"
+            | "the longest TTL among the backup's holders, from 60s to 10m" => {}
             "not set" => file.push_str(&format!("{key} = \"\"\n")),
             _ if bare => file.push_str(&format!("{key} = {value}\n")),
             _ => file.push_str(&format!("{key} = \"{value}\"\n")),

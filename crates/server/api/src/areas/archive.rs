@@ -172,7 +172,9 @@ impl Api {
                 // The archive's last entry may be much older than the next, if the cluster was idle.
                 let next =
                     self.node.read_log(record.complete_through(), 1).await.unwrap_or_default();
-                let next = next.first().filter(|_| !record.complete_through().is_zero());
+                // The founding entries have no time.
+                let next = next.first().filter(|entry| entry.time_ms > 0);
+                let next = next.filter(|_| !record.complete_through().is_zero());
                 let since = next.map_or(record.last_time(), |entry| {
                     LogTime::from_millis(entry.time_ms).before(head.time_offset)
                 });
