@@ -9,8 +9,8 @@ use crate::{PROGRAM, shell::Shell};
 
 /// A folder with only `quorate`: the program's own may have a `quorate-archive`.
 fn alone() -> tempfile::TempDir {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    fs::hard_link(PROGRAM, dir.path().join("quorate")).unwrap();
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder is made");
+    fs::hard_link(PROGRAM, dir.path().join("quorate")).expect("the program is linked");
     dir
 }
 
@@ -18,7 +18,7 @@ fn alone() -> tempfile::TempDir {
 async fn install(shell: &Shell, dir: &tempfile::TempDir, script: &str) {
     let file = dir.path().join("quorate-archive");
     shell.ok(&format!("cat > '{}' <<'END'\n#!/bin/sh\n{script}\nEND", file.display())).await;
-    fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(file, fs::Permissions::from_mode(0o755)).expect("the file exists");
 }
 
 #[tokio::test]

@@ -73,7 +73,7 @@ async fn produce(broker: &str, lines: &str) {
     let script = format!("printf '{lines}' | kcat -P -b {broker} -t t");
     let status =
         timeout(LIMIT, Command::new("sh").args(["-c", &script]).kill_on_drop(true).status());
-    assert!(status.await.unwrap().unwrap().success());
+    assert!(status.await.expect("it ends in time").expect("it starts").success());
 }
 
 /// The first error of a stream.
@@ -95,14 +95,14 @@ macro_rules! end_of {
 async fn count(repository: &Repository, times: u64) -> u64 {
     let mut position = 0;
     for _ in 0..times {
-        position = repository.execute::<Counter>("a", ()).await.unwrap().position;
+        position = repository.execute::<Counter>("a", ()).await.expect("it is accepted").position;
     }
     position
 }
 
 async fn create_group(client: &Client) {
     let group = Group { name: "g".into(), stream: "s".into(), ..Group::default() };
-    client.groups().create(group).await.unwrap();
+    client.groups().create(group).await.expect("the group is new");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -37,7 +37,7 @@ fn outcomes() -> BTreeMap<&'static str, (&'static str, &'static str)> {
 fn methods() -> Vec<MethodDescriptor> {
     let mut methods = Vec::new();
     for descriptors in [quorate::pb::DESCRIPTORS, quorate_etcd_proto::DESCRIPTORS] {
-        for service in DescriptorPool::decode(descriptors).unwrap().services() {
+        for service in DescriptorPool::decode(descriptors).expect("they are generated").services() {
             if !["quorate.raft.v1", "quorate.lab.v1"].contains(&service.package_name()) {
                 methods.extend(service.methods());
             }

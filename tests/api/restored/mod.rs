@@ -20,7 +20,7 @@ impl Site {
     async fn start() -> Self {
         let builder = Cluster::builder(1).etcd().xds().kafka();
         let cluster = builder.settings("restore_lock_wait = \"0s\"\n").start().await;
-        Self { cluster, backups: tempfile::tempdir().unwrap() }
+        Self { cluster, backups: tempfile::tempdir().expect("a folder is made") }
     }
 
     async fn save(&self, name: &str) {
@@ -35,7 +35,7 @@ impl Site {
 /// Appends so many events, one by one.
 async fn append(client: &Client, stream: &str, count: u64) {
     for _ in 0..count {
-        client.events().append(Append::to(stream).event("T", "{}")).await.unwrap();
+        client.events().append(Append::to(stream).event("T", "{}")).await.expect("it is accepted");
     }
 }
 
