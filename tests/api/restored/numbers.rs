@@ -80,12 +80,15 @@ async fn numbers_are_checked_across_several_restores_and_between_two_of_one_back
     append(&first, "s", 1).await;
     site.save("first").await;
     append(&first, "s", 1).await;
+    // A client follows the cluster that responds, also to its calls in the background.
+    let first_id = first.cluster_id().unwrap();
     site.restore("first").await;
     let second = site.cluster.client();
     append(&second, "s", 2).await;
     site.save("second").await;
     append(&second, "s", 1).await;
-    let ids = [&first, &second].map(|client| client.cluster_id().unwrap());
+    let ids = [first_id, second.cluster_id().unwrap()];
+    assert_ne!(ids[0], ids[1]);
 
     let shared = async |site: &Site, id: &str| {
         let mut accepted = 0;
