@@ -28,9 +28,9 @@ type step struct {
 var (
 	underLoad = []step{
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
-		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"missing-image", missImage},
-		{"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
-		{"pods", adaptPods}, {"archive", runArchiver},
+		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"archive", runArchiver},
+		{"missing-image", missImage}, {"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
+		{"pods", adaptPods},
 		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
 		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}
