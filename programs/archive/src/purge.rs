@@ -181,8 +181,7 @@ async fn report(
     contents: &Contents,
     swept: u64,
 ) -> Result<(), Failure> {
-    let records = client.cluster().archives().await?.into_iter().filter_map(|known| known.archive);
-    let records = Vec::from_iter(records.filter(|known| record::is_of(known, archive)));
+    let records = record::all_of(client, archive).await?;
     if records.is_empty() {
         eprintln!("the cluster learns of this from the archiver's next report");
     }

@@ -1,5 +1,6 @@
 //! What an archiver reports to the cluster, so that it keeps the log and shows lag and erased data.
 
+use quorate_client::{Client, Error};
 use quorate_proto::cluster::v1::{Archive as Record, ArchiveGap};
 
 use crate::{
@@ -18,6 +19,12 @@ pub(crate) fn url(archive: &Archive) -> String {
 /// Whether a record is that of this archive, wherever its archiver sees it.
 pub(crate) fn is_of(record: &Record, archive: &Archive) -> bool {
     record.url.rsplit_once('#').is_some_and(|(_, id)| id == archive.id())
+}
+
+/// The cluster's records of an archive; its archivers may use several names.
+pub(crate) async fn all_of(client: &Client, archive: &Archive) -> Result<Vec<Record>, Error> {
+    let records = client.cluster().archives().await?.into_iter().filter_map(|known| known.archive);
+    Ok(records.filter(|known| is_of(known, archive)).collect())
 }
 
 /// Fills in the moments that the archive has. `tip` may be newer than `contents`. `swept` is the

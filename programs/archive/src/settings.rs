@@ -40,6 +40,12 @@ impl Settings {
         Ok(Self { format, globals, file })
     }
 
+    /// Whether a setting or `quorate up` names the endpoints.
+    pub(crate) fn names_cluster(&self) -> bool {
+        let is_set = self.globals.endpoints.is_some() || self.file.client.endpoints.is_some();
+        is_set || Path::new(connect::ENDPOINTS_FILE).exists()
+    }
+
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let (globals, table) = (&self.globals, &self.file.client);
         let flags = connect::Settings {

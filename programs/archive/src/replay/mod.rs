@@ -1,5 +1,5 @@
 //! The commands that replay an archive: a base and the entries after it give the state that the
-//! cluster had, byte for byte. None of them changes the archive or calls the cluster.
+//! cluster had, byte for byte. None of them changes the archive or needs the cluster.
 
 mod describe;
 mod erasures;

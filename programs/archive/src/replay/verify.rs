@@ -1,20 +1,22 @@
 //! `archive verify`: replays everything, and compares the state with each recorded hash and each
 //! later base. It continues after a fault, so that one run names all of them.
+//!
+//! No object shows the loss of those after it. So the end is compared with the cluster's record.
 
 use std::{collections::VecDeque, path::PathBuf};
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     fault::{Fault, say},
     state::{Replay, directory, hash, scratch},
 };
 use crate::{
-    archive::{Archive, Base, Recorded},
+    archive::{Archive, Base, Moment, Recorded},
     args::Source,
     failure::Failure,
-    output,
+    output, record,
     settings::Settings,
 };
 
@@ -43,12 +45,16 @@ struct Verifier {
     entries: u64,
     hashes: u64,
     bases: u64,
+    /// The last moment at which the state was compared with a hash.
+    compared: Option<Moment>,
     problems: Vec<String>,
 }
 
 impl VerifyArgs {
     pub(crate) async fn run(self, settings: &Settings) -> Result<(), Failure> {
         let archive = self.source.open().await?;
+        // The record comes first, because a running archiver extends both.
+        let reported = reported_index(settings, &archive).await;
         let contents = archive.contents().await?;
         let hashes = archive.hashes(0).await?;
         let mut verifier = Verifier {
@@ -60,6 +66,7 @@ impl VerifyArgs {
             entries: 0,
             hashes: 0,
             bases: 0,
+            compared: None,
             problems: Vec::new(),
         };
         contents.faults.iter().for_each(|fault| verifier.problem(fault.to_string()));
@@ -81,32 +88,53 @@ impl VerifyArgs {
         }
         let end = contents.ranges.last().map_or(0, |range| range.until.index);
         verifier.replay_to(end, false).await?;
-        let (mut until, mut last_hash) = (Value::Null, None);
-        if let Some(replay) = &verifier.replay {
-            (until, last_hash) = (replay.at().json(), Some(hash(replay.view()).await?));
+        match &reported {
+            Ok(index) if *index > end => verifier.problem(format!(
+                "the archive ends at index {end}, but its archiver has reported index {index} to the cluster: its newest objects are missing"
+            )),
+            Ok(_) => {}
+            Err(why) => say(format_args!(
+                "warning: a loss of objects after index {end} would not be noticed, because the cluster's record is unknown: {why}"
+            )),
         }
-        let Verifier { entries, hashes, bases, problems, .. } = verifier;
-        let gaps = contents.ranges.len().saturating_sub(1);
+        if verifier.hashes == 0 {
+            let text = "no hash of the cluster was compared; a running archiver records one after each base";
+            verifier.problem(text.to_owned());
+        }
+        let Verifier { replay, entries, hashes, bases, compared, problems, .. } = verifier;
+        let (mut until, mut last_hash) = (None, None);
+        if let Some(replay) = replay {
+            (until, last_hash) = (Some(replay.at()), Some(hash(replay.view()).await?));
+        }
+        // A gap follows each range but the one that has the chain's end.
+        let gaps = contents.ranges.len() - usize::from(contents.restores_tip());
         let shown = json!({
             "entries": entries, "hashes": hashes, "bases": bases, "gaps": gaps,
-            "problems": problems, "until": until, "hash": last_hash,
+            "problems": problems, "until": until.map(|at| at.json()), "hash": last_hash,
+            "compared": compared.map(|at| at.json()), "reported_index": reported.ok(),
         });
         say(format_args!("the archive has {}", contents.describe()));
-        if hashes == 0 {
-            say("warning: no hash of the cluster was compared; a running archiver records them");
-        }
         let columns = ["entries", "bases", "hashes", "gaps", "hash"];
-        output::show(
-            settings.format,
-            &shown,
-            &output::table(&columns, std::slice::from_ref(&shown)),
-        )?;
+        let mut lines = vec![output::table(&columns, std::slice::from_ref(&shown))];
+        lines.extend(until.map(|at| format!("replayed until {at}")));
+        lines.extend(compared.map(|at| format!("compared hashes until {at}")));
+        output::show(settings.format, &shown, &lines.join("\n"))?;
         match problems.len() {
             0 => Ok(()),
             1 => Err(Failure::failed("the archive has 1 problem")),
             count => Err(Failure::failed(format!("the archive has {count} problems"))),
         }
     }
+}
+
+/// The last index of the archive according to its cluster.
+async fn reported_index(settings: &Settings, archive: &Archive) -> Result<u64, Failure> {
+    if !settings.names_cluster() {
+        return Err(Failure::usage("pass --endpoints and an administrator's token"));
+    }
+    let records = record::all_of(&settings.client()?, archive).await?;
+    let last = records.iter().map(|known| known.last_index).max();
+    last.ok_or_else(|| Failure::failed("`quorate archive list` does not show this archive"))
 }
 
 impl Verifier {
@@ -154,6 +182,7 @@ impl Verifier {
             if let Some(Recorded { name, hash: expected, .. }) = recorded {
                 let found = hash(replay.view()).await?;
                 self.hashes += 1;
+                self.compared = Some(replay.at());
                 if found != expected {
                     self.problem(format!(
                         "the replayed state at index {next} has the hash {found}, but {name} has {expected}"

@@ -149,6 +149,29 @@ fn a_bad_object_is_named_and_a_wrong_key_leaves_no_file() {
 }
 
 #[test]
+fn verify_fails_for_a_lost_end_that_the_cluster_knows_and_without_a_hash() {
+    let mut rig = Rig::start();
+    let archiver = rig.archiver("");
+    eventually("a hash", || rig.files("archive/hashes").pop());
+    let kept = rig.files("archive/log").len();
+    call(&rig, "kv put lost value");
+    let written = rig.wait_archived();
+    archiver.stop();
+    assert!(json(&mut rig.archive("verify"))["reported_index"].is_u64());
+    for object in &rig.files("archive/log")[kept..] {
+        fs::remove_file(object).expect("removed");
+    }
+    assert!(fail(&mut rig.archive("verify"), 1).contains("its newest objects are missing"));
+
+    rig.kill_node();
+    let alone = json(&mut rig.archive("verify --timeout 100ms"));
+    assert!(alone["reported_index"].is_null() && alone["compared"]["index"].is_u64(), "{alone}");
+    assert!(alone["until"]["index"].as_u64().is_some_and(|index| index < written), "{alone}");
+    fs::remove_dir_all(rig.path("archive/hashes")).expect("removed");
+    assert!(fail(&mut rig.archive("verify --timeout 100ms"), 1).contains("no hash"));
+}
+
+#[test]
 fn a_standby_survives_a_kill_purges_crosses_a_gap_and_is_promoted() {
     const SECRET: &str = "Zq8vXw3kP0mJ7hY";
     let mut rig = Rig::start();
