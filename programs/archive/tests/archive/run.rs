@@ -12,6 +12,7 @@ fn two_archivers_keep_one_history_through_a_kill_and_an_outage_of_the_store() {
         succeed(&mut rig.quorate(&format!("kv put key-{number} value")));
     }
     rig.wait_archived();
+    eventually("a hash", || rig.files("archive/hashes").pop());
     drop(killed);
     fs::rename(rig.path("archive"), rig.path("unmounted")).expect("moved");
     succeed(&mut rig.quorate("kv put during outage"));
@@ -95,6 +96,25 @@ fn a_restarted_archiver_reports_a_missing_log_object_and_takes_a_base() {
     eventually("the gap in the cluster's record", || {
         json(&mut rig.quorate("archive list"))["archives"][0]["archive"]["gaps"].get(0).cloned()
     });
+}
+
+/// The steps of `docs/operations/kubernetes.md` for a change of `encryptTo`.
+#[test]
+fn other_keys_need_a_confirmation_until_the_next_base_and_no_keys_another_url() {
+    let rig = Rig::start();
+    let [old, new] = ["old.key", "new.key"].map(|file| {
+        format!("--recipient={}", succeed(&mut rig.archive(&format!("keygen {file}"))))
+    });
+    rig.archiver(&old).stop();
+    let mut run = rig.archive(&format!("run {new}"));
+    assert!(fail(&mut run, 1).contains("--change-keys"));
+    let confirmed = Running::spawn(run.env("QUORATE_ARCHIVE_CHANGE_KEYS", "true"));
+    eventually("a second base", || rig.files("archive/bases").get(1).cloned());
+    confirmed.stop();
+    succeed(&mut rig.quorate("kv put key value"));
+    rig.archiver(&new).stop();
+    assert_eq!(json(&mut rig.archive("restore last.qrb --identity new.key"))["keys"], 1);
+    assert!(fail(&mut rig.archive("run"), 1).contains("is encrypted"));
 }
 
 #[test]
