@@ -3,7 +3,7 @@
 use super::*;
 use quorate_client::{Append, LogFollower, Reason};
 use quorate_proto::{
-    cluster::v1::{Archive, ListProblemsRequest, ProblemCode, ReportArchiveRequest},
+    cluster::v1::{Archive, ListProblemsRequest, LogEntry, ProblemCode, ReportArchiveRequest},
     event::v1::{DescribeErasureRequest, EraseStreamRequest, Erasure, ErasureState},
 };
 
@@ -27,6 +27,13 @@ async fn catch_up(log: &mut LogFollower, mut last: u64) -> u64 {
         if response.entries.is_empty() && last >= response.commit_index {
             return last;
         }
+    }
+}
+
+/// Reads until there are so many entries.
+async fn read_until(log: &mut LogFollower, entries: &mut Vec<LogEntry>, count: usize) {
+    while entries.len() < count {
+        entries.extend(log.next().await.expect("it resumes").entries);
     }
 }
 
@@ -82,6 +89,50 @@ fn members_keep_the_log_for_an_absent_archive_across_a_restart_and_only_within_t
 }
 
 #[test]
+fn a_follower_sends_the_same_entries_as_the_leader_also_across_a_change_of_leader() {
+    simulate(Setup::new(66, 3), async |world: World| {
+        let leader = world.leader(&[]).await;
+        let follower = leader % 3 + 1;
+        let (near, far) = (world.client_of([follower]), world.client_of([leader, follower]));
+        let mut readers = [&near, &far].map(|from| (from.cluster().follow_log("", 0), Vec::new()));
+        // The second reader begins at the leader, because it reaches no other node.
+        world.cut("client", &name(follower));
+        let (log, entries) = &mut readers[1];
+        soon("the leader's entries", read_until(log, entries, 1)).await;
+        world.mend("client", &name(follower));
+        let (log, entries) = &mut readers[0];
+        soon("the follower's entries", read_until(log, entries, 1)).await;
+
+        world.isolate(leader);
+        let deposed = world.client_of([leader]).with_timeout(Duration::from_secs(1));
+        assert!(deposed.kv().set("never", "committed").await.is_err());
+        world.leader(&[leader]).await;
+        near.kv().set("k", "1").await.expect("there is a quorum");
+        let last = world.status(follower).await.expect("it runs").applied_index;
+        for (log, entries) in &mut readers {
+            soon("all entries", read_until(log, entries, last as usize)).await;
+            entries.truncate(last as usize);
+            assert!(entries.iter().map(|entry| entry.index).eq(1..=last));
+        }
+        assert_eq!(readers[0].1, readers[1].1);
+    });
+}
+
+#[test]
+fn a_reader_that_never_reads_blocks_no_write_and_holds_no_log() {
+    let settings = |config: &mut Config| config.retained_log_bytes = 20 << 20;
+    simulate(Setup { settings: &settings, ..Setup::new(67, 1) }, async |world: World| {
+        world.leader(&[]).await;
+        let mut stalled = world.client().cluster().follow_log("", 0);
+        let last = catch_up(&mut stalled, 0).await;
+        let client = world.client();
+        write_mib(&client, 30).await;
+        let error = client.cluster().follow_log("", last).next().await.expect_err("a gap");
+        assert_eq!(error.reason(), Some(Reason::LogTruncated));
+    });
+}
+
+#[test]
 fn an_erasure_gives_a_running_archiver_no_gap_and_ends_without_a_stopped_one() {
     simulate(Setup::new(65, 3), async |world: World| {
         let client = world.client();
@@ -120,6 +171,43 @@ fn an_erasure_gives_a_running_archiver_no_gap_and_ends_without_a_stopped_one() {
         pause(Duration::from_secs(1)).await;
         assert_eq!(client.cluster().archives().await.unwrap()[0].lag.unwrap().seconds, 1);
         soon("the erasure", erase(&client)).await;
+        assert!(!has_gap(&client).await, "the purged entries are still in memory");
+        catch_up(&mut client.cluster().follow_log("", last), last).await;
+        pause(Duration::from_secs(35)).await;
+        let error = client.cluster().follow_log("", last).next().await.expect_err("they expire");
+        assert_eq!(error.reason(), Some(Reason::LogTruncated));
         assert!(has_gap(&client).await);
+    });
+}
+
+#[test]
+fn an_erasure_waits_neither_for_an_archiver_that_has_just_stopped_nor_for_its_base() {
+    simulate(Setup::new(66, 1), async |world: World| {
+        let client = world.client();
+        world.leader(&[]).await;
+        // The base must not fit into the buffers of its stream.
+        for key in 0..24 {
+            client.kv().set(format!("k{key}"), vec![7; 1 << 20]).await.expect("there is a quorum");
+        }
+        let began = tokio::time::Instant::now();
+        soon("the erasure", erase(&client)).await;
+        let limit = began.elapsed() + Duration::from_secs(2);
+
+        let mut base = client.cluster().save_base().await.expect("it begins");
+        base.next().await.expect("it has a header");
+        report(&client, 1, world.status(1).await.unwrap().applied_index).await;
+        timeout(limit, erase(&client)).await.expect("it is as fast as without an archive");
+        let error = loop {
+            match base.next().await {
+                Ok(part) => assert!(part.is_some(), "the base is complete"),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(error.reason(), Some(Reason::Overloaded));
+
+        let mut backup = client.cluster().save_snapshot(Default::default()).await.unwrap();
+        backup.next().await.expect("it has a header");
+        assert!(timeout(limit, erase(&client)).await.is_err(), "it waits for a backup");
+        while backup.next().await.expect("no erasure ends a backup").is_some() {}
     });
 }

@@ -37,6 +37,7 @@ async fn a_revocation_holds_on_every_node_and_path() {
     let settings = format!("{CALM}retained_log_bytes = 1048576\n");
     let mut tenants = Tenants::start(Cluster::builder(3).settings(settings)).await;
     cases! {
+        the_log_ends_at_a_revocation_or_a_demotion(&tenants.admin);
         a_forwarded_read_keeps_its_user(&mut tenants);
         open_calls_end_at_a_revocation_or_an_expiry_under_a_new_leader(&mut tenants);
         permissions_survive_a_snapshot_a_restart_and_a_restore(&mut tenants);
@@ -47,6 +48,24 @@ async fn a_revocation_holds_on_every_node_and_path() {
 async fn roles(cluster: &mut Cluster) -> [u64; 3] {
     let leader = cluster.wait_for_leader().await;
     [leader, leader % 3 + 1, (leader + 1) % 3 + 1]
+}
+
+async fn the_log_ends_at_a_revocation_or_a_demotion(admin: &Caller) {
+    let demoted = user_with(admin, "archiver", "admin").await;
+    let (revoked, token) = add_token(admin, "archiver", 3_600).await;
+    let revocation = format!("user:'archiver' token_id:{token}");
+    for (caller, rpc, request, reason) in [
+        (revoked, "auth/RevokeToken", revocation.as_str(), "UNAUTHENTICATED"),
+        (demoted, "auth/UpdateUser", "name:'archiver' remove_roles:'admin'", "PERMISSION_DENIED"),
+    ] {
+        let mut log = caller.open("cluster/FollowLog", parse("cluster/FollowLog", ""));
+        assert_eq!(log.until(|answer| !answer.messages.is_empty()).await.reason, "");
+        admin.ok(rpc, request).await;
+        admin.ok("kv/Put", &format!("key:'after' value:'later-{reason}'")).await;
+        let answer = log.until(|_| false).await;
+        assert_eq!(answer.reason, reason);
+        assert!(!answer.wire.contains(&format!("later-{reason}")), "it got a later entry");
+    }
 }
 
 async fn a_forwarded_read_keeps_its_user(tenants: &mut Tenants) {
