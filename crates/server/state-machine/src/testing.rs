@@ -2,6 +2,8 @@
 
 mod erased;
 mod recount;
+#[cfg(test)]
+mod restored;
 
 use std::{
     collections::BTreeMap,

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use crate::{
-    MachineConfig, limit_deletion, restore,
+    MachineConfig,
+    core::Table,
+    limit_deletion,
     testing::{Decided as _, Harness, range},
 };
 use quorate_proto::{
@@ -327,9 +329,7 @@ fn too_many_decisions_are_dropped_and_their_ranges_lose_the_lowest_gaps() {
 fn after_a_restore_only_the_decisions_in_the_backup_are_known() {
     let mut w = World::new(MachineConfig::default());
     w.commit(1, &["a"]);
-    restore(w.h.store.as_ref(), "a backup").unwrap();
-    let store = Arc::clone(&w.h.store);
-    w.h.machine = crate::Machine::open(store, MachineConfig::default()).unwrap();
+    w.h = w.h.restored();
     found(&mut w.h, OTHER_UUID);
     assert_eq!([w.commit(2, &["a"]).state(), w.abort(2).state()], [State::Unknown; 2]);
     w.close();
@@ -338,6 +338,15 @@ fn after_a_restore_only_the_decisions_in_the_backup_are_known() {
         [Verdict::Commit, Verdict::Unknown]
     );
     assert_eq!(w.finish("a", (1, 0)), 1);
+}
+
+#[test]
+fn a_restore_keeps_finished_decisions_until_retention_is_released() {
+    let mut w = World::new(MachineConfig::default());
+    w.commit(1, &["a"]);
+    w.finish("a", (1, 0));
+    let table = Table::FinishedDecision as u8;
+    w.h.restored().check_held(|h| h.state().keys().any(|key| key[0] == table));
 }
 
 #[test]

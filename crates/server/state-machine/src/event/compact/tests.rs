@@ -284,6 +284,14 @@ fn an_idle_stream_follows_a_new_rule_and_a_redacted_event_is_no_tombstone() {
 }
 
 #[test]
+fn a_restore_keeps_superseded_events_until_retention_is_released() {
+    let mut old = Harness::new();
+    ok(&mut old, limit("s", compacted()));
+    ok(&mut old, append("s", ["a", "a"].map(event).into()));
+    old.restored().check_held(|h| versions(h) == [1, 2]);
+}
+
+#[test]
 fn a_lag_that_is_raised_during_a_round_holds_for_the_events_that_it_has_marked() {
     let limits = Limits { keys: 40, ..Limits::default() };
     let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });

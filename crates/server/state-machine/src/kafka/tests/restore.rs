@@ -1,19 +1,6 @@
-//! Producers that keep running across a restore.
-
-use std::sync::Arc;
+//! Producers and groups across a restore.
 
 use super::*;
-use crate::{Machine, MachineConfig, testing::MapStore};
-use quorate_store::{Batch, Store};
-
-fn restored(from: &Harness) -> Harness {
-    let store = Arc::new(MapStore::default());
-    let rows = from.store.rows().iter().map(|(k, v)| (k.clone(), Some(v.clone()))).collect();
-    store.commit(Batch { rows }).unwrap();
-    crate::restore(store.as_ref(), "digest").unwrap();
-    let machine = Machine::open(Arc::clone(&store) as _, MachineConfig::default()).unwrap();
-    Harness { actor: None, machine, store, now_ms: from.now_ms + 1_000, term: from.term + 1 }
-}
 
 #[test]
 fn after_each_restore_an_older_producer_may_leave_one_gap() {
@@ -21,7 +8,7 @@ fn after_each_restore_an_older_producer_may_leave_one_gap() {
     ok(&mut old, create("t", 1));
     let known = (new_producer(&mut old), 0);
     assert_eq!(send(&mut old, known, 0), Ok((0, false)));
-    let mut h = restored(&old);
+    let mut h = old.restored();
     let unknown = (new_producer(&mut old), 3);
 
     assert_eq!(send(&mut h, known, 0), Ok((0, true)), "the backup has this batch");
@@ -38,8 +25,19 @@ fn after_each_restore_an_older_producer_may_leave_one_gap() {
     assert!(new.0 > unknown.0);
     assert_eq!(send(&mut h, new, 2), Err(Reason::OutOfSequence));
 
-    let mut h = restored(&h);
+    let mut h = h.restored();
     assert_eq!(send(&mut h, known, 4), Err(Reason::OutOfSequence), "it is behind the backup");
     assert_eq!(send(&mut h, known, 20), Ok((6, false)));
     assert_eq!(send(&mut h, new, 2), Ok((8, false)));
+}
+
+#[test]
+fn a_restore_keeps_idle_groups_and_producers_until_retention_is_released() {
+    let mut old = Harness::new();
+    ok(&mut old, create("t", 1));
+    ok(&mut old, commit("g", None, &[("t", 0)]));
+    let producer = (new_producer(&mut old), 0);
+    send(&mut old, producer, 0).unwrap();
+    old.restored().check_held(|h| committed(h) == ["t0"]);
+    old.restored().check_held(|h| !rows_of(h, &[Table::KafkaProducer]).is_empty());
 }

@@ -60,6 +60,16 @@ fn history_is_kept_for_its_age_and_at_most_a_tenth_longer_also_in_an_idle_cluste
 }
 
 #[test]
+fn a_restore_keeps_old_history_until_retention_is_released() {
+    let mut old = Harness::new();
+    old.apply(set(age(100)));
+    let mut h = old.restored();
+    h.put("a", "1");
+    let last = h.put("a", "2");
+    h.check_held(|h| compacted(h) < last);
+}
+
+#[test]
 fn a_new_retention_cancels_the_compactions_of_the_old_one() {
     let mut h = Harness::new();
     h.apply(set(age(10)));
