@@ -1,7 +1,7 @@
 //! Copies a snapshot from a node into a base.
 
 use quorate_client::{Client, SnapshotParts};
-use quorate_proto::cluster::v1::{SaveSnapshotRequest, save_snapshot_response::Part};
+use quorate_proto::cluster::v1::save_snapshot_response::Part;
 
 use crate::{
     archive::{Archive, Base, BaseWriter, Moment, Tip},
@@ -21,7 +21,7 @@ impl Snapshot {
         archive: &Archive,
         tip: &Tip,
     ) -> Result<Self, Failure> {
-        let mut parts = client.cluster().save_snapshot(SaveSnapshotRequest::default()).await?;
+        let mut parts = client.cluster().save_base().await?;
         let Some(Part::Header(header)) = parts.next().await?.and_then(|first| first.part) else {
             return Err(Failure::failed("the node's snapshot has no header"));
         };

@@ -189,11 +189,12 @@ fn an_erasure_waits_neither_for_an_archiver_that_has_just_stopped_nor_for_its_ba
         for key in 0..24 {
             client.kv().set(format!("k{key}"), vec![7; 1 << 20]).await.expect("there is a quorum");
         }
-        let began = tokio::time::Instant::now();
+        let began = Instant::now();
         soon("the erasure", erase(&client)).await;
         let limit = began.elapsed() + Duration::from_secs(2);
 
-        let mut base = client.cluster().save_base().await.expect("it begins");
+        let reader = world.client();
+        let mut base = reader.cluster().save_base().await.expect("it begins");
         base.next().await.expect("it has a header");
         report(&client, 1, world.status(1).await.unwrap().applied_index).await;
         timeout(limit, erase(&client)).await.expect("it is as fast as without an archive");
@@ -205,7 +206,7 @@ fn an_erasure_waits_neither_for_an_archiver_that_has_just_stopped_nor_for_its_ba
         };
         assert_eq!(error.reason(), Some(Reason::Overloaded));
 
-        let mut backup = client.cluster().save_snapshot(Default::default()).await.unwrap();
+        let mut backup = reader.cluster().save_snapshot(Default::default()).await.unwrap();
         backup.next().await.expect("it has a header");
         assert!(timeout(limit, erase(&client)).await.is_err(), "it waits for a backup");
         while backup.next().await.expect("no erasure ends a backup").is_some() {}

@@ -38,6 +38,10 @@ pub const LEADER_KEY: &str = "quorate-leader";
 /// counted.
 pub const UNSAMPLED_KEY: &str = "quorate-unsampled";
 
+/// The metadata key that marks a `SaveSnapshot` as an archive's base, which an erasure ends instead of
+/// waiting for it.
+pub const BASE_KEY: &str = "quorate-base";
+
 /// The TTL of locks and sessions if a request has none.
 pub const TTL_DEFAULT: core::time::Duration = core::time::Duration::from_secs(30);
 

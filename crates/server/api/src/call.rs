@@ -85,6 +85,8 @@ pub struct Call {
     pub(crate) login: Option<Arc<str>>,
     /// The clusters from which the request has its versions and positions, separated by commas.
     pub(crate) origins: Option<Arc<str>>,
+    /// Whether the request has the metadata [`quorate_proto::BASE_KEY`].
+    pub is_base: bool,
 }
 
 impl Call {

@@ -194,6 +194,7 @@ impl Requests {
                 if let Some(origins) = request.headers().get(CLUSTER_ID) {
                     call.set_origins(origins.as_bytes());
                 }
+                call.is_base = request.headers().contains_key(quorate_proto::BASE_KEY);
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));

@@ -124,6 +124,11 @@ impl Replica {
         self.stored.as_ref().map_or(0, StoredLog::bytes)
     }
 
+    /// The entries before the log that a purge has left in memory for archives.
+    pub(crate) fn purged_entries(&self) -> impl Iterator<Item = &quorate_raft::Entry> {
+        self.archives.purged()
+    }
+
     /// Whether this follower redirects writers to other nodes until it has caught up.
     pub(crate) const fn is_far_behind(&self) -> bool {
         self.is_far_behind
@@ -163,6 +168,7 @@ impl Replica {
                      request id, or read the state";
         self.end_as_unknown(now, uncertain, message, jobs);
         assert!(self.batch.commands.is_empty(), "no proposal waits beyond its turn");
+        self.archives.release(now, self.raft.stored().0);
         self.status = self.raft.status();
         self.woken_at = now;
     }
@@ -348,7 +354,6 @@ impl Replica {
         self.applied = self.applied.max(report.index);
         self.applier_progress_at = now;
         self.compactor.applied(report.index);
-        self.archives.applied(now, report.index);
         self.levels.applied = report.feature_level;
         for effect in &report.sessions {
             self.lessor.apply(now, effect);

@@ -3,7 +3,7 @@
 use core::fmt;
 
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Streaming;
+use tonic::{Request, Streaming, metadata::MetadataValue};
 
 use crate::{
     Client, Error,
@@ -30,7 +30,11 @@ impl fmt::Debug for SnapshotParts {
 }
 
 impl SnapshotParts {
-    pub(crate) async fn open(client: &Client, request: SaveSnapshotRequest) -> Result<Self, Error> {
+    pub(crate) async fn open(
+        client: &Client,
+        request: SaveSnapshotRequest,
+        is_base: bool,
+    ) -> Result<Self, Error> {
         let limit = Limit::Within(client.timeout());
         let mut attempts = Attempts::new(client, SaveSnapshotRequest::METHOD.effect, limit);
         let deadline = Instant::now() + client.timeout();
@@ -43,6 +47,11 @@ impl SnapshotParts {
                     continue;
                 }
             };
+            let mut request = Request::new(request);
+            if is_base {
+                let value = MetadataValue::from_static("true");
+                request.metadata_mut().insert(quorate_proto::BASE_KEY, value);
+            }
             // The stream itself has no deadline, because it may take long.
             let opened =
                 timeout_at(deadline, stub(Node::Right(node.clone())).save_snapshot(request)).await;

@@ -198,7 +198,18 @@ impl ClusterAdmin {
         &self,
         request: SaveSnapshotRequest,
     ) -> Result<SnapshotParts, Error> {
-        SnapshotParts::open(&self.client, request).await
+        SnapshotParts::open(&self.client, request, false).await
+    }
+
+    /// Streams a snapshot for an archive. An erasure does not wait for it, but ends it with the reason
+    /// `OVERLOADED`; then call this again.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Self::save_snapshot`].
+    pub async fn save_base(&self) -> Result<SnapshotParts, Error> {
+        SnapshotParts::open(&self.client, SaveSnapshotRequest::default(), true).await
     }
 
     /// Follows the committed log after an index, for an archive. `cluster_id` names the cluster that

@@ -159,6 +159,7 @@ impl Admission {
             outline_view: None,
             login: None,
             origins: None,
+            is_base: false,
             guard: None,
         };
         Ok((AdmittedCall(call), ticket))

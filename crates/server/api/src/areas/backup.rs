@@ -3,7 +3,8 @@
 //!
 //! All chunks are read from one view of the state, while writes continue. A view keeps replaced
 //! pages on disk as long as it is held, so the number of views is limited, and a reader that
-//! stalls or is too slow loses its view.
+//! stalls or is too slow loses its view. An erasure waits for the view of a backup, but ends the
+//! stream of an archive's base (decision 77).
 //!
 //! Rows from after a repair do not belong to an earlier view. So the node verifies and repairs its file
 //! before it sends the first byte.
@@ -88,7 +89,7 @@ impl Watch for SaveSnapshotRequest {
         let mut view = api.view(self.stale, &call).await?;
         header(&view)?;
         let node = api.node.clone();
-        let produce = move |queue| async move {
+        let save = move |queue| async move {
             node.prepare_backup().await;
             if node.replacements() != replacements {
                 view = node.view();
@@ -99,6 +100,15 @@ impl Watch for SaveSnapshotRequest {
             }
             node.metrics().record_backup(node.status().clock.unwrap_or_default().seconds);
             Ok::<_, Refusal>(())
+        };
+        let (node, is_base) = (api.node.clone(), call.is_base);
+        let produce = move |queue| async move {
+            let description = "this node purges its files for an erasure; begin the base again";
+            tokio::select! {
+                biased;
+                () = node.await_wipe(), if is_base => Err(refusal(Reason::Overloaded, description)),
+                end = save(queue) => end,
+            }
         };
         Ok(updates(api.scope(call), produce))
     }

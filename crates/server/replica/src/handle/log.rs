@@ -2,7 +2,7 @@
 //!
 //! The payloads are never decoded, so an entry of a later release passes unchanged.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use tokio::sync::oneshot;
 
@@ -25,12 +25,18 @@ impl Handle {
         lock(&self.shared.status).commit
     }
 
+    /// Returns at the next step of a purge that may wait for old views of the state.
+    pub async fn await_wipe(&self) {
+        let _never_closed = self.shared.wipe_steps.subscribe().changed().await;
+    }
+
     /// Checks that this node has not removed the entry after an index.
     ///
     /// # Errors
     /// `LOG_TRUNCATED`.
     pub fn check_log_after(&self, after: LogIndex) -> Result<(), Refusal> {
         let (first, next) = (lock(&self.shared.status).first, after.next());
+        let first = first.min(LogIndex::new(self.shared.first_purged.load(Ordering::Relaxed)));
         if next >= first {
             return Ok(());
         }

@@ -23,7 +23,7 @@ use quorate_types::{Duration, Instant, LogIndex};
 
 /// The delay between two steps, in which the disk serves clients.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
-/// How long entries are kept for responsive members and archives, which would otherwise need a snapshot.
+/// How long entries are kept for responsive members, which would otherwise need a snapshot.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The request for an anchor is repeated after this time. In an idle cluster the first one is too early.
 const ANCHOR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -85,11 +85,12 @@ impl Replica {
                 jobs.purge_state = Some(PurgeJob::Wipe(number));
             }
             PurgeStage::Cutting { through, latest } => {
-                let is_needed = self.raft.retain_after().is_some_and(|has| has < through)
-                    || self.archives.would_miss(now, self.raft.stored().0, through);
-                if now < latest && is_needed {
+                if now < latest && self.raft.retain_after().is_some_and(|has| has < through) {
                     self.purge.next_step = Some(now.after(STEP_INTERVAL));
                     return;
+                }
+                for entry in self.raft.entries().take_while(|entry| entry.index <= through) {
+                    self.archives.keep(now, entry);
                 }
                 self.step(now, Input::Purge { through }, jobs);
                 jobs.wal.push(WalJob::Wipe(wipe));

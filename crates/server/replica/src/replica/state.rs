@@ -151,7 +151,7 @@ pub(super) enum PurgeStage {
     Wiping { through: LogIndex },
     /// The store is being made durable, because no erasure purges it.
     Persisting { through: LogIndex },
-    /// The log is cut once the responsive members and archives have those entries, or at the `latest`.
+    /// The log is cut once the responsive members have those entries, or at the `latest`.
     Cutting { through: LogIndex, latest: Instant },
 }
 

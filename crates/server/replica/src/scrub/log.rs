@@ -3,7 +3,7 @@
 use tokio::time::{Instant, sleep_until};
 
 use crate::Handle;
-use quorate_types::{Duration, LogIndex};
+use quorate_types::{Duration, LogIndex, lock};
 
 /// The maximum read rate, in bytes per second.
 const BYTES_PER_SECOND: f64 = (16 << 20) as f64;
@@ -14,7 +14,7 @@ impl Handle {
     pub async fn verify_log(&self) -> bool {
         let (mut index, last) = (LogIndex::ZERO, LogIndex::new(self.status().last_index));
         while index <= last {
-            index = index.max(LogIndex::new(self.status().first_index));
+            index = index.max(lock(&self.shared.status).first);
             let log = self.shared.log.clone();
             match quorate_runtime::blocking(move || log.verify(index)).await {
                 Ok(Ok(Some((next, bytes)))) => {

@@ -219,6 +219,8 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         status_changes: watch::Sender::new(NodeStatus::default()),
         outage: watch::Sender::new(None),
         repair: watch::Sender::default(),
+        first_purged: u64::MAX.into(),
+        wipe_steps: watch::Sender::new(()),
         fatal: watch::Sender::new(None),
         tuning,
     });

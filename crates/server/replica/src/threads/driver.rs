@@ -226,6 +226,9 @@ impl Driver {
             self.persist_state();
         }
         if let Some(job) = jobs.purge_state {
+            if matches!(job, PurgeJob::Wipe(_)) {
+                self.shared.wipe_steps.send_replace(());
+            }
             self.in_background("purge", move |shared| purge_state(shared, job));
         }
         if jobs.log_repaired {
@@ -235,6 +238,9 @@ impl Driver {
         if let Some(diverged) = jobs.diverged {
             self.shared.fail(divergence_message(diverged));
         }
+        let purged = self.replica.purged_entries().next();
+        let first_purged = purged.map_or(u64::MAX, |first| first.index.value());
+        self.shared.first_purged.store(first_purged, Relaxed);
         *lock(&self.shared.status) = self.replica.status().clone();
         self.shared.holds_log.store(self.replica.stored_log_bytes() > 0, Relaxed);
         let is_far = self.replica.is_far_behind();
@@ -413,6 +419,16 @@ impl Driver {
 /// The committed entries from an index on. Their payloads are shared, not copied.
 fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
     let (evicted, commit) = (replica.raft().stored().1, replica.status().commit);
+    let mut bytes = 0;
+    let is_wanted = |entry: &&Entry| {
+        let fits = bytes < bytes_max;
+        bytes += entry.payload.len() + 64;
+        fits && entry.index <= commit
+    };
+    if let Some(skipped) = replica.purged_entries().position(|entry| entry.index == from) {
+        let entries = replica.purged_entries().skip(skipped).take_while(is_wanted);
+        return Committed::InMemory(entries.cloned().collect());
+    }
     if from <= evicted {
         let (term, mut span) = (replica.raft().term_at(from), evicted.since(from));
         while replica.raft().term_at(from.forward(span)) != term {
@@ -421,12 +437,7 @@ fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
         return Committed::Evicted(from.forward(span), term);
     }
     let skipped = usize::try_from(from.since(evicted.next())).unwrap_or(usize::MAX);
-    let mut bytes = 0;
-    let entries = replica.raft().entries().skip(skipped).take_while(|entry| {
-        let fits = bytes < bytes_max;
-        bytes += entry.payload.len() + 64;
-        fits && entry.index <= commit
-    });
+    let entries = replica.raft().entries().skip(skipped).take_while(is_wanted);
     Committed::InMemory(entries.cloned().collect())
 }
 

@@ -6,7 +6,7 @@
 use crate::{replica::Event, threads::shared::NodeShared};
 use quorate_raft::ReadLog;
 use quorate_storage::{Error, without_advice};
-use quorate_types::LogIndex;
+use quorate_types::{LogIndex, lock};
 
 /// Executes a read and reports its result.
 pub(crate) fn execute(read: ReadLog, shared: &NodeShared) {
@@ -25,7 +25,7 @@ impl NodeShared {
     /// Reports a failed read of the entries from an index on, and starts the repair if that is damage.
     pub(crate) fn log_read_failed(&self, from: LogIndex, error: &Error) {
         // The entries were removed meanwhile.
-        if from.value() < self.node_status().first_index {
+        if from < lock(&self.status).first {
             return;
         }
         self.metrics.record_log_read_failure();

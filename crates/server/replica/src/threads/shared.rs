@@ -149,6 +149,10 @@ pub(crate) struct NodeShared {
     pub(crate) apply_failure: ArcSwapOption<ApplyFailure>,
     /// Whether entries are kept on disk for a member that lags.
     pub(crate) holds_log: AtomicBool,
+    /// The first entry that a purge has left in memory for archives; `u64::MAX` if there is none.
+    pub(crate) first_purged: AtomicU64,
+    /// Changes with each step of a purge that may wait for old views of the state.
+    pub(crate) wipe_steps: watch::Sender<()>,
     pub(crate) snapshot_space: Mutex<SnapshotSpace>,
     pub(crate) driver: Inputs<DriverInput>,
     pub(crate) applier: Sender<ApplierJob>,
@@ -345,7 +349,7 @@ impl NodeShared {
             role: role.into(),
             term: status.term.value(),
             leader_id: status.leader.map_or(0, NodeId::value),
-            first_index: status.first.value(),
+            first_index: status.first.value().min(self.first_purged.load(Ordering::Relaxed)),
             last_index: status.last.value(),
             commit_index: status.commit.value(),
             applied_index: head.index.value(),
