@@ -24,7 +24,6 @@ def test_a_lost_number_is_refused_until_the_client_has_read_it_again(tmp_path: P
         save = [cluster._program, "backup", "save", backup, "--endpoints", node.address]
         subprocess.run(save, check=True, capture_output=True)
         client.events.append("s", Event("Lost"))
-        old_id = client.events.cluster_id()
         node.kill()
         shutil.rmtree(cluster.directory / "node-1")
         flags += ["--restore", backup]
@@ -39,6 +38,8 @@ def test_a_lost_number_is_refused_until_the_client_has_read_it_again(tmp_path: P
             with pytest.raises(quorate.WrongIdentity):
                 client.events.subscribe("s", start=3)
             client.kv.put("plain", "put")
+        # The program stores its version only now, after responses of the new cluster.
+        old_id = client.events.cluster_id()
         client.events.append("kept", Event("T"), expected_version=1)
         client.events.append("kept", Event("T"), expected_version=2)
 
@@ -54,6 +55,7 @@ def test_a_lost_number_is_refused_until_the_client_has_read_it_again(tmp_path: P
             client.events.read(start=4)
         client.accept_restore()
         assert len(list(client.events.read(start=4))) == 4
+        client.with_cluster_id(client.events.cluster_id()).events.append("s", Event("T"), expected_version=4)
 
 
 def test_the_client_finds_each_number_that_a_node_checks() -> None:

@@ -4,6 +4,7 @@ use quorate::{
     client::{Append, Client, Error, EventsOf, Filter, Txn},
     pb::{
         config::v1::{Format, PublishRequest},
+        event::v1::{DeleteStreamRequest, EraseStreamRequest},
         kv::v1::{
             Compare,
             compare::{Operator, Target},
@@ -12,6 +13,7 @@ use quorate::{
 };
 
 use super::{Site, append, append_after, assert_lost, read};
+use crate::eventually;
 
 async fn publish(client: &Client, text: &str, expected_version: Option<u64>) -> Result<u64, Error> {
     let request = PublishRequest::new("doc", Format::Json, text);
@@ -37,7 +39,6 @@ async fn a_lost_number_is_refused_until_the_client_has_read_it_again() {
     write(&client, "1").await;
     site.save("backup").await;
     write(&client, "2").await;
-    let old_id = client.cluster_id().unwrap();
     site.restore("backup").await;
     write(&site.cluster.client(), "3").await;
 
@@ -53,6 +54,8 @@ async fn a_lost_number_is_refused_until_the_client_has_read_it_again() {
         client.kv().set("plain", "put").await.unwrap();
         client.locks().lock("lock").await.unwrap().release().await.unwrap();
     }
+    // The program stores its version only now, after responses of the new cluster.
+    let old_id = client.cluster_id().unwrap();
     // What the backup has continues.
     assert_eq!(append_after(&client, "kept", 1).await.unwrap(), 2);
     assert_eq!(append_after(&client, "kept", 2).await.unwrap(), 3);
@@ -71,6 +74,28 @@ async fn a_lost_number_is_refused_until_the_client_has_read_it_again() {
     assert_lost(read(&client, EventsOf::all().from(4)).await);
     client.accept_restore();
     read(&client, EventsOf::all().from(4)).await.unwrap();
+    let new_id = client.cluster_id().unwrap();
+    assert_eq!(append_after(&client.with_cluster_id(&new_id), "s", 3).await.unwrap(), 4);
+}
+
+#[tokio::test]
+async fn a_version_is_refused_if_its_stream_was_erased_and_filled_again_after_the_restore() {
+    let mut site = Site::start().await;
+    let old = site.cluster.client();
+    append(&old, "s", 1).await;
+    site.save("backup").await;
+    append(&old, "s", 1).await;
+    site.restore("backup").await;
+    let new = site.cluster.client();
+    let delete = DeleteStreamRequest { stream: "s".into(), ..Default::default() };
+    new.events().delete_stream(delete).await.unwrap();
+    let erase = EraseStreamRequest { stream: "s".into(), ..Default::default() };
+    new.events().erase_stream(erase).await.unwrap();
+    let refill = async || new.events().append(Append::to("s").event("T", "{}")).await.ok();
+    assert_eq!(eventually("the erasure to release the name", refill).await.last_version, 1);
+    assert_lost(append_after(&old, "s", 1).await);
+    append(&new, "s", 1).await;
+    assert_lost(append_after(&old, "s", 2).await);
 }
 
 #[tokio::test]
@@ -80,7 +105,6 @@ async fn numbers_are_checked_across_several_restores_and_between_two_of_one_back
     append(&first, "s", 1).await;
     site.save("first").await;
     append(&first, "s", 1).await;
-    // A client follows the cluster that responds, also to its calls in the background.
     let first_id = first.cluster_id().unwrap();
     site.restore("first").await;
     let second = site.cluster.client();

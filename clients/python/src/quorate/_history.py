@@ -172,13 +172,19 @@ class History:
         # The clusters that a number may come from; the last one has responded last.
         self._clusters: list[str] = []
         if cluster is not None:
-            self._clusters.append(cluster if cluster and cluster.isascii() and cluster.isprintable() else _UNKNOWN)
+            is_legal = cluster and cluster.isascii() and cluster.isprintable()
+            self._clusters = cluster.split(",") if is_legal else [_UNKNOWN]
         self._recent: dict[int, _Seen] = {}
         self._older: dict[int, _Seen] = {}
 
     @property
     def latest(self) -> str:
         return self._clusters[-1] if self._clusters else ""
+
+    @property
+    def ids(self) -> str:
+        """All clusters that a number may come from, separated by commas."""
+        return ",".join(self._clusters)
 
     def accept(self) -> None:
         """From now on, all numbers come from the cluster that has responded last."""
@@ -190,7 +196,7 @@ class History:
         for counter, value, role in kept(request):
             seen = self._recent.get(hash(counter)) or self._older.get(hash(counter))
             if not (seen and seen.includes(value, role)):
-                return ",".join(self._clusters)
+                return self.ids
             origins.add(seen.cluster)
         return ",".join(sorted(origins))
 

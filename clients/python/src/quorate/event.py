@@ -380,8 +380,13 @@ class Events(Handle[F]):
 
     @operation
     async def cluster_id(self) -> str:
-        """The id that changes with a restore. Store it with a position, and pass both to `subscribe`."""
-        return (await self._core.call(pb.cluster.StatusRequest(local=True), pb.cluster.StatusResponse)).cluster_id
+        """The id that changes with a restore. Store it with a position, and pass both to `subscribe`.
+
+        A position may be older than this call. So after a restore it returns the old and the new id, separated by a
+        comma, until `accept_restore`.
+        """
+        status = await self._core.call(pb.cluster.StatusRequest(local=True), pb.cluster.StatusResponse)
+        return self._core.history.ids or status.cluster_id
 
     async def _expect_history(self, stream: str, seen: pb.event.RecordedEvent) -> None:
         """Raises `WrongIdentity` if the event's number is unused or has another event, as after a restore."""

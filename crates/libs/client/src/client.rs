@@ -112,12 +112,15 @@ impl Client {
         Self { interceptors: self.interceptors.clone().with(interceptor), ..self.clone() }
     }
 
-    /// The id of the cluster that has responded last; `None` before the first response, and with nodes of
-    /// release 0.1. A restore changes it. Store it with each version or position that outlives the
-    /// program, and pass it to [`Client::with_cluster_id`].
+    /// The id of the cluster that this client's numbers come from; `None` before the first response, and
+    /// with nodes of release 0.1. Store it with each version or position that outlives the program, and
+    /// pass it to [`Client::with_cluster_id`].
+    ///
+    /// A number may be older than the last response. So after a restore this returns the old and the new id,
+    /// separated by a comma, until [`Client::accept_restore`]. The last one has responded last.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
-        self.history.latest().map(|id| id.to_string())
+        Some(self.history.all()).filter(|ids| !ids.is_empty())
     }
 
     /// The same client with the same connections, for versions and positions that come from this cluster.

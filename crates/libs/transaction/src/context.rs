@@ -47,7 +47,7 @@ impl Session {
 
     /// Whether a transaction can begin. The session may outlive a restore, but the cluster's id does not.
     fn is_usable(&self, client: &Client) -> bool {
-        let latest = client.cluster_id().and_then(|id| ClusterId::parse(&id));
+        let latest = client.cluster_id().and_then(|ids| ClusterId::parse(ids.rsplit(',').next()?));
         self.guard.is_alive() && latest.is_none_or(|id| id == self.cluster)
     }
 

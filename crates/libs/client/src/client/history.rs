@@ -69,11 +69,17 @@ impl Seen {
 }
 
 impl History {
-    /// The history of a client whose numbers come from this cluster.
-    pub(crate) fn of(cluster: &str) -> Self {
-        let is_legal = !cluster.is_empty() && cluster.bytes().all(|byte| byte.is_ascii_graphic());
-        let clusters = vec![if is_legal { cluster } else { UNKNOWN }.into()];
+    /// The history of a client whose numbers come from these clusters, separated by commas.
+    pub(crate) fn of(ids: &str) -> Self {
+        let is_legal = !ids.is_empty() && ids.bytes().all(|byte| byte.is_ascii_graphic());
+        let ids = if is_legal { ids } else { UNKNOWN };
+        let clusters = ids.split(',').map(Arc::from).collect();
         Self(Mutex::new(Memory { clusters, ..Memory::default() }))
+    }
+
+    /// All clusters that a number may come from, separated by commas; empty before the first response.
+    pub(crate) fn all(&self) -> String {
+        lock(&self.0).clusters.join(",")
     }
 
     /// The cluster that has responded last.
