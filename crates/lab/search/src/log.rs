@@ -148,6 +148,7 @@ impl Step {
         quorate_state_machine::RestoreOptions {
             level_max: u32::from(!self.raises_level),
             lock_wait: self.lock_wait_ms.map(quorate_types::Duration::from_millis),
+            revision_min: 0,
         }
     }
 

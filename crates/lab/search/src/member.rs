@@ -72,7 +72,11 @@ impl Member {
     /// The state after a restore of this member's rows. It keeps its level, because a rise changes more.
     pub(crate) fn restored(&self) -> Result<State, Error> {
         let store = HashedStore::new(self.state());
-        restore_with(&store, "another backup", RestoreOptions { level_max: 1, lock_wait: None })?;
+        restore_with(
+            &store,
+            "another backup",
+            RestoreOptions { level_max: 1, ..Default::default() },
+        )?;
         Ok(store.state())
     }
 

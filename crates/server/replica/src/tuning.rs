@@ -29,6 +29,8 @@ pub struct Tuning {
     pub feature_level_max: u32,
     /// For how long a restore grants no lock; `None` for its default.
     pub restore_lock_wait: Option<Duration>,
+    /// The lowest number to which a restore raises revisions, fencing tokens and ids.
+    pub restore_revision_min: u64,
     /// The size of one segment of the log on disk, in bytes.
     pub segment_bytes: u64,
     /// How many bytes must be free in the file system of the data directory for the cluster to
@@ -70,6 +72,7 @@ impl Default for Tuning {
             clock_jump_delay: Duration::from_secs(3_600),
             feature_level_max: 0,
             restore_lock_wait: None,
+            restore_revision_min: 0,
             segment_bytes: 16 << 20,
             min_free_disk: 256 << 20,
             index_memory: 4 << 30,

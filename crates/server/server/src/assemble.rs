@@ -476,6 +476,7 @@ fn open(
             rights_cache_bytes: config.limits.cache_bytes_max,
             feature_level_max: config.given.feature_level_max,
             restore_lock_wait: config.restore_lock_wait,
+            restore_revision_min: config.given.restore_revision_min,
             calls_max: config.limits.replica_calls_max(),
             waiters_max: config.limits.waits_max,
             ..Tuning::default()

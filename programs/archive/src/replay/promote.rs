@@ -168,7 +168,8 @@ impl PromoteArgs {
         }
         if !is_restored {
             let level_max = self.feature_level_max.unwrap_or_default();
-            let options = RestoreOptions { level_max, lock_wait: self.restore_lock_wait };
+            let options =
+                RestoreOptions { level_max, lock_wait: self.restore_lock_wait, revision_min: 0 };
             // It takes the place of a backup's digest. No other node has this state.
             restore_with(store, &uuid::Uuid::new_v4().simple().to_string(), options)?;
         }

@@ -494,8 +494,8 @@ impl Directory {
             )),
             _ if ours.split(' ').next() == theirs.split(' ').next() => Err(format!(
                 "node {from} has restored backup {theirs}, node {own_id} has restored {ours}: give every \
-                 founding node an empty directory, the same release, and the same feature_level_max and \
-                 restore_lock_wait"
+                 founding node an empty directory, the same release, and the same feature_level_max, \
+                 restore_lock_wait and restore_revision_min"
             )),
             _ => Err(format!(
                 "node {from} was restored from backup {theirs}, node {own_id} from another one, {ours}: \

@@ -26,7 +26,8 @@ pub(crate) fn open_state(
         check_restored(data, file)
     } else {
         let (level_max, lock_wait) = (tuning.feature_level_max, tuning.restore_lock_wait);
-        restore(data, file, RestoreOptions { level_max, lock_wait })
+        let revision_min = tuning.restore_revision_min;
+        restore(data, file, RestoreOptions { level_max, lock_wait, revision_min })
     }
 }
 

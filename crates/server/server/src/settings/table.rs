@@ -142,6 +142,10 @@ settings! {
     ///
     /// At most 7d, and the same on every initial node.
     restore_lock_wait: String, value("DURATION").if_empty("the longest TTL among the backup's holders, from 60s to 10m");
+    /// A restore raises revisions and fencing tokens at least to this number.
+    ///
+    /// At most 2^53, and the same on every initial node.
+    restore_revision_min: u64 = "0", value("N");
     /// Allow plaintext on addresses other than loopback.
     insecure_listen: bool, switch();
     /// If the cluster has no users yet: give the user admin the token in this file, and enforce

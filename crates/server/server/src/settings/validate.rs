@@ -108,6 +108,9 @@ impl Config {
         let initial_cluster = parse_cluster(&self.initial_cluster)?;
         let restore = (!self.restore.as_os_str().is_empty()).then(|| self.restore.clone());
         let restore_lock_wait = self.restore_wait()?;
+        if self.restore_revision_min > 1 << 53 {
+            return refuse("--restore-revision-min", "must be at most 2^53");
+        }
         let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?;
         let own = peer_advertise.clone().unwrap_or_else(|| peer_listen.to_string());
         let (id, founds) = self.founder(&initial_cluster, &own)?;

@@ -65,6 +65,9 @@ pub(crate) struct RestoreRow {
     /// The last id of a user or credential in the backup.
     #[prost(uint64, tag = "7")]
     pub(crate) auth_id: u64,
+    /// The lowest number to which revisions and ids leap.
+    #[prost(uint64, tag = "8")]
+    pub(crate) revision_min: u64,
 }
 
 impl RestoreRow {

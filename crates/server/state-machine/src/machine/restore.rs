@@ -69,8 +69,10 @@ pub struct RestoreOptions {
     /// With 1, a backup of feature level 1 keeps that level, and is restored as by release 0.1. 0 is no limit.
     pub level_max: u32,
     /// For how long no lock is granted, at most [`RESTORE_WAIT_MAX`]. The default is the longest TTL among
-    /// the backup's holders, from 60 s to 10 minutes.
+    /// the backup's holders, from 60 s to 10 minutes, or the rest of the backup's own wait if that is longer.
     pub lock_wait: Option<Duration>,
+    /// From level 2 on, revisions, fencing tokens and ids leap at least to this number, at most 2^53.
+    pub revision_min: u64,
 }
 
 /// Like [`restore_with`], with the default settings.
@@ -158,7 +160,10 @@ fn describe(
         next_revision: 0,
     });
     let longest_ttl = lock::longest_ttl(buffer)?;
-    let wait = options.lock_wait.unwrap_or(longest_ttl.clamp(DEFAULT_WAIT_MIN, DEFAULT_WAIT_MAX));
+    // The holders for which the backup's cluster was waiting may still work.
+    let left = buffer.counters.holds.lock_wait().unwrap_or_default();
+    let default = longest_ttl.clamp(DEFAULT_WAIT_MIN, DEFAULT_WAIT_MAX).max(left);
+    let wait = options.lock_wait.unwrap_or(default);
     Ok(RestoreRow {
         ancestors,
         digest: digest.to_owned(),
@@ -167,6 +172,7 @@ fn describe(
         lock_wait_ms: duration::millis(wait.min(RESTORE_WAIT_MAX)),
         start_ms: None,
         auth_id: buffer.counters.auth_id,
+        revision_min: options.revision_min,
     })
 }
 
@@ -179,6 +185,9 @@ fn source(digest: &str, row: Option<&RestoreRow>, options: RestoreOptions) -> St
     if let Some(row) = row.filter(|_| options.lock_wait.is_some()) {
         let wait = Duration::from_millis(row.lock_wait_ms);
         source = format!("{source} with restore_lock_wait {wait:?}");
+    }
+    if row.is_some() && options.revision_min > 0 {
+        source = format!("{source} with restore_revision_min {}", options.revision_min);
     }
     source
 }
@@ -244,11 +253,12 @@ pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let backup = row.as_ref().and_then(|row| row.ancestors.last());
     let backup = backup.map(|backup| LogTime::from_millis(backup.time_ms));
     let (now, today, offset) = (buffer.now, buffer.time_of_day(), buffer.head.time_offset);
+    let floor = row.as_ref().map_or(0, |row| row.revision_min);
     let micros = |time: LogTime| time.as_millis().saturating_mul(1_000);
     let beyond = |last: u64| match backup {
-        Some(backup) => {
-            Readings { backup: micros(backup.after(offset)), now: micros(now) }.beyond(last)
-        }
+        Some(backup) => Readings { backup: micros(backup.after(offset)), now: micros(now) }
+            .beyond(last)
+            .max(floor),
         None if micros(now) > last => micros(now),
         None => last + LEAP_WITHOUT_CLOCK,
     };
@@ -258,7 +268,7 @@ pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         // A higher revision may come from a restore at level 1, and must keep to the clock of those.
         let revision = Revision::new(match backup {
             Some(backup) if keyspace == Keyspace::User && last < ROUNDED_REVISION => {
-                Readings { backup: tens(backup), now: tens(today) }.beyond(last)
+                Readings { backup: tens(backup), now: tens(today) }.beyond(last).max(floor)
             }
             _ => beyond(last),
         });

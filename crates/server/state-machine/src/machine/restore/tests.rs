@@ -99,7 +99,7 @@ fn position(h: &mut Harness) -> u64 {
 
 /// Another cluster's node over the rows of a backup, before its first entry. It does not wait for locks.
 fn restored(from: &Harness) -> Harness {
-    restored_with(from, RestoreOptions { level_max: 0, lock_wait: Some(Duration::ZERO) })
+    restored_with(from, RestoreOptions { lock_wait: Some(Duration::ZERO), ..Default::default() })
 }
 
 fn restored_with(from: &Harness, options: RestoreOptions) -> Harness {

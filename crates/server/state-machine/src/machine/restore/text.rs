@@ -27,13 +27,15 @@ pub fn restore_lines(report: &RestoreReport) -> Vec<String> {
         report.source_cluster_id, report.position
     )];
     if report.raised_level {
-        lines.extend([
+        lines.push(
             "The restore raises it to feature level 2, so release 0.1 cannot run the new cluster; feature_level_max = 1 avoids that."
                 .to_owned(),
-            "  If this backup was restored at level 1 before, also skip the revisions of that cluster: see the reference of backups."
-                .to_owned(),
-        ]);
+        );
     }
+    lines.push(
+        "  If it was restored before, at level 1 or with clocks that were ahead, revisions can go back: restore with --restore-revision-min."
+            .to_owned(),
+    );
     lines.extend(locks(report));
     lines.extend(
         report.overdue.as_ref().map_or_else(|| vec!["Retention: released.".to_owned()], retention),

@@ -121,6 +121,32 @@ fn an_operator_changes_the_wait_only_while_it_lasts() {
 }
 
 #[test]
+fn a_second_restore_keeps_the_rest_of_a_longer_wait_unless_it_sets_one() {
+    let mut h = begun_with(&old(), RestoreOptions::default(), TODAY_MS);
+    h.outcome(release(span(900), false));
+    idle(&mut h, 100_000);
+    let again = |h: &Harness| report(&restored_with(h, RestoreOptions::default())).lock_wait_left;
+    assert_eq!((again(&h), report(&restored(&h)).lock_wait_left), (span(800), None));
+    idle(&mut h, 790_000);
+    assert_eq!(again(&h), span(60));
+}
+
+#[test]
+fn a_floor_keeps_the_numbers_above_those_of_a_restore_at_level_1_or_with_a_fast_clock() {
+    let numbers = |h: &mut Harness| [h.put("a", "4"), token(h, "free"), opened(h).value()];
+    let plain = RestoreOptions { lock_wait: Some(Duration::ZERO), ..Default::default() };
+    for (level_max, now_ms) in [(1, TODAY_MS), (0, TODAY_MS + DAY_MS)] {
+        let first = RestoreOptions { level_max, ..plain };
+        let earlier = numbers(&mut begun_with(&recent(), first, now_ms));
+        let revision_min = earlier.into_iter().max().unwrap();
+        let mut h = begun_with(&recent(), RestoreOptions { revision_min, ..plain }, TODAY_MS);
+        assert!(numbers(&mut h).into_iter().all(|number| number > revision_min));
+        let source = |h: &Harness| h.view().restored_from().unwrap();
+        assert_ne!(source(&h), source(&restored(&recent())));
+    }
+}
+
+#[test]
 fn nothing_is_deleted_by_age_until_the_release_which_deletes_what_the_report_has_named() {
     let limit = |stream: &str, seconds| {
         let limits = StreamLimits { max_age: span(seconds), ..Default::default() };
@@ -157,7 +183,8 @@ fn nothing_is_deleted_by_age_until_the_release_which_deletes_what_the_report_has
 
 #[test]
 fn at_level_1_a_restore_holds_nothing_and_founders_with_other_settings_differ() {
-    let level_1 = RestoreOptions { level_max: 1, lock_wait: Some(Duration::from_secs(9)) };
+    let level_1 =
+        RestoreOptions { level_max: 1, lock_wait: Some(Duration::from_secs(9)), revision_min: 0 };
     let mut h = begun_with(&recent(), level_1, TODAY_MS);
     assert_eq!(h.machine.head().kv_revision().value(), TODAY_MS * 1_000);
     assert!(h.machine.feature_level() < 2 && h.view().ancestors().unwrap().is_empty());
@@ -171,7 +198,7 @@ fn at_level_1_a_restore_holds_nothing_and_founders_with_other_settings_differ() 
 #[test]
 fn the_revision_of_keys_stays_below_10_to_the_14_and_never_goes_back() {
     let (default, level_1) =
-        (RestoreOptions::default(), RestoreOptions { level_max: 1, lock_wait: None });
+        (RestoreOptions::default(), RestoreOptions { level_max: 1, ..Default::default() });
     let revision = |h: &Harness| h.machine.head().kv_revision().value();
     let skipped = |revision: u64| {
         let mut h = recent();
