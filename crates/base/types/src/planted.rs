@@ -403,6 +403,10 @@ pub enum Planted {
     RestoreWaitSkipped,
     /// The timers of age fire after a restore, although retention is not released.
     RestoreDeletesByAge,
+    /// The members of Kafka's groups stay after a restore.
+    RestoreKeepsMembers,
+    /// Any report of an archive releases the log that its base still needs.
+    ArchiveBaseReleasedEarly,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

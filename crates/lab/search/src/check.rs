@@ -5,12 +5,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::{
+    archives::Archives,
     freeing::{self, Freed},
     isolation::oracle,
     log::{Log, Step},
     member::{Error, Failure, Member},
     requests::PERSONAL_STREAM,
-    restores::Holds,
+    restores::{self, Holds},
     subjects,
     tables::{Coverage, check_entry},
 };
@@ -58,6 +59,7 @@ pub(crate) struct Checker {
     pub(crate) erasures_checked: u64,
     pub(crate) tables: Coverage,
     holds: Holds,
+    archives: Archives,
     /// `None` if commands are not tried above the quotas.
     pub(crate) freed: Option<Freed>,
 }
@@ -75,6 +77,7 @@ impl Checker {
             erasures_checked: 0,
             tables: Coverage::default(),
             holds: Holds::default(),
+            archives: Archives::default(),
             freed: tries_freeing.then(Freed::new),
         }
     }
@@ -102,6 +105,7 @@ impl Checker {
         self.require("restore-holds-retention", |checker| {
             checker.holds.check_retention(step, &checker.leader)
         })?;
+        self.require("archive-holds-log", |checker| checker.archives.check(step, &checker.leader))?;
         self.require("erased-name-is-gone", |checker| checker.follow_erasure(step, &applied))?;
         Ok(applied)
     }
@@ -154,8 +158,12 @@ impl Checker {
             subjects::check(&checker.leader.view())
         })?;
         self.require("counters-equal-rows", |checker| Ok(checker.leader.view().recount()?))?;
-        self.require("tables-as-declared", |checker| {
-            checker.tables.check_restore(&checker.leader.restored()?)
+        let restored = self.require("tables-as-declared", |checker| {
+            let restored = checker.leader.restored()?;
+            checker.tables.check_restore(&restored).map(|()| restored)
+        })?;
+        self.require("restore-dismisses-members", |checker| {
+            restores::check_members(&checker.leader, restored)
         })
     }
 

@@ -5,6 +5,7 @@
 //! [`shrink`] reduces a log that fails. [`attack`] makes a log in which tenants try to hurt another.
 //! `docs/internals/search.md` explains how to run it.
 
+mod archives;
 mod check;
 mod explore;
 mod freeing;

@@ -6,13 +6,24 @@ use crate::{
     log::Step,
     member::{Error, Member},
     requests::NAMES,
+    store::{HashedStore, State},
 };
 use quorate_proto::{
     command::v1::{command::Op, outcome},
     event::v1::DescribeStreamRequest,
 };
-use quorate_state_machine::{Applied, ChangeKind, Keyspace, Table, catch_refusal};
+use quorate_state_machine::{Applied, ChangeKind, Keyspace, Table, View, catch_refusal};
+use quorate_store::Store as _;
 use quorate_types::{Duration, LogTime};
+
+/// Checks that a restore of this member has left no member in a Kafka group, which would keep its lost offsets.
+pub(crate) fn check_members(member: &Member, restored: State) -> Result<(), Error> {
+    let groups = View::new(HashedStore::new(restored).snapshot()).occupied_kafka_groups(1)?;
+    if member.machine.feature_level() < 2 || groups.is_empty() {
+        return Ok(());
+    }
+    Err(format!("{groups:?} still has members").into())
+}
 
 /// The holds of the last restore.
 #[derive(Debug, Default)]

@@ -92,10 +92,12 @@ fn the_bug_of_release_0_1_is_found_and_shrunk_to_a_few_commands() {
 }
 
 #[test]
-fn a_restore_that_grants_a_lock_or_deletes_by_age_is_found() {
+fn each_planted_bug_of_a_restore_or_an_archive_is_found() {
     for (bug, rule) in [
         (Planted::RestoreWaitSkipped, "restore-holds-locks"),
         (Planted::RestoreDeletesByAge, "restore-holds-retention"),
+        (Planted::RestoreKeepsMembers, "restore-dismisses-members"),
+        (Planted::ArchiveBaseReleasedEarly, "archive-holds-log"),
     ] {
         let _planted = Planting::of(bug);
         let options = Options { tries_freeing: false, ..Options::default() };

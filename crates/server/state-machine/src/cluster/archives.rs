@@ -20,7 +20,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogIndex, LogTime};
+use quorate_types::{Duration, LogIndex, LogTime, plant};
 
 /// The most archives of a cluster.
 const ARCHIVES_MAX: usize = 16;
@@ -237,6 +237,7 @@ impl Command for ReportArchiveRequest {
         let created = ArchiveRecord { created_ms: now_ms, ..ArchiveRecord::default() };
         let record = all.records.entry(archive.name.clone()).or_insert(created);
         (record.archive, record.reported_ms) = (newest(&record.archive, archive), now_ms);
+        plant!(ArchiveBaseReleasedEarly => record.base_begun = 0);
         if self.begins_base {
             record.base_begun = index;
         } else if record.archive.last_index >= record.base_begun {

@@ -336,6 +336,7 @@ fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
 /// Removes the members of all groups at a restore. Their positions may be in the lost history, so they
 /// must join again, and continue at the committed offsets of the backup.
 pub(crate) fn dismiss_members(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    plant!(RestoreKeepsMembers => return Ok(()));
     let mut emptied = Vec::new();
     for row in buffer.scan_prefix(group_key("")) {
         let row: GroupRow = decode(row?.1)?;
