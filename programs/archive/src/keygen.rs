@@ -2,7 +2,7 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::Write as _,
+    io::{ErrorKind, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::PathBuf,
 };
@@ -30,8 +30,12 @@ impl KeygenArgs {
         let (secret, name) = (x25519::Identity::generate(), self.file.display());
         let public = secret.to_public().to_string();
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
-        let mut file =
-            created.map_err(|error| Failure::usage(format!("cannot create {name}: {error}")))?;
+        let mut file = created.map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => Failure::usage(format!(
+                "{name} exists, and is never replaced; a key file has its public key in the comment `# public key:`"
+            )),
+            _ => Failure::usage(format!("cannot create {name}: {error}")),
+        })?;
         writeln!(file, "# public key: {public}\n{}", secret.to_string().expose_secret())
             .and_then(|()| file.sync_all())
             .and_then(|()| File::open(self.file.with_file_name("."))?.sync_all())

@@ -20,7 +20,7 @@ use crate::{
     output, record,
     settings::Settings,
     signals::pause,
-    snapshot::Snapshot,
+    snapshot::{Snapshot, state_hash},
     units,
 };
 
@@ -30,7 +30,7 @@ const ARCHIVER_DELAY: Duration = Duration::from_millis(1_500);
 /// How far `--before` may be ahead of this machine's clock, in milliseconds.
 const CLOCK_ERROR_MS: u64 = 60_000;
 
-/// How many bases are taken before it gives up.
+/// How many bases are taken, or delays waited for a hash, before it gives up.
 const ATTEMPTS_MAX: usize = 3;
 
 /// Delete what an archive has from before a time, such as erased data; needs an administrator
@@ -92,6 +92,9 @@ impl PurgeArgs {
             error => error.into(),
         })?;
         let (swept, objects) = archive.sweep().await?;
+        if let Err(why) = ensure_hash(&client, &archive, at).await {
+            eprintln!("warning: `verify` fails until an archiver has recorded a hash: {why}");
+        }
         let contents = archive.surveyed_contents().await?;
         let deleted = going.map(|_| json!({ "from": oldest.json(), "before": at.json() }));
         let text = match deleted {
@@ -172,6 +175,22 @@ async fn take_base(client: &Client, archive: &Archive) -> Result<Base, Failure> 
         tip = archive.append_gap(&tip, base.at).await?.tip;
     }
     Ok(base)
+}
+
+/// Records a hash for `verify`, if none remains from the oldest base on.
+async fn ensure_hash(client: &Client, archive: &Archive, oldest: Moment) -> Result<(), Failure> {
+    if !archive.hashes(oldest.index).await?.is_empty() {
+        return Ok(());
+    }
+    let hash = state_hash(client, archive).await?;
+    for _ in 0..=ATTEMPTS_MAX {
+        // For a reader, a hash beyond the end of the chain means that log objects are lost.
+        if (oldest.index..=archive.tip().await?.last.index).contains(&hash.applied_index) {
+            return Ok(archive.record_hash(hash.applied_index, hash.full_hash).await?);
+        }
+        pause(ARCHIVER_DELAY).await;
+    }
+    Err(Failure::failed(format!("the archive lacks index {}", hash.applied_index)))
 }
 
 /// Updates the cluster's records of the archive.

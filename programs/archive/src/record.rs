@@ -1,7 +1,11 @@
 //! What an archiver reports to the cluster, so that it keeps the log and shows lag and erased data.
 
+use prost::Message as _;
 use quorate_client::{Client, Error};
-use quorate_proto::cluster::v1::{Archive as Record, ArchiveGap};
+use quorate_proto::{
+    cluster::v1::{Archive as Record, ArchiveGap, LogEntry, log_entry::Payload},
+    command::v1::{Command, command::Op},
+};
 
 use crate::{
     archive::{Archive, Contents, Range, Tip},
@@ -10,6 +14,9 @@ use crate::{
 
 /// The most gaps that the cluster accepts.
 const GAPS_MAX: usize = 16;
+
+/// The archiver's own commands are smaller, so larger ones need no decoding.
+const OWN_COMMAND_BYTES_MAX: usize = 16 << 10;
 
 /// The URL in a record. It ends with the archive's id, because equal paths may be on two machines.
 pub(crate) fn url(archive: &Archive) -> String {
@@ -56,4 +63,12 @@ pub(crate) fn describe(settings: &Record, contents: &Contents, tip: &Tip, swept:
         gaps: gaps.skip(contents.ranges.len().saturating_sub(GAPS_MAX + 1)).collect(),
         ..settings.clone()
     }
+}
+
+/// Whether an entry is more than the trace of an archiver's call, which an idle cluster has too.
+pub(crate) fn is_change(entry: &LogEntry) -> bool {
+    let Some(Payload::Command(data)) = &entry.payload else { return false };
+    let is_own =
+        |command: Command| matches!(command.op, Some(Op::ReportArchive(_) | Op::RecordCall(_)));
+    data.len() > OWN_COMMAND_BYTES_MAX || !Command::decode(&data[..]).is_ok_and(is_own)
 }

@@ -40,10 +40,13 @@ impl Settings {
         Ok(Self { format, globals, file })
     }
 
-    /// Whether a setting or `quorate up` names the endpoints.
-    pub(crate) fn names_cluster(&self) -> bool {
+    /// The client, if a setting or `quorate up` names the endpoints.
+    pub(crate) fn named_client(&self) -> Result<Client, Failure> {
         let is_set = self.globals.endpoints.is_some() || self.file.client.endpoints.is_some();
-        is_set || Path::new(connect::ENDPOINTS_FILE).exists()
+        if !is_set && !Path::new(connect::ENDPOINTS_FILE).exists() {
+            return Err(Failure::usage("pass --endpoints and an administrator's token"));
+        }
+        self.client()
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {

@@ -1,12 +1,19 @@
-//! Copies a snapshot from a node into a base.
+//! Copies a snapshot from a node into a base, and asks for the hash that proves it.
+
+use std::time::Duration;
 
 use quorate_client::{Client, SnapshotParts};
-use quorate_proto::cluster::v1::save_snapshot_response::Part;
+use quorate_proto::cluster::v1::{
+    StateHashRequest, StateHashResponse, StatusRequest, save_snapshot_response::Part,
+};
 
 use crate::{
     archive::{Archive, Base, BaseWriter, Moment, Tip},
     failure::Failure,
 };
+
+/// The time limit of a hash, which reads the whole state.
+const HASH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A snapshot whose header has arrived.
 pub(crate) struct Snapshot {
@@ -61,4 +68,19 @@ impl Snapshot {
             }
         }
     }
+}
+
+/// The hash of the state that the archive's cluster has now.
+pub(crate) async fn state_hash(
+    client: &Client,
+    archive: &Archive,
+) -> Result<StateHashResponse, Failure> {
+    let patient = client.with_timeout(HASH_TIMEOUT).cluster();
+    let hash = patient.state_hash(StateHashRequest::default()).await?;
+    // The response does not name its cluster.
+    let status = client.cluster().status(StatusRequest { local: true }).await?;
+    if status.cluster_id != archive.cluster_id() {
+        return Err(archive.other_cluster().into());
+    }
+    Ok(hash)
 }

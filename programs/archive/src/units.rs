@@ -33,10 +33,13 @@ pub(crate) fn time(text: &str) -> Result<u64, String> {
     if let Some(age) = text.strip_suffix(" ago") {
         return Ok(now_ms().saturating_sub(millis(duration(age)?)));
     }
+    if duration(text).is_ok() {
+        return Err(format!("that is a duration, so write '{text} ago'"));
+    }
     let parsed = DateTime::parse_from_rfc3339(text).ok();
-    parsed.and_then(|time| u64::try_from(time.timestamp_millis()).ok()).ok_or_else(|| {
-        format!("`{text}` is no time, such as 2026-11-22T16:40:00Z, \"10m ago\" or now")
-    })
+    parsed
+        .and_then(|time| u64::try_from(time.timestamp_millis()).ok())
+        .ok_or_else(|| "give a time such as 2026-11-22T16:40:00Z, '10m ago' or now".to_owned())
 }
 
 /// RFC 3339 in UTC, with milliseconds.

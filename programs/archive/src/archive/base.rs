@@ -210,6 +210,13 @@ impl Archive {
         Ok(newest)
     }
 
+    /// The first part of a base that a listing lacks.
+    pub(super) async fn missing_part(&self, base: &Base) -> Result<Option<String>, Error> {
+        let listed = self.store.children(&names::parts(&base.name)).await?;
+        let mut needed = (0..base.description.parts).map(|number| names::part(&base.name, number));
+        Ok(needed.find(|name| listed.binary_search(name).is_err()))
+    }
+
     pub(crate) fn base(&self, base: &Base) -> BaseReader {
         BaseReader {
             archive: self.clone(),

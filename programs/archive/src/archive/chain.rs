@@ -203,7 +203,7 @@ impl Archive {
                 let _deleted = self.store.delete(vec![name]).await;
                 let url = self.url();
                 Err(Error::Refused(format!(
-                    "the archive at {url} was deleted; start the archiver again to begin a new one"
+                    "the archive at {url} was deleted; to begin a new one, run `quorate archive forget NAME` with its name in `quorate archive list`, and start the archiver again"
                 )))
             }
         }

@@ -1,6 +1,6 @@
 //! Which moments an archive can restore. It reads the bases' descriptions, the gaps and the newest
 //! log object, so it needs no key, and does not notice damage elsewhere. A survey adds the log
-//! objects that are missing in the middle.
+//! objects that are missing in the middle, and the missing parts of bases.
 
 use serde::de::IgnoredAny;
 
@@ -20,11 +20,12 @@ pub(crate) struct Range {
     pub(crate) until: Moment,
 }
 
-/// Entries that were archived, and are lost: those after `range.from` up to `range.until`.
-pub(crate) struct Hole {
-    pub(super) range: Range,
-    /// Names the first object.
-    pub(super) fault: Error,
+/// What was archived, and is lost. `fault` names the first object.
+pub(crate) enum Hole {
+    /// The entries after `range.from` up to `range.until`.
+    Entries { range: Range, fault: Error },
+    /// Parts of the base with this name.
+    Parts { base: String, fault: Error },
 }
 
 #[derive(Clone, Debug, Default)]
@@ -68,17 +69,32 @@ impl Contents {
         self.ranges.last().is_some_and(|range| range.until.index >= self.reached)
     }
 
-    /// Removes the moments that need the entries of these holes.
+    /// Whether the last moment may depend on a bad object. It does not on a log object that begins
+    /// before the newest base and has a sound one after it.
+    pub(crate) fn may_hide_end(&self, fault: &Error) -> bool {
+        let passed = self.bases.last().map_or(0, |base| base.at.index).min(self.tip.last.index);
+        fault.object().and_then(|name| names::log_index(name)).is_none_or(|first| first > passed)
+    }
+
+    /// Removes the moments that need what these holes have lost.
     pub(crate) fn without(mut self, holes: &[Hole]) -> Self {
-        for Hole { range, fault } in holes {
-            // Otherwise a cut has passed it.
-            if range.until.index > self.log_after {
-                self.gaps.push(*range);
-                self.note(fault.clone());
+        let mut broken = Vec::new();
+        for hole in holes {
+            match hole {
+                Hole::Entries { range, fault } if range.until.index > self.log_after => {
+                    self.gaps.push(*range);
+                    self.note(fault.clone());
+                }
+                Hole::Parts { base, fault } if self.bases.iter().any(|own| own.name == *base) => {
+                    broken.push(base);
+                    self.note(fault.clone());
+                }
+                // A cut has passed it.
+                _ => {}
             }
         }
         self.ranges.clear();
-        for base in &self.bases {
+        for base in self.bases.iter().filter(|base| !broken.contains(&&base.name)) {
             if self.ranges.last().is_some_and(|range| range.until.index >= base.at.index) {
                 continue;
             }

@@ -18,6 +18,8 @@ pub(crate) enum Error {
     Gap { after: Moment, until: Moment },
     #[error("the retention or a purge has deleted entry {index}")]
     Purged { index: u64 },
+    #[error("there is no archive at {url}; give the URL that `quorate archive run` has as --to")]
+    Absent { url: String },
     /// No secret key fits, or the public keys differ.
     #[error("{0}")]
     Key(String),
@@ -36,13 +38,18 @@ impl Error {
 
     /// Whether an object is at fault, and not the store, the key or the program.
     pub(crate) const fn is_fault(&self) -> bool {
-        matches!(
-            self,
-            Self::Missing { .. }
-                | Self::Damaged { .. }
-                | Self::Reordered { .. }
-                | Self::Foreign { .. }
-        )
+        self.object().is_some()
+    }
+
+    /// The name of the object that is at fault.
+    pub(super) const fn object(&self) -> Option<&String> {
+        match self {
+            Self::Missing { name }
+            | Self::Damaged { name, .. }
+            | Self::Reordered { name, .. }
+            | Self::Foreign { name, .. } => Some(name),
+            _ => None,
+        }
     }
 
     /// For a program's first requests, where a denial is most likely a wrong setting.

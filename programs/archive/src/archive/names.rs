@@ -31,8 +31,12 @@ pub(super) fn index(name: &str) -> Option<u64> {
 }
 
 /// `base` is the name of the base's description.
+pub(super) fn parts(base: &str) -> String {
+    format!("{PARTS}{}", base.trim_start_matches(BASES))
+}
+
 pub(super) fn part(base: &str, number: u64) -> String {
-    format!("{PARTS}{}/{number:08}", base.trim_start_matches(BASES))
+    format!("{}/{number:08}", parts(base))
 }
 
 /// Where an archive begins. Whatever is older counts as deleted, even while it exists.

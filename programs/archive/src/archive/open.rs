@@ -47,12 +47,8 @@ pub(crate) struct Archive {
 impl Archive {
     /// Opens an archive for reading.
     pub(crate) async fn open(store: Store, keys: Identities) -> Result<Self, Error> {
-        let Some(identity) = identify(&store).await? else {
-            let url = store.url();
-            return Err(Error::Refused(format!(
-                "there is no archive at {url}; give the URL that `quorate archive run` has as --to"
-            )));
-        };
+        let identity = if store.is_absent().await { None } else { identify(&store).await? };
+        let identity = identity.ok_or_else(|| Error::Absent { url: store.url().to_owned() })?;
         Ok(Self::new(store, identity, keys, Recipients::default()))
     }
 

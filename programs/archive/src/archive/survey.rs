@@ -1,4 +1,4 @@
-//! Finds the log objects that are missing in the middle of the chain, without reading all others.
+//! Finds the missing parts of bases and log objects, without reading all others.
 //!
 //! Log objects are numbered. If two numbers differ by as much as the objects' positions in a
 //! listing, none between them is missing. So a sound page of a listing costs one read.
@@ -24,7 +24,7 @@ pub(crate) struct Survey {
 }
 
 impl Archive {
-    /// Like [`Archive::contents`], but without the moments that need a missing log object.
+    /// Like [`Archive::contents`], but without the moments that need a missing object.
     pub(crate) async fn surveyed_contents(&self) -> Result<Contents, Error> {
         let mut survey = Survey::default();
         while !self.survey_page(&mut survey).await? {}
@@ -62,7 +62,9 @@ impl Archive {
                     match self.link(survey.last.index + 1).await {
                         // A listing can miss an object that is written meanwhile.
                         Ok(_) => {}
-                        Err(fault) if fault.is_fault() => survey.holes.push(Hole { range, fault }),
+                        Err(fault) if fault.is_fault() => {
+                            survey.holes.push(Hole::Entries { range, fault });
+                        }
                         Err(error) => return Err(error),
                     }
                 }
@@ -72,6 +74,14 @@ impl Archive {
             rest = &rest[step..];
             step *= 2;
         }
-        Ok(page.len() < PAGE_NAMES || firsts.is_empty())
+        if page.len() >= PAGE_NAMES && !firsts.is_empty() {
+            return Ok(false);
+        }
+        for base in self.contents().await?.bases {
+            if let Some(name) = self.missing_part(&base).await? {
+                survey.holes.push(Hole::Parts { base: base.name, fault: Error::Missing { name } });
+            }
+        }
+        Ok(true)
     }
 }

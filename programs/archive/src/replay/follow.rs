@@ -122,6 +122,19 @@ impl FollowArgs {
     }
 
     async fn start(&self) -> Result<Follower<'_>, Failure> {
+        let archive = loop {
+            match self.source.try_open().await? {
+                Err(error @ archive::Error::Store(_)) => {
+                    tracing::warn!(%error, "cannot read the archive");
+                }
+                // A standby may start before its archiver.
+                Err(error @ archive::Error::Absent { .. }) => {
+                    tracing::warn!(%error, "waiting for an archiver to create the archive");
+                }
+                opened => break opened?,
+            }
+            wait(RETRY).await;
+        };
         let mut directory = StandbyDir::create(&self.data_dir).map_err(standby::unusable)?;
         if let index @ 1.. = directory.notes().diverged {
             return Err(Failure::usage(format!(
@@ -129,15 +142,6 @@ impl FollowArgs {
                 self.data_dir.display()
             )));
         }
-        let archive = loop {
-            match self.source.try_open().await? {
-                Err(error @ archive::Error::Store(_)) => {
-                    tracing::warn!(%error, "cannot read the archive");
-                }
-                opened => break opened?,
-            }
-            wait(RETRY).await;
-        };
         let replay = match directory.open_state().map_err(standby::unusable)? {
             Some(store) => standby::resume(&archive, store)?,
             None => self.first_base(&mut directory, &archive).await?,

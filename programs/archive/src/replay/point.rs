@@ -13,12 +13,8 @@ pub(super) enum Point {
 
 impl Point {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        match text.parse() {
-            Ok(index) => Ok(Self::Index(index)),
-            Err(_) => {
-                units::time(text).map(Self::Time).map_err(|why| format!("{why}, or an index"))
-            }
-        }
+        let point = text.parse().map(Self::Index).or_else(|_| units::time(text).map(Self::Time));
+        point.map_err(|why| format!("{why}; a log index works too"))
     }
 
     /// Whether this is earlier than a moment.

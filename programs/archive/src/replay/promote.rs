@@ -35,7 +35,7 @@ const OFFLINE: &str = "--offline promotes what the standby has, which may lack a
 #[command(
     about = "Make a standby's directory the data directory of a new cluster's founder",
     after_help = "Example:\n  quorate archive promote --from s3://backups/prod --data-dir /var/lib/quorate\n\nStop `follow` first. This cannot stop the old cluster: do that yourself.",
-    mut_arg("from", |from| from.required(false).required_unless_present("offline"))
+    mut_arg("from", |from| from.required(false))
 )]
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
@@ -66,6 +66,10 @@ fn wait(text: &str) -> Result<Duration, String> {
 
 impl PromoteArgs {
     pub(crate) async fn run(self, settings: &Settings) -> Result<(), Failure> {
+        if self.source.is_none() && !self.offline {
+            return Err(Failure::usage(format!("name the archive with --from; {OFFLINE}")));
+        }
+        say("A promotion cannot stop the old cluster: make sure that it serves no client.");
         let mut directory = StandbyDir::open(&self.data_dir).map_err(standby::unusable)?;
         if let (index @ 1.., false) = (directory.notes().diverged, self.allow_damage) {
             return Err(Failure::failed(format!(
@@ -97,8 +101,7 @@ impl PromoteArgs {
         output::show(settings.format, &shown, &format!("promoted at {at}; later writes are lost"))?;
         report.iter().flat_map(restore_lines).for_each(say);
         say(format_args!(
-            "A promotion cannot stop the old cluster: make sure that it serves no client.\n\
-             Start the only founder, and then add members with `quorate cluster add`:\n  \
+            "Start the only founder, and then add members with `quorate cluster add`:\n  \
              quorate node --data-dir {path} --id {id} --bootstrap --initial-cluster {id}=HOST:PORT\n\
              The new cluster needs an archive of its own."
         ));
@@ -114,7 +117,7 @@ impl PromoteArgs {
     ) -> Result<Arc<dyn Store>, Failure> {
         let (archive, contents) = open(source).await?;
         for fault in &contents.faults {
-            if !self.allow_damage {
+            if !self.allow_damage && contents.may_hide_end(fault) {
                 return Err(Failure::failed(format!(
                     "{fault}\n--allow-damage promotes without it"
                 )));

@@ -4,10 +4,12 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use clap::Args;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::{
     erasures::Later,
@@ -16,16 +18,25 @@ use super::{
     state::{Replay, hash, scratch},
 };
 use crate::{
-    archive::{Archive, Contents},
+    archive::{Archive, Contents, Moment},
     args::Source,
     failure::Failure,
     output,
+    record::is_change,
     settings::Settings,
-    units::show_time,
+    signals::pause,
+    units::{now_ms, show_time},
 };
+use quorate_client::LogFollower;
 use quorate_proto::cluster::v1::SnapshotSummary;
 use quorate_state_machine::{SnapshotWriter, View, restore_lines};
 use quorate_storage::backup::{BackupError, BackupFile};
+
+/// How long it waits for the cluster and the archiver, for a time after the archive's end.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often it looks for the archiver's next object meanwhile.
+const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(
@@ -38,7 +49,7 @@ pub(crate) struct RestoreArgs {
     file: PathBuf,
     #[command(flatten)]
     source: Source,
-    /// The last entry to apply: a log index, or a time [default: the archive's last]
+    /// The last entry to apply: a log index, a time, '10m ago' or now [default: the archive's last]
     #[arg(long, value_name = "MOMENT", value_parser = Point::parse)]
     until: Option<Point>,
     /// Replace an existing file after the new one is complete
@@ -62,8 +73,29 @@ impl RestoreArgs {
     async fn restore(&self, settings: &Settings) -> Result<(), Failure> {
         self.check_file()?;
         let archive = self.source.open().await?;
-        let contents = archive.contents().await?;
-        let until = self.moment(&contents)?;
+        let mut contents = archive.contents().await?;
+        let until = match self.moment(&contents)? {
+            until @ Point::Time(time_ms)
+                if is_after_end(until, &contents) && time_ms <= now_ms() =>
+            {
+                let caught_up = catch_up(settings, &archive, &mut contents, until);
+                let late = |_| Err(Failure::failed("the archive lags, or the cluster is silent"));
+                timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or_else(late).map_err(|why| {
+                    Failure::failed(format!(
+                        "{}\nan idle cluster writes no entries, but only the cluster can confirm that: {why}",
+                        outside(until, &contents)
+                    ))
+                })?
+            }
+            until => until,
+        };
+        if !contents
+            .ranges
+            .iter()
+            .any(|has| !until.is_before(has.from) && !until.is_after(has.until))
+        {
+            return Err(outside(until, &contents));
+        }
         let replay = self.replay(&archive, &contents, until).await?;
         let (at, full_hash) = (replay.at(), hash(replay.view()).await?);
         let summary = self.write(replay.view()).await?;
@@ -127,11 +159,11 @@ impl RestoreArgs {
         })
     }
 
-    /// The moment to restore, if the archive has it.
+    /// The moment that is asked for.
     fn moment(&self, contents: &Contents) -> Result<Point, Failure> {
         let end = contents.ranges.last().map(|range| range.until);
         for fault in &contents.faults {
-            if self.until.is_none() && !self.allow_damage {
+            if self.until.is_none() && !self.allow_damage && contents.may_hide_end(fault) {
                 let hint =
                     "it may hide the end: name a moment with --until, or pass --allow-damage";
                 return Err(Failure::failed(format!("{fault}\n{hint}")));
@@ -141,12 +173,7 @@ impl RestoreArgs {
         let Some(end) = end else {
             return Err(Failure::failed("the archive has no base yet, and so no moment"));
         };
-        let until = self.until.unwrap_or(Point::Index(end.index));
-        let mut ranges = contents.ranges.iter();
-        match ranges.any(|range| !until.is_before(range.from) && !until.is_after(range.until)) {
-            true => Ok(until),
-            false => Err(outside(until, contents)),
-        }
+        Ok(self.until.unwrap_or(Point::Index(end.index)))
     }
 
     async fn replay(
@@ -195,6 +222,48 @@ impl RestoreArgs {
             tokio::task::yield_now().await;
         }
         Ok(file.finish()?)
+    }
+}
+
+fn is_after_end(until: Point, contents: &Contents) -> bool {
+    contents.ranges.last().is_some_and(|range| until.is_after(range.until))
+}
+
+/// Waits until the archive has each change up to a past time, and returns the moment for that time.
+async fn catch_up(
+    settings: &Settings,
+    archive: &Archive,
+    contents: &mut Contents,
+    until: Point,
+) -> Result<Point, Failure> {
+    let (client, mut asked) = (settings.named_client()?, None);
+    while is_after_end(until, contents) {
+        let end = contents.ranges.last().map_or(0, |range| range.until.index);
+        // The cluster audits each question, so none is repeated.
+        if asked.replace(end) != Some(end) {
+            let log = client.cluster().follow_log(archive.cluster_id(), end);
+            if next_change(log).await?.is_none_or(|next| until.is_before(next)) {
+                say(format_args!("the cluster confirms no change after index {end} until {until}"));
+                return Ok(Point::Index(end));
+            }
+        }
+        pause(POLL).await;
+        *contents = archive.contents().await?;
+    }
+    Ok(until)
+}
+
+/// The first committed change. A node asks a quorum before it opens the log, so none is overlooked.
+async fn next_change(mut log: LogFollower) -> Result<Option<Moment>, Failure> {
+    loop {
+        let response = log.next().await?;
+        if let Some(entry) = response.entries.iter().find(|entry| is_change(entry)) {
+            let time_ms = entry.time_ms.saturating_sub(response.time_offset_ms);
+            return Ok(Some(Moment { index: entry.index, time_ms }));
+        }
+        if response.entries.last().is_none_or(|last| last.index >= response.commit_index) {
+            return Ok(None);
+        }
     }
 }
 

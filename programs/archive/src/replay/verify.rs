@@ -3,7 +3,7 @@
 //!
 //! No object shows the loss of those after it. So the end is compared with the cluster's record.
 
-use std::{collections::VecDeque, path::PathBuf};
+use std::{collections::VecDeque, path::PathBuf, time::Duration};
 
 use clap::Args;
 use serde_json::json;
@@ -18,7 +18,15 @@ use crate::{
     failure::Failure,
     output, record,
     settings::Settings,
+    signals::pause,
+    units::now_ms,
 };
+
+/// Up to this age of the oldest base, in milliseconds, its hash may still be in flight.
+const HASH_DELAY_MS: u64 = 20_000;
+
+/// How often it looks for that hash.
+const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(
@@ -53,6 +61,7 @@ struct Verifier {
 impl VerifyArgs {
     pub(crate) async fn run(self, settings: &Settings) -> Result<(), Failure> {
         let archive = self.source.open().await?;
+        await_first_hash(&archive).await?;
         // The record comes first, because a running archiver extends both.
         let reported = reported_index(settings, &archive).await;
         let contents = archive.contents().await?;
@@ -127,12 +136,20 @@ impl VerifyArgs {
     }
 }
 
+async fn await_first_hash(archive: &Archive) -> Result<(), Failure> {
+    let contents = archive.contents().await?;
+    let Some(base) = contents.bases.first() else { return Ok(()) };
+    while now_ms().abs_diff(base.description.begun_ms) < HASH_DELAY_MS
+        && archive.hashes(base.at.index).await?.is_empty()
+    {
+        pause(POLL).await;
+    }
+    Ok(())
+}
+
 /// The last index of the archive according to its cluster.
 async fn reported_index(settings: &Settings, archive: &Archive) -> Result<u64, Failure> {
-    if !settings.names_cluster() {
-        return Err(Failure::usage("pass --endpoints and an administrator's token"));
-    }
-    let records = record::all_of(&settings.client()?, archive).await?;
+    let records = record::all_of(&settings.named_client()?, archive).await?;
     let last = records.iter().map(|known| known.last_index).max();
     last.ok_or_else(|| Failure::failed("`quorate archive list` does not show this archive"))
 }

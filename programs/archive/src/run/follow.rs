@@ -8,10 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use quorate_client::{LogFollower, Reason};
-use quorate_proto::{
-    cluster::v1::{FollowLogResponse, LogEntry, log_entry::Payload},
-    command::v1::{Command, command::Op},
-};
+use quorate_proto::cluster::v1::{FollowLogResponse, LogEntry};
 use tokio::{
     sync::{mpsc, watch},
     time::{Duration, Instant, timeout_at},
@@ -22,6 +19,7 @@ use super::shared::{Shared, Warnings, is_other_cluster};
 use crate::{
     archive::{Appended, Tip, persist},
     failure::Failure,
+    record::is_change,
     signals::pause,
     snapshot::Snapshot,
 };
@@ -42,9 +40,6 @@ const STOP_DELAY: Duration = Duration::from_millis(400);
 
 /// The pause after a failure of the cluster.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// The archiver's own commands are smaller, so larger ones need no decoding.
-const OWN_COMMAND_BYTES_MAX: usize = 16 << 10;
 
 pub(super) struct Follower {
     shared: Arc<Shared>,
@@ -277,12 +272,4 @@ impl Follower {
         self.appended(appended);
         Ok(())
     }
-}
-
-/// Whether an entry is a reason for a new base. An idle cluster gets none for the traces of the last one.
-fn is_change(entry: &LogEntry) -> bool {
-    let Some(Payload::Command(data)) = &entry.payload else { return false };
-    let is_own =
-        |command: Command| matches!(command.op, Some(Op::ReportArchive(_) | Op::RecordCall(_)));
-    data.len() > OWN_COMMAND_BYTES_MAX || !Command::decode(&data[..]).is_ok_and(is_own)
 }

@@ -1,4 +1,4 @@
-//! Takes bases, applies the retention, and looks for missing log objects.
+//! Takes bases, applies the retention, and looks for missing objects.
 //!
 //! A base is old only if the archiver's clock and the cluster's agree on that, each by its own
 //! stamp on it. So one wrong clock deletes nothing early. The newest old base stays, because the
@@ -90,7 +90,7 @@ pub(super) struct Keeper {
     /// The survey in progress, and what the last one has found.
     survey: Survey,
     holes: Vec<Hole>,
-    /// The bases at which a cut was refused since then.
+    /// The bases that lacked a part in it, or at which a cut was refused since then.
     unfit: Vec<String>,
     /// Whether the keys may have changed, and it has taken no base with them yet.
     has_new_keys: bool,
@@ -190,6 +190,11 @@ impl Keeper {
         self.refreshed = None;
         // Their objects may have been put back.
         self.unfit.clear();
+        for hole in &self.holes {
+            if let Hole::Parts { base, .. } = hole {
+                self.unfit.push(base.clone());
+            }
+        }
     }
 
     /// The archive's contents; read again if they may have changed.

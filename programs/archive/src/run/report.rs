@@ -2,21 +2,17 @@
 
 use std::sync::Arc;
 
-use quorate_proto::cluster::v1::{StateHashRequest, StatusRequest};
 use tokio::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::shared::{Shared, Unreported, Warnings, is_other_cluster};
-use crate::{failure::Failure, signals::pause};
+use crate::{failure::Failure, signals::pause, snapshot::state_hash};
 
 /// A report without news writes nothing.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often it checks whether a hash is due.
 const TICK: Duration = Duration::from_millis(200);
-
-/// The time limit of a hash, which reads the whole state.
-const HASH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The pause after a hash is at least this many times as long as the hash took.
 const HASH_PAUSE_FACTOR: u32 = 20;
@@ -79,16 +75,9 @@ pub(super) async fn record_hashes(shared: Arc<Shared>, interval: Duration) -> Re
 /// Returns its index, and how long the node took.
 async fn record_hash(shared: &Shared) -> Result<(u64, Duration), Failure> {
     let Shared { client, archive, .. } = shared;
-    let patient = client.with_timeout(HASH_TIMEOUT).cluster();
     let began = Instant::now();
-    let hash = patient.state_hash(StateHashRequest::default()).await?;
+    let hash = state_hash(client, archive).await?;
     let took = began.elapsed();
-    // The response does not name its cluster.
-    if client.cluster().status(StatusRequest { local: true }).await?.cluster_id
-        != archive.cluster_id()
-    {
-        return Err(archive.other_cluster().into());
-    }
     // For a reader, a hash beyond the end of the chain means that log objects are lost.
     while shared.progress().tip.last.index < hash.applied_index {
         pause(TICK).await;

@@ -48,8 +48,8 @@ pub(super) enum Unreported {
     #[error(transparent)]
     Cluster(#[from] Error),
     #[error(
-        "the cluster has another archive named {:?}, at {}; pass another --name, or retire that one with `quorate archive forget`",
-        .0.name, .0.url
+        "the cluster has another archive named {:?}, at {}; pass another --name, or retire that one with `quorate archive forget {}`",
+        .0.name, .0.url, .0.name
     )]
     NameTaken(Box<Record>),
 }

@@ -33,6 +33,10 @@ impl Directory {
         made.map_err(|error| StoreError { is_denied: true, ..error })
     }
 
+    pub(super) async fn is_absent(&self) -> bool {
+        matches!(self.run("find", "", |root, _| root.try_exists()).await, Ok(false))
+    }
+
     /// Returns false if the object exists.
     pub(super) async fn create(&self, name: &str, data: Bytes) -> Result<bool, StoreError> {
         self.run("write", name, move |root, path| {
@@ -57,6 +61,10 @@ impl Directory {
     pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         self.run("read", name, |root, path| {
             let Some(file) = present(root, File::open(path))? else { return Ok(None) };
+            if file.metadata()?.is_dir() {
+                let why = "it is a directory; name the archive's own, not the one above it";
+                return Err(io::Error::new(ErrorKind::IsADirectory, why));
+            }
             let mut data = Vec::new();
             file.take(OBJECT_BYTES_MAX).read_to_end(&mut data)?;
             Ok(Some(data.into()))
@@ -129,6 +137,7 @@ impl Directory {
             is_denied: matches!(
                 error.kind(),
                 ErrorKind::PermissionDenied
+                    | ErrorKind::IsADirectory
                     | ErrorKind::NotADirectory
                     | ErrorKind::ReadOnlyFilesystem
             ),

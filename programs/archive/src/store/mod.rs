@@ -52,6 +52,12 @@ impl Store {
                 let rest = rest.trim_end_matches('/');
                 (format!("s3://{rest}"), Backend::Bucket(Bucket::new(rest, s3_endpoint)?))
             }
+            ("file", path) if path.starts_with('~') => {
+                return Err("no shell has expanded the ~ in the archive's path; write the home directory in full".to_owned());
+            }
+            ("file", path) if path.split_once(':').is_some_and(|(first, _)| is_scheme(first)) => {
+                return Err("the archive's URL lacks ://; give s3://BUCKET/PREFIX, or begin a directory's name with ./".to_owned());
+            }
             ("file", path) => {
                 let root = path::absolute(path)
                     .map_err(|error| format!("{path:?} is no directory: {error}"))?;
@@ -74,6 +80,14 @@ impl Store {
 
     pub(crate) fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Whether it is a directory that does not exist.
+    pub(crate) async fn is_absent(&self) -> bool {
+        match &self.backend {
+            Backend::Bucket(_) => false,
+            Backend::Directory(directory) => directory.is_absent().await,
+        }
     }
 
     /// Creates the directory. No write does, because it may be on a volume that is not mounted now.
@@ -157,4 +171,8 @@ impl Store {
             Backend::Directory(directory) => directory.delete_unfinished().await,
         }
     }
+}
+
+fn is_scheme(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }

@@ -112,6 +112,35 @@ fn the_log_finds_a_mistake_without_values_and_a_restore_undoes_it() {
 }
 
 #[test]
+fn a_time_after_the_last_entry_is_restored_only_if_the_cluster_confirms_it() {
+    let mut rig = Rig::start();
+    let archiver = rig.archiver("");
+    call(&rig, "kv put archived value");
+    assert_eq!(json(&mut rig.archive("restore busy.qrb --until now"))["keys"], 1);
+    archiver.stop();
+    assert_eq!(json(&mut rig.archive("restore idle.qrb --until now"))["keys"], 1);
+    call(&rig, "kv put lacking value");
+    assert!(fail(&mut rig.archive("restore no.qrb --until now"), 1).contains("the archive lags"));
+    rig.kill_node();
+    let refusal = fail(&mut rig.archive("restore no.qrb --until now --timeout 100ms"), 1);
+    assert!(refusal.contains("an idle cluster writes no entries"), "{refusal}");
+}
+
+#[test]
+fn a_bad_log_object_before_the_newest_base_does_not_stop_a_restore_but_the_last_one_does() {
+    let rig = Rig::start();
+    let archiver = rig.archiver("");
+    call(&rig, "kv put key value");
+    rig.wait_archived();
+    archiver.stop();
+    let log = rig.files("archive/log");
+    fs::remove_file(&log[0]).expect("removed");
+    assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 1);
+    fs::write(log.last().expect("an object"), "damaged").expect("written");
+    assert!(fail(&mut rig.archive("restore no.qrb"), 1).contains("it may hide the end"));
+}
+
+#[test]
 fn a_bad_object_is_named_and_a_wrong_key_leaves_no_file() {
     let rig = Rig::start();
     let recipient = succeed(&mut rig.archive("keygen right.key"));
@@ -219,9 +248,8 @@ fn a_standby_survives_a_kill_purges_crosses_a_gap_and_is_promoted() {
     rig.wait_archived();
     rig.kill_node();
     drop(archiver);
-    assert!(
-        fail(&mut rig.archive("promote --data-dir standby --from absent"), 1).contains("--offline")
-    );
+    let error = fail(&mut rig.archive("promote --data-dir standby --from absent"), 1);
+    assert!(error.starts_with("A promotion cannot stop") && error.contains("--offline"), "{error}");
     succeed(&mut rig.archive("promote --data-dir standby --restore-lock-wait 0s"));
     assert!(fail(&mut rig.archive("follow --data-dir standby"), 2).contains("was promoted"));
     rig.start_node("standby", &[]);

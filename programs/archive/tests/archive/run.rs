@@ -40,10 +40,14 @@ fn a_purge_asks_first_and_then_leaves_nothing_from_before() {
     assert!(old.iter().all(|path| path.exists()));
     let oldest = json(&mut rig.archive("purge --before now --yes"))["oldest"]["index"].as_u64();
     assert!(oldest >= Some(written) && old.iter().all(|path| !path.exists()));
+    succeed(&mut rig.archive("verify"));
     succeed(&mut rig.quorate("kv put after purge"));
     rig.wait_archived();
     archiver.stop();
     assert_eq!(json(&mut rig.archive("restore last.qrb"))["keys"], 2);
+    // No archiver records the hash now.
+    succeed(&mut rig.archive("purge --before now --yes"));
+    succeed(&mut rig.archive("verify"));
 }
 
 #[test]
@@ -96,6 +100,66 @@ fn a_restarted_archiver_reports_a_missing_log_object_and_takes_a_base() {
     eventually("the gap in the cluster's record", || {
         json(&mut rig.quorate("archive list"))["archives"][0]["archive"]["gaps"].get(0).cloned()
     });
+}
+
+#[test]
+fn a_restarted_archiver_replaces_a_base_that_lacks_a_part() {
+    let rig = Rig::start();
+    let archiver = rig.archiver("");
+    succeed(&mut rig.archive("verify"));
+    archiver.stop();
+    // First no base is left, and then an older one is.
+    for has_older in [false, true] {
+        if has_older {
+            let archiver = rig.archiver("--base-every 100ms");
+            succeed(&mut rig.quorate("kv put key value"));
+            eventually("a later base", || rig.files("archive/bases").get(2).cloned());
+            archiver.stop();
+        }
+        let (before, part) = (rig.files("archive/bases").len(), rig.files("archive/parts").pop());
+        let part = part.expect("a part");
+        fs::remove_file(&part).expect("removed");
+        let name = part.strip_prefix(rig.path("archive")).expect("inside").to_string_lossy();
+        assert!(fail(&mut rig.archive("status"), 1).contains(&format!("{name} is missing")));
+        let status = rig.archive("status").output().expect("it starts").stdout;
+        assert_eq!(String::from_utf8_lossy(&status).contains("restores   from"), has_older);
+        let archiver = rig.archiver("");
+        eventually("a new base", || rig.files("archive/bases").get(before).cloned());
+        succeed(&mut rig.archive("restore last.qrb --force"));
+        archiver.stop();
+    }
+}
+
+#[test]
+fn a_mistaken_argument_creates_nothing_and_names_the_remedy() {
+    let rig = Rig::start();
+    fs::create_dir_all(rig.path("above/archive")).expect("created");
+    succeed(&mut rig.archive("keygen key"));
+    for (line, code, remedy) in [
+        ("run --to s3:/backups/shop", 2, "s3://BUCKET"),
+        ("run --to s3:backups/shop", 2, "s3://BUCKET"),
+        ("run --to ~/shop", 2, "home directory"),
+        ("run --to above", 1, "not the one above it"),
+        ("status --from typo", 1, "there is no archive at"),
+        ("keygen key", 2, "# public key:"),
+        ("log --since 1h", 2, "write '1h ago'"),
+        ("promote --data-dir standby", 2, "--offline"),
+    ] {
+        let error = fail(rig.archive(line).env_remove("QUORATE_ARCHIVE"), code);
+        assert!(error.contains(remedy), "{line}: {error}");
+    }
+    let log = fs::File::create(rig.path("log")).expect("created");
+    let _standby = Running::spawn(rig.archive("follow --data-dir standby").stderr(log));
+    eventually("a warning", || fs::read_to_string(rig.path("log")).ok()?.find("no archive at"));
+    assert!(["s3:", "s3:backups", "~", "standby"].iter().all(|name| !rig.path(name).exists()));
+
+    let log = fs::File::create(rig.path("run.log")).expect("created");
+    let mut archiver = Running::spawn(rig.archive("run").stderr(log));
+    eventually("the standby", || rig.files("standby/state").pop());
+    fs::remove_dir_all(rig.path("archive/start")).expect("removed");
+    succeed(&mut rig.quorate("kv put key value"));
+    assert_eq!(archiver.exit_code(), Some(1));
+    assert!(fs::read_to_string(rig.path("run.log")).expect("read").contains("archive forget NAME"));
 }
 
 /// The steps of `docs/operations/kubernetes.md` for a change of `encryptTo`.
