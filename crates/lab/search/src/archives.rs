@@ -13,7 +13,7 @@ use quorate_proto::command::v1::command::Op;
 pub(crate) struct Archives(BTreeMap<String, (u64, u64)>);
 
 impl Archives {
-    /// Checks that no archive has gone back, or has lost the hold of a base that it has not reached.
+    /// Checks that no archive moves backwards, or loses the hold of a base that it has not reached.
     pub(crate) fn check(&mut self, step: &Step, member: &Member) -> Result<(), Error> {
         let before = core::mem::take(&mut self.0);
         for record in member.view().archives()? {
