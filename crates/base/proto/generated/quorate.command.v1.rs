@@ -794,6 +794,12 @@ pub struct CreateDefinition {
     /// The options of a query.
     #[prost(message, optional, tag = "6")]
     pub options: ::core::option::Option<super::super::sql::v1::QueryOptions>,
+    /// A query or materialized view reads only the events after this position.
+    #[prost(uint64, tag = "7")]
+    pub start_after: u64,
+    /// For a materialized view: whether it replaces the one with its name, once it has caught up.
+    #[prost(bool, tag = "8")]
+    pub or_replace: bool,
 }
 impl ::prost::Name for CreateDefinition {
     const NAME: &'static str = "CreateDefinition";
@@ -844,6 +850,9 @@ pub struct QueryStreams {
     /// The stream of its late events, if not empty.
     #[prost(string, tag = "4")]
     pub late: ::prost::alloc::string::String,
+    /// The ids of the materialized views that it reads. A materialized view itself has no `output`.
+    #[prost(uint64, repeated, tag = "5")]
+    pub input_views: ::prost::alloc::vec::Vec<u64>,
 }
 impl ::prost::Name for QueryStreams {
     const NAME: &'static str = "QueryStreams";
@@ -896,6 +905,9 @@ pub struct PauseQuery {
     /// The client's request id.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
+    /// From an owner, the query's id if a replacement may share its name; otherwise 0.
+    #[prost(uint64, tag = "6")]
+    pub query_id: u64,
     /// From an owner that lacks memory: how many bytes the query needs. It then keeps an owner, which
     /// resumes it.
     #[prost(uint64, tag = "5")]
@@ -927,6 +939,9 @@ pub struct ResumeQuery {
     /// has no effect. 0 from a client.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
+    /// As in PauseQuery.
+    #[prost(uint64, tag = "5")]
+    pub query_id: u64,
 }
 impl ::prost::Name for ResumeQuery {
     const NAME: &'static str = "ResumeQuery";
@@ -1007,6 +1022,16 @@ pub struct CommitQuery {
     /// In the last part: whether the checkpoint replaces all earlier ones.
     #[prost(bool, tag = "7")]
     pub full: bool,
+    /// The next changes of a materialized view's rows, in order.
+    #[prost(message, repeated, tag = "8")]
+    pub changes: ::prost::alloc::vec::Vec<ViewChange>,
+    /// In the last part: how far it has read each materialized view of its input.
+    #[prost(message, repeated, tag = "9")]
+    pub cursors: ::prost::alloc::vec::Vec<ViewCursor>,
+    /// In the last part: whether the rows are not yet the result of one position, because it still
+    /// copies the first rows of an input.
+    #[prost(bool, tag = "10")]
+    pub partial: bool,
 }
 impl ::prost::Name for CommitQuery {
     const NAME: &'static str = "CommitQuery";
@@ -1016,6 +1041,55 @@ impl ::prost::Name for CommitQuery {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.CommitQuery".into()
+    }
+}
+/// A change of one row of a materialized view.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ViewChange {
+    /// The encoded key, whose bytes have the order of its values.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The old row as JSON; empty if there was none.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub before: ::prost::bytes::Bytes,
+    /// The new row as JSON; empty if it is deleted.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub after: ::prost::bytes::Bytes,
+    /// The position of the last event that the view had read.
+    #[prost(uint64, tag = "4")]
+    pub position: u64,
+}
+impl ::prost::Name for ViewChange {
+    const NAME: &'static str = "ViewChange";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ViewChange".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ViewChange".into()
+    }
+}
+/// How far a query has read a materialized view.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ViewCursor {
+    /// The view's id.
+    #[prost(uint64, tag = "1")]
+    pub view_id: u64,
+    /// The number of the next change. A view numbers its changes from 0, without gaps.
+    #[prost(uint64, tag = "2")]
+    pub next_change: u64,
+    /// While it copies the view's first rows: the key with which it continues.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub backfill_from: ::core::option::Option<::prost::bytes::Bytes>,
+}
+impl ::prost::Name for ViewCursor {
+    const NAME: &'static str = "ViewCursor";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ViewCursor".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ViewCursor".into()
     }
 }
 /// A call that waits on a node.
@@ -1854,6 +1928,8 @@ pub enum Reason {
     QueryFailed = 56,
     /// The query exceeds its limit of state, memory or work.
     QueryLimit = 57,
+    /// The materialized view did not reach the position before the deadline.
+    ViewBehind = 58,
     /// No member has this id.
     MemberNotFound = 60,
     /// The id was used before, or a member has the address.
@@ -1992,6 +2068,7 @@ impl Reason {
             Self::CatalogFull => "REASON_CATALOG_FULL",
             Self::QueryFailed => "REASON_QUERY_FAILED",
             Self::QueryLimit => "REASON_QUERY_LIMIT",
+            Self::ViewBehind => "REASON_VIEW_BEHIND",
             Self::MemberNotFound => "REASON_MEMBER_NOT_FOUND",
             Self::MemberExists => "REASON_MEMBER_EXISTS",
             Self::MembershipConflict => "REASON_MEMBERSHIP_CONFLICT",
@@ -2088,6 +2165,7 @@ impl Reason {
             "REASON_CATALOG_FULL" => Some(Self::CatalogFull),
             "REASON_QUERY_FAILED" => Some(Self::QueryFailed),
             "REASON_QUERY_LIMIT" => Some(Self::QueryLimit),
+            "REASON_VIEW_BEHIND" => Some(Self::ViewBehind),
             "REASON_MEMBER_NOT_FOUND" => Some(Self::MemberNotFound),
             "REASON_MEMBER_EXISTS" => Some(Self::MemberExists),
             "REASON_MEMBERSHIP_CONFLICT" => Some(Self::MembershipConflict),

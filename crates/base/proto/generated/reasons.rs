@@ -51,6 +51,7 @@ reasons! {
     CatalogFull => FailedPrecondition, Reversible, 0;
     QueryFailed => FailedPrecondition, Reversible, 0;
     QueryLimit => FailedPrecondition, Reversible, 0;
+    ViewBehind => FailedPrecondition, Reversible, 0;
     MemberNotFound => NotFound, Reversible, 0;
     MemberExists => AlreadyExists, Reversible, 0;
     MembershipConflict => FailedPrecondition, Reversible, 0;

@@ -671,6 +671,11 @@ impl Unary for crate::sql::v1::ListQueriesRequest {
     const METHOD: Method = Method { service: "quorate.sql.v1.SqlService", name: "ListQueries", path: "/quorate.sql.v1.SqlService/ListQueries", effect: Effect::Read };
     fn request_id_mut(&mut self) -> Option<&mut String> { None }
 }
+impl Unary for crate::sql::v1::GetRowsRequest {
+    type Response = crate::sql::v1::GetRowsResponse;
+    const METHOD: Method = Method { service: "quorate.sql.v1.SqlService", name: "GetRows", path: "/quorate.sql.v1.SqlService/GetRows", effect: Effect::Read };
+    fn request_id_mut(&mut self) -> Option<&mut String> { None }
+}
 impl Unary for crate::transaction::v1::WriteRequest {
     type Response = crate::transaction::v1::WriteResponse;
     const METHOD: Method = Method { service: "quorate.transaction.v1.TransactionService", name: "Write", path: "/quorate.transaction.v1.TransactionService/Write", effect: Effect::Write };

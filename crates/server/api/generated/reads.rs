@@ -39,6 +39,7 @@ reads! {
     quorate_proto::shard::v1::ListRequest,
     quorate_proto::sql::v1::ListDefinitionsRequest,
     quorate_proto::sql::v1::ListQueriesRequest,
+    quorate_proto::sql::v1::GetRowsRequest,
     quorate_proto::transaction::v1::ResolveRequest: linearizable,
     quorate_proto::transaction::v1::ListRequest,
     quorate_proto::transaction::v1::DescribeRequest,

@@ -137,6 +137,7 @@ methods! {
     rows::change_stream("/quorate.sql.v1.SqlService/Execute", Class::Lists, OF_REQUEST),
     rows::read("/quorate.sql.v1.SqlService/ListDefinitions", Class::Lists, OF_REQUEST),
     rows::read("/quorate.sql.v1.SqlService/ListQueries", Class::Lists, OF_REQUEST),
+    rows::read("/quorate.sql.v1.SqlService/GetRows", Class::Keys, OF_REQUEST),
     rows::change("/quorate.transaction.v1.TransactionService/Write", Class::Keys, OF_REQUEST),
     rows::change("/quorate.transaction.v1.TransactionService/Commit", Class::Keys, OF_REQUEST),
     rows::change("/quorate.transaction.v1.TransactionService/Abort", Class::Locks, OF_REQUEST),

@@ -149,6 +149,7 @@ macro_rules! service {
         $crate::services::translate::implement! { SqlService unary {
             r#list_definitions(quorate_proto::sql::v1::ListDefinitionsRequest) => read,
             r#list_queries(quorate_proto::sql::v1::ListQueriesRequest) => read,
+            r#get_rows(quorate_proto::sql::v1::GetRowsRequest) => read,
         $($own)* } $($rest)* }
     };
     (TransactionService unary { $($own:tt)* } $($rest:tt)*) => {

@@ -22,12 +22,13 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 from quorate.generated import event_pb2 as quorate_dot_event_dot_v1_dot_event__pb2
 from quorate.generated import options_pb2 as quorate_dot_options_dot_v1_dot_options__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18quorate/sql/v1/sql.proto\x12\x0equorate.sql.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cquorate/event/v1/event.proto\x1a quorate/options/v1/options.proto\"\xa7\x01\n\x0e\x45xecuteRequest\x12\x0b\n\x03sql\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x14\n\x0cinclude_late\x18\x03 \x01(\x08\x12\x30\n\x0btemporaries\x18\x04 \x01(\x0b\x32\x1b.quorate.sql.v1.Temporaries\x12\x14\n\x0cresume_token\x18\x05 \x01(\x0c\x12\x10\n\x08inferred\x18\x06 \x03(\tJ\x04\x08\x0f\x10\x10\"!\n\x0bTemporaries\x12\x12\n\nstatements\x18\x01 \x03(\t\"\xbd\x02\n\x0f\x45xecuteResponse\x12(\n\x06header\x18\x01 \x01(\x0b\x32\x16.quorate.sql.v1.HeaderH\x00\x12$\n\x04rows\x18\x02 \x01(\x0b\x32\x14.quorate.sql.v1.RowsH\x00\x12*\n\x04late\x18\x03 \x01(\x0b\x32\x1a.quorate.sql.v1.LateEventsH\x00\x12,\n\x08progress\x18\x04 \x01(\x0b\x32\x18.quorate.sql.v1.ProgressH\x00\x12\x11\n\x07message\x18\x05 \x01(\tH\x00\x12\x0e\n\x04text\x18\x06 \x01(\tH\x00\x12\r\n\x05notes\x18\x07 \x03(\t\x12\x14\n\x0cresume_token\x18\x08 \x01(\x0c\x12\x30\n\x0btemporaries\x18\t \x01(\x0b\x32\x1b.quorate.sql.v1.TemporariesB\x06\n\x04part\"\xcc\x01\n\x06Header\x12\'\n\x07\x63olumns\x18\x01 \x03(\x0b\x32\x16.quorate.sql.v1.Column\x12\x12\n\ncontinuous\x18\x02 \x01(\x08\x12\x10\n\x08updating\x18\x03 \x01(\x08\x12\x10\n\x08inferred\x18\x04 \x03(\t\x12\x32\n\x06titles\x18\x05 \x03(\x0b\x32\".quorate.sql.v1.Header.TitlesEntry\x1a-\n\x0bTitlesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"$\n\x06\x43olumn\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\")\n\x04Rows\x12!\n\x04rows\x18\x01 \x03(\x0b\x32\x13.quorate.sql.v1.Row\"=\n\x03Row\x12(\n\x04kind\x18\x01 \x01(\x0e\x32\x1a.quorate.sql.v1.ChangeKind\x12\x0c\n\x04json\x18\x02 \x01(\t\"=\n\nLateEvents\x12/\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x1f.quorate.event.v1.RecordedEvent\"\xc6\x01\n\x08Progress\x12\x10\n\x08position\x18\x01 \x01(\x04\x12-\n\twatermark\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x65vents\x18\x03 \x01(\x04\x12\x0c\n\x04late\x18\x04 \x01(\x04\x12\x0f\n\x07skipped\x18\x05 \x01(\x04\x12\x0c\n\x04rows\x18\x06 \x01(\x04\x12\x11\n\tcaught_up\x18\x07 \x01(\x08\x12\x13\n\x0bstate_bytes\x18\x08 \x01(\x04\x12\x14\n\x0clast_skipped\x18\t \x01(\t\"\xda\x01\n\nDefinition\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x04kind\x18\x02 \x01(\x0e\x32\x1a.quorate.sql.v1.ObjectKind\x12\x0b\n\x03sql\x18\x03 \x01(\t\x12\'\n\x07\x63olumns\x18\x04 \x03(\x0b\x32\x16.quorate.sql.v1.Column\x12\x0c\n\x04uses\x18\x05 \x03(\t\x12\n\n\x02id\x18\x06 \x01(\x04\x12/\n\x0b\x63reate_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0btemporaries\x18\x08 \x03(\t\"~\n\x16ListDefinitionsRequest\x12(\n\x04kind\x18\x01 \x01(\x0e\x32\x1a.quorate.sql.v1.ObjectKind\x12\x11\n\tpage_size\x18\x02 \x01(\r\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\r\n\x05stale\x18\x04 \x01(\x08J\x04\x08\x0f\x10\x10\"c\n\x17ListDefinitionsResponse\x12/\n\x0b\x64\x65\x66initions\x18\x01 \x03(\x0b\x32\x1a.quorate.sql.v1.Definition\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"P\n\x12ListQueriesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\r\n\x05stale\x18\x03 \x01(\x08J\x04\x08\x0f\x10\x10\"s\n\x13ListQueriesResponse\x12,\n\x07queries\x18\x01 \x03(\x0b\x32\x1b.quorate.sql.v1.QueryStatus\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x15\n\rlast_position\x18\x03 \x01(\x04\"\xfa\x01\n\x0cQueryOptions\x12\x1c\n\x0fmax_state_bytes\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x1d\n\x10max_memory_bytes\x18\x02 \x01(\x04H\x01\x88\x01\x01\x12\x19\n\x0cskip_trimmed\x18\x03 \x01(\x08H\x02\x88\x01\x01\x12\x1a\n\rskip_position\x18\x04 \x01(\x04H\x03\x88\x01\x01\x12\x19\n\x0cskip_invalid\x18\x05 \x01(\x08H\x04\x88\x01\x01\x42\x12\n\x10_max_state_bytesB\x13\n\x11_max_memory_bytesB\x0f\n\r_skip_trimmedB\x10\n\x0e_skip_positionB\x0f\n\r_skip_invalid\"\xb2\x02\n\x0bQueryStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12)\n\x05state\x18\x02 \x01(\x0e\x32\x1a.quorate.sql.v1.QueryState\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x0f\n\x07node_id\x18\x04 \x01(\x04\x12\x0e\n\x06stream\x18\x05 \x01(\t\x12\x13\n\x0blate_stream\x18\x06 \x01(\t\x12-\n\x07options\x18\x07 \x01(\x0b\x32\x1c.quorate.sql.v1.QueryOptions\x12*\n\x08progress\x18\x08 \x01(\x0b\x32\x18.quorate.sql.v1.Progress\x12\x18\n\x10\x63heckpoint_bytes\x18\t \x01(\x04\x12/\n\x0b\x63ommit_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp*\x96\x01\n\nChangeKind\x12\x1b\n\x17\x43HANGE_KIND_UNSPECIFIED\x10\x00\x12\x16\n\x12\x43HANGE_KIND_INSERT\x10\x01\x12\x1d\n\x19\x43HANGE_KIND_UPDATE_BEFORE\x10\x02\x12\x1c\n\x18\x43HANGE_KIND_UPDATE_AFTER\x10\x03\x12\x16\n\x12\x43HANGE_KIND_DELETE\x10\x04*n\n\nObjectKind\x12\x1b\n\x17OBJECT_KIND_UNSPECIFIED\x10\x00\x12\x16\n\x12OBJECT_KIND_SOURCE\x10\x01\x12\x14\n\x10OBJECT_KIND_VIEW\x10\x02\x12\x15\n\x11OBJECT_KIND_QUERY\x10\x03*t\n\nQueryState\x12\x1b\n\x17QUERY_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14QUERY_STATE_STARTING\x10\x01\x12\x17\n\x13QUERY_STATE_RUNNING\x10\x02\x12\x16\n\x12QUERY_STATE_PAUSED\x10\x03\x32\xc2\x02\n\nSqlService\x12Z\n\x07\x45xecute\x12\x1e.quorate.sql.v1.ExecuteRequest\x1a\x1f.quorate.sql.v1.ExecuteResponse\"\x0c\xfa\xb4&\x08\x08\x08\x10\x04\x18\x01 \x01\x30\x01\x12q\n\x0fListDefinitions\x12&.quorate.sql.v1.ListDefinitionsRequest\x1a\'.quorate.sql.v1.ListDefinitionsResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12\x65\n\x0bListQueries\x12\".quorate.sql.v1.ListQueriesRequest\x1a#.quorate.sql.v1.ListQueriesResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x42\x44\n\x0equorate.sql.v1B\x08SqlProtoP\x01Z&quorate.example/client/pb/sql/v1;sqlv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18quorate/sql/v1/sql.proto\x12\x0equorate.sql.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1cquorate/event/v1/event.proto\x1a quorate/options/v1/options.proto\"\xec\x01\n\x0e\x45xecuteRequest\x12\x0b\n\x03sql\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t\x12\x14\n\x0cinclude_late\x18\x03 \x01(\x08\x12\x30\n\x0btemporaries\x18\x04 \x01(\x0b\x32\x1b.quorate.sql.v1.Temporaries\x12\x14\n\x0cresume_token\x18\x05 \x01(\x0c\x12\x10\n\x08inferred\x18\x06 \x03(\t\x12-\n\nparameters\x18\x07 \x03(\x0b\x32\x19.quorate.sql.v1.Parameter\x12\x14\n\x0cmin_position\x18\x08 \x01(\x04J\x04\x08\x0f\x10\x10\"?\n\tParameter\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\x05value\x18\x02 \x01(\x0b\x32\x15.quorate.sql.v1.Value\"\xcb\x02\n\x05Value\x12\x14\n\nbool_value\x18\x01 \x01(\x08H\x00\x12\x13\n\tint_value\x18\x02 \x01(\x12H\x00\x12\x16\n\x0c\x64ouble_value\x18\x03 \x01(\x01H\x00\x12\x16\n\x0cstring_value\x18\x04 \x01(\tH\x00\x12\x15\n\x0b\x62ytes_value\x18\x05 \x01(\x0cH\x00\x12\x17\n\rdecimal_value\x18\x06 \x01(\tH\x00\x12\x35\n\x0ftimestamp_value\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.TimestampH\x00\x12\x14\n\ndate_value\x18\x08 \x01(\tH\x00\x12\x33\n\x0einterval_value\x18\t \x01(\x0b\x32\x19.google.protobuf.DurationH\x00\x12\x14\n\ntime_value\x18\n \x01(\tH\x00\x12\x17\n\runtyped_value\x18\x0b \x01(\tH\x00\x42\x06\n\x04kind\"\x94\x01\n\x0eGetRowsRequest\x12\x0c\n\x04view\x18\x01 \x01(\t\x12\"\n\x03key\x18\x02 \x03(\x0b\x32\x15.quorate.sql.v1.Value\x12\x14\n\x0cmin_position\x18\x03 \x01(\x04\x12\x11\n\tpage_size\x18\x04 \x01(\r\x12\x12\n\npage_token\x18\x05 \x01(\x0c\x12\r\n\x05stale\x18\x06 \x01(\x08J\x04\x08\x0f\x10\x10\"\xb0\x01\n\x0fGetRowsResponse\x12\'\n\x07\x63olumns\x18\x01 \x03(\x0b\x32\x16.quorate.sql.v1.Column\x12\x0c\n\x04rows\x18\x02 \x03(\t\x12\x10\n\x08position\x18\x03 \x01(\x04\x12,\n\x08log_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x17\n\x0fnext_page_token\x18\x05 \x01(\x0c\x12\r\n\x05notes\x18\x06 \x03(\t\"!\n\x0bTemporaries\x12\x12\n\nstatements\x18\x01 \x03(\t\"\xbd\x02\n\x0f\x45xecuteResponse\x12(\n\x06header\x18\x01 \x01(\x0b\x32\x16.quorate.sql.v1.HeaderH\x00\x12$\n\x04rows\x18\x02 \x01(\x0b\x32\x14.quorate.sql.v1.RowsH\x00\x12*\n\x04late\x18\x03 \x01(\x0b\x32\x1a.quorate.sql.v1.LateEventsH\x00\x12,\n\x08progress\x18\x04 \x01(\x0b\x32\x18.quorate.sql.v1.ProgressH\x00\x12\x11\n\x07message\x18\x05 \x01(\tH\x00\x12\x0e\n\x04text\x18\x06 \x01(\tH\x00\x12\r\n\x05notes\x18\x07 \x03(\t\x12\x14\n\x0cresume_token\x18\x08 \x01(\x0c\x12\x30\n\x0btemporaries\x18\t \x01(\x0b\x32\x1b.quorate.sql.v1.TemporariesB\x06\n\x04part\"\xd9\x01\n\x06Header\x12\'\n\x07\x63olumns\x18\x01 \x03(\x0b\x32\x16.quorate.sql.v1.Column\x12\x12\n\ncontinuous\x18\x02 \x01(\x08\x12\x10\n\x08updating\x18\x03 \x01(\x08\x12\x10\n\x08inferred\x18\x04 \x03(\t\x12\x32\n\x06titles\x18\x05 \x03(\x0b\x32\".quorate.sql.v1.Header.TitlesEntry\x12\x0b\n\x03key\x18\x06 \x03(\t\x1a-\n\x0bTitlesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"$\n\x06\x43olumn\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\")\n\x04Rows\x12!\n\x04rows\x18\x01 \x03(\x0b\x32\x13.quorate.sql.v1.Row\"=\n\x03Row\x12(\n\x04kind\x18\x01 \x01(\x0e\x32\x1a.quorate.sql.v1.ChangeKind\x12\x0c\n\x04json\x18\x02 \x01(\t\"=\n\nLateEvents\x12/\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x1f.quorate.event.v1.RecordedEvent\"\xf4\x01\n\x08Progress\x12\x10\n\x08position\x18\x01 \x01(\x04\x12-\n\twatermark\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x65vents\x18\x03 \x01(\x04\x12\x0c\n\x04late\x18\x04 \x01(\x04\x12\x0f\n\x07skipped\x18\x05 \x01(\x04\x12\x0c\n\x04rows\x18\x06 \x01(\x04\x12\x11\n\tcaught_up\x18\x07 \x01(\x08\x12\x13\n\x0bstate_bytes\x18\x08 \x01(\x04\x12\x14\n\x0clast_skipped\x18\t \x01(\t\x12,\n\x08log_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\"\xfa\x01\n\nDefinition\x12\x0c\n\x04name\x18\x01 \x01(\t\x12(\n\x04kind\x18\x02 \x01(\x0e\x32\x1a.quorate.sql.v1.ObjectKind\x12\x0b\n\x03sql\x18\x03 \x01(\t\x12\'\n\x07\x63olumns\x18\x04 \x03(\x0b\x32\x16.quorate.sql.v1.Column\x12\x0c\n\x04uses\x18\x05 \x03(\t\x12\n\n\x02id\x18\x06 \x01(\x04\x12/\n\x0b\x63reate_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x13\n\x0btemporaries\x18\x08 \x03(\t\x12\x11\n\tsemantics\x18\t \x01(\r\x12\x0b\n\x03key\x18\n \x03(\t\"~\n\x16ListDefinitionsRequest\x12(\n\x04kind\x18\x01 \x01(\x0e\x32\x1a.quorate.sql.v1.ObjectKind\x12\x11\n\tpage_size\x18\x02 \x01(\r\x12\x12\n\npage_token\x18\x03 \x01(\t\x12\r\n\x05stale\x18\x04 \x01(\x08J\x04\x08\x0f\x10\x10\"c\n\x17ListDefinitionsResponse\x12/\n\x0b\x64\x65\x66initions\x18\x01 \x03(\x0b\x32\x1a.quorate.sql.v1.Definition\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"P\n\x12ListQueriesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\r\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\r\n\x05stale\x18\x03 \x01(\x08J\x04\x08\x0f\x10\x10\"s\n\x13ListQueriesResponse\x12,\n\x07queries\x18\x01 \x03(\x0b\x32\x1b.quorate.sql.v1.QueryStatus\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x15\n\rlast_position\x18\x03 \x01(\x04\"\xfa\x01\n\x0cQueryOptions\x12\x1c\n\x0fmax_state_bytes\x18\x01 \x01(\x04H\x00\x88\x01\x01\x12\x1d\n\x10max_memory_bytes\x18\x02 \x01(\x04H\x01\x88\x01\x01\x12\x19\n\x0cskip_trimmed\x18\x03 \x01(\x08H\x02\x88\x01\x01\x12\x1a\n\rskip_position\x18\x04 \x01(\x04H\x03\x88\x01\x01\x12\x19\n\x0cskip_invalid\x18\x05 \x01(\x08H\x04\x88\x01\x01\x42\x12\n\x10_max_state_bytesB\x13\n\x11_max_memory_bytesB\x0f\n\r_skip_trimmedB\x10\n\x0e_skip_positionB\x0f\n\r_skip_invalid\"\xdc\x02\n\x0bQueryStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12)\n\x05state\x18\x02 \x01(\x0e\x32\x1a.quorate.sql.v1.QueryState\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x0f\n\x07node_id\x18\x04 \x01(\x04\x12\x0e\n\x06stream\x18\x05 \x01(\t\x12\x13\n\x0blate_stream\x18\x06 \x01(\t\x12-\n\x07options\x18\x07 \x01(\x0b\x32\x1c.quorate.sql.v1.QueryOptions\x12*\n\x08progress\x18\x08 \x01(\x0b\x32\x18.quorate.sql.v1.Progress\x12\x18\n\x10\x63heckpoint_bytes\x18\t \x01(\x04\x12/\n\x0b\x63ommit_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12(\n\x04view\x18\x0b \x01(\x0b\x32\x1a.quorate.sql.v1.ViewStatus\"\x87\x01\n\nViewStatus\x12\x0c\n\x04rows\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12\x10\n\x08position\x18\x03 \x01(\x04\x12&\n\x03lag\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05ready\x18\x05 \x01(\x08\x12\x13\n\x0breplacement\x18\x06 \x01(\x08*\x96\x01\n\nChangeKind\x12\x1b\n\x17\x43HANGE_KIND_UNSPECIFIED\x10\x00\x12\x16\n\x12\x43HANGE_KIND_INSERT\x10\x01\x12\x1d\n\x19\x43HANGE_KIND_UPDATE_BEFORE\x10\x02\x12\x1c\n\x18\x43HANGE_KIND_UPDATE_AFTER\x10\x03\x12\x16\n\x12\x43HANGE_KIND_DELETE\x10\x04*\x91\x01\n\nObjectKind\x12\x1b\n\x17OBJECT_KIND_UNSPECIFIED\x10\x00\x12\x16\n\x12OBJECT_KIND_SOURCE\x10\x01\x12\x14\n\x10OBJECT_KIND_VIEW\x10\x02\x12\x15\n\x11OBJECT_KIND_QUERY\x10\x03\x12!\n\x1dOBJECT_KIND_MATERIALIZED_VIEW\x10\x04*t\n\nQueryState\x12\x1b\n\x17QUERY_STATE_UNSPECIFIED\x10\x00\x12\x18\n\x14QUERY_STATE_STARTING\x10\x01\x12\x17\n\x13QUERY_STATE_RUNNING\x10\x02\x12\x16\n\x12QUERY_STATE_PAUSED\x10\x03\x32\x9d\x03\n\nSqlService\x12Z\n\x07\x45xecute\x12\x1e.quorate.sql.v1.ExecuteRequest\x1a\x1f.quorate.sql.v1.ExecuteResponse\"\x0c\xfa\xb4&\x08\x08\x08\x10\x04\x18\x01 \x01\x30\x01\x12q\n\x0fListDefinitions\x12&.quorate.sql.v1.ListDefinitionsRequest\x1a\'.quorate.sql.v1.ListDefinitionsResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12\x65\n\x0bListQueries\x12\".quorate.sql.v1.ListQueriesRequest\x1a#.quorate.sql.v1.ListQueriesResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x04\x18\x01\x12Y\n\x07GetRows\x12\x1e.quorate.sql.v1.GetRowsRequest\x1a\x1f.quorate.sql.v1.GetRowsResponse\"\r\x90\x02\x01\xfa\xb4&\x06\x08\x01\x10\x03\x18\x01\x42\x44\n\x0equorate.sql.v1B\x08SqlProtoP\x01Z&quorate.example/client/pb/sql/v1;sqlv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,46 +44,58 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SQLSERVICE'].methods_by_name['ListDefinitions']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\004\030\001'
   _globals['_SQLSERVICE'].methods_by_name['ListQueries']._loaded_options = None
   _globals['_SQLSERVICE'].methods_by_name['ListQueries']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\004\030\001'
-  _globals['_CHANGEKIND']._serialized_start=2493
-  _globals['_CHANGEKIND']._serialized_end=2643
-  _globals['_OBJECTKIND']._serialized_start=2645
-  _globals['_OBJECTKIND']._serialized_end=2755
-  _globals['_QUERYSTATE']._serialized_start=2757
-  _globals['_QUERYSTATE']._serialized_end=2873
-  _globals['_EXECUTEREQUEST']._serialized_start=142
-  _globals['_EXECUTEREQUEST']._serialized_end=309
-  _globals['_TEMPORARIES']._serialized_start=311
-  _globals['_TEMPORARIES']._serialized_end=344
-  _globals['_EXECUTERESPONSE']._serialized_start=347
-  _globals['_EXECUTERESPONSE']._serialized_end=664
-  _globals['_HEADER']._serialized_start=667
-  _globals['_HEADER']._serialized_end=871
-  _globals['_HEADER_TITLESENTRY']._serialized_start=826
-  _globals['_HEADER_TITLESENTRY']._serialized_end=871
-  _globals['_COLUMN']._serialized_start=873
-  _globals['_COLUMN']._serialized_end=909
-  _globals['_ROWS']._serialized_start=911
-  _globals['_ROWS']._serialized_end=952
-  _globals['_ROW']._serialized_start=954
-  _globals['_ROW']._serialized_end=1015
-  _globals['_LATEEVENTS']._serialized_start=1017
-  _globals['_LATEEVENTS']._serialized_end=1078
-  _globals['_PROGRESS']._serialized_start=1081
-  _globals['_PROGRESS']._serialized_end=1279
-  _globals['_DEFINITION']._serialized_start=1282
-  _globals['_DEFINITION']._serialized_end=1500
-  _globals['_LISTDEFINITIONSREQUEST']._serialized_start=1502
-  _globals['_LISTDEFINITIONSREQUEST']._serialized_end=1628
-  _globals['_LISTDEFINITIONSRESPONSE']._serialized_start=1630
-  _globals['_LISTDEFINITIONSRESPONSE']._serialized_end=1729
-  _globals['_LISTQUERIESREQUEST']._serialized_start=1731
-  _globals['_LISTQUERIESREQUEST']._serialized_end=1811
-  _globals['_LISTQUERIESRESPONSE']._serialized_start=1813
-  _globals['_LISTQUERIESRESPONSE']._serialized_end=1928
-  _globals['_QUERYOPTIONS']._serialized_start=1931
-  _globals['_QUERYOPTIONS']._serialized_end=2181
-  _globals['_QUERYSTATUS']._serialized_start=2184
-  _globals['_QUERYSTATUS']._serialized_end=2490
-  _globals['_SQLSERVICE']._serialized_start=2876
-  _globals['_SQLSERVICE']._serialized_end=3198
+  _globals['_SQLSERVICE'].methods_by_name['GetRows']._loaded_options = None
+  _globals['_SQLSERVICE'].methods_by_name['GetRows']._serialized_options = b'\220\002\001\372\264&\006\010\001\020\003\030\001'
+  _globals['_CHANGEKIND']._serialized_start=3594
+  _globals['_CHANGEKIND']._serialized_end=3744
+  _globals['_OBJECTKIND']._serialized_start=3747
+  _globals['_OBJECTKIND']._serialized_end=3892
+  _globals['_QUERYSTATE']._serialized_start=3894
+  _globals['_QUERYSTATE']._serialized_end=4010
+  _globals['_EXECUTEREQUEST']._serialized_start=174
+  _globals['_EXECUTEREQUEST']._serialized_end=410
+  _globals['_PARAMETER']._serialized_start=412
+  _globals['_PARAMETER']._serialized_end=475
+  _globals['_VALUE']._serialized_start=478
+  _globals['_VALUE']._serialized_end=809
+  _globals['_GETROWSREQUEST']._serialized_start=812
+  _globals['_GETROWSREQUEST']._serialized_end=960
+  _globals['_GETROWSRESPONSE']._serialized_start=963
+  _globals['_GETROWSRESPONSE']._serialized_end=1139
+  _globals['_TEMPORARIES']._serialized_start=1141
+  _globals['_TEMPORARIES']._serialized_end=1174
+  _globals['_EXECUTERESPONSE']._serialized_start=1177
+  _globals['_EXECUTERESPONSE']._serialized_end=1494
+  _globals['_HEADER']._serialized_start=1497
+  _globals['_HEADER']._serialized_end=1714
+  _globals['_HEADER_TITLESENTRY']._serialized_start=1669
+  _globals['_HEADER_TITLESENTRY']._serialized_end=1714
+  _globals['_COLUMN']._serialized_start=1716
+  _globals['_COLUMN']._serialized_end=1752
+  _globals['_ROWS']._serialized_start=1754
+  _globals['_ROWS']._serialized_end=1795
+  _globals['_ROW']._serialized_start=1797
+  _globals['_ROW']._serialized_end=1858
+  _globals['_LATEEVENTS']._serialized_start=1860
+  _globals['_LATEEVENTS']._serialized_end=1921
+  _globals['_PROGRESS']._serialized_start=1924
+  _globals['_PROGRESS']._serialized_end=2168
+  _globals['_DEFINITION']._serialized_start=2171
+  _globals['_DEFINITION']._serialized_end=2421
+  _globals['_LISTDEFINITIONSREQUEST']._serialized_start=2423
+  _globals['_LISTDEFINITIONSREQUEST']._serialized_end=2549
+  _globals['_LISTDEFINITIONSRESPONSE']._serialized_start=2551
+  _globals['_LISTDEFINITIONSRESPONSE']._serialized_end=2650
+  _globals['_LISTQUERIESREQUEST']._serialized_start=2652
+  _globals['_LISTQUERIESREQUEST']._serialized_end=2732
+  _globals['_LISTQUERIESRESPONSE']._serialized_start=2734
+  _globals['_LISTQUERIESRESPONSE']._serialized_end=2849
+  _globals['_QUERYOPTIONS']._serialized_start=2852
+  _globals['_QUERYOPTIONS']._serialized_end=3102
+  _globals['_QUERYSTATUS']._serialized_start=3105
+  _globals['_QUERYSTATUS']._serialized_end=3453
+  _globals['_VIEWSTATUS']._serialized_start=3456
+  _globals['_VIEWSTATUS']._serialized_end=3591
+  _globals['_SQLSERVICE']._serialized_start=4013
+  _globals['_SQLSERVICE']._serialized_end=4426
 # @@protoc_insertion_point(module_scope)

@@ -6,6 +6,7 @@ SQL over event streams: sources, views, continuous queries, and queries that run
 import builtins
 import collections.abc
 import google.protobuf.descriptor
+import google.protobuf.duration_pb2
 import google.protobuf.internal.containers
 import google.protobuf.internal.enum_type_wrapper
 import google.protobuf.message
@@ -67,6 +68,8 @@ class _ObjectKindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     """A view."""
     OBJECT_KIND_QUERY: _ObjectKind.ValueType  # 3
     """A persistent query."""
+    OBJECT_KIND_MATERIALIZED_VIEW: _ObjectKind.ValueType  # 4
+    """A materialized view: a persistent query whose current rows are stored by their key."""
 
 class ObjectKind(_ObjectKind, metaclass=_ObjectKindEnumTypeWrapper):
     """A kind of named object. All kinds share one set of names."""
@@ -79,6 +82,8 @@ OBJECT_KIND_VIEW: ObjectKind.ValueType  # 2
 """A view."""
 OBJECT_KIND_QUERY: ObjectKind.ValueType  # 3
 """A persistent query."""
+OBJECT_KIND_MATERIALIZED_VIEW: ObjectKind.ValueType  # 4
+"""A materialized view: a persistent query whose current rows are stored by their key."""
 global___ObjectKind = ObjectKind
 
 class _QueryState:
@@ -121,6 +126,8 @@ class ExecuteRequest(google.protobuf.message.Message):
     TEMPORARIES_FIELD_NUMBER: builtins.int
     RESUME_TOKEN_FIELD_NUMBER: builtins.int
     INFERRED_FIELD_NUMBER: builtins.int
+    PARAMETERS_FIELD_NUMBER: builtins.int
+    MIN_POSITION_FIELD_NUMBER: builtins.int
     sql: builtins.str
     """One statement; at most 64 KiB."""
     request_id: builtins.str
@@ -132,6 +139,8 @@ class ExecuteRequest(google.protobuf.message.Message):
     the other fields. A header is sent again, but no row or late event. The call fails with
     FAILED_PRECONDITION or OUT_OF_RANGE if the result could have a gap or a repeated row.
     """
+    min_position: builtins.int
+    """A SELECT waits until each materialized view that it reads includes the event at this position."""
     @property
     def temporaries(self) -> global___Temporaries:
         """The temporary sources and views of the caller's script. If unset, none can be created."""
@@ -139,6 +148,10 @@ class ExecuteRequest(google.protobuf.message.Message):
     @property
     def inferred(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """With `resume_token`: `inferred` of the first header."""
+
+    @property
+    def parameters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Parameter]:
+        """The values of the statement's placeholders; at most 1,000. Only a SELECT or EXPLAIN can have any."""
 
     def __init__(
         self,
@@ -149,11 +162,189 @@ class ExecuteRequest(google.protobuf.message.Message):
         temporaries: global___Temporaries | None = ...,
         resume_token: builtins.bytes = ...,
         inferred: collections.abc.Iterable[builtins.str] | None = ...,
+        parameters: collections.abc.Iterable[global___Parameter] | None = ...,
+        min_position: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["temporaries", b"temporaries"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["include_late", b"include_late", "inferred", b"inferred", "request_id", b"request_id", "resume_token", b"resume_token", "sql", b"sql", "temporaries", b"temporaries"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["include_late", b"include_late", "inferred", b"inferred", "min_position", b"min_position", "parameters", b"parameters", "request_id", b"request_id", "resume_token", b"resume_token", "sql", b"sql", "temporaries", b"temporaries"]) -> None: ...
 
 global___ExecuteRequest = ExecuteRequest
+
+@typing.final
+class Parameter(google.protobuf.message.Message):
+    """The value of a placeholder."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    VALUE_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The name of `:name`. If empty, the nth such parameter is the value of the nth `?`, or of `$n`."""
+    @property
+    def value(self) -> global___Value:
+        """The value."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        value: global___Value | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "value", b"value"]) -> None: ...
+
+global___Parameter = Parameter
+
+@typing.final
+class Value(google.protobuf.message.Message):
+    """A value of SQL."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    BOOL_VALUE_FIELD_NUMBER: builtins.int
+    INT_VALUE_FIELD_NUMBER: builtins.int
+    DOUBLE_VALUE_FIELD_NUMBER: builtins.int
+    STRING_VALUE_FIELD_NUMBER: builtins.int
+    BYTES_VALUE_FIELD_NUMBER: builtins.int
+    DECIMAL_VALUE_FIELD_NUMBER: builtins.int
+    TIMESTAMP_VALUE_FIELD_NUMBER: builtins.int
+    DATE_VALUE_FIELD_NUMBER: builtins.int
+    INTERVAL_VALUE_FIELD_NUMBER: builtins.int
+    TIME_VALUE_FIELD_NUMBER: builtins.int
+    UNTYPED_VALUE_FIELD_NUMBER: builtins.int
+    bool_value: builtins.bool
+    """A BOOLEAN."""
+    int_value: builtins.int
+    """An integer."""
+    double_value: builtins.float
+    """A DOUBLE."""
+    string_value: builtins.str
+    """A STRING."""
+    bytes_value: builtins.bytes
+    """BYTES."""
+    decimal_value: builtins.str
+    """A DECIMAL, such as `12.50`."""
+    date_value: builtins.str
+    """A DATE, such as `2026-12-31`."""
+    time_value: builtins.str
+    """A TIME, such as `16:40:00`."""
+    untyped_value: builtins.str
+    """Text without a type, as from a command line or a URL. It gets the type of its context."""
+    @property
+    def timestamp_value(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """A TIMESTAMP."""
+
+    @property
+    def interval_value(self) -> google.protobuf.duration_pb2.Duration:
+        """An INTERVAL, in whole milliseconds."""
+
+    def __init__(
+        self,
+        *,
+        bool_value: builtins.bool = ...,
+        int_value: builtins.int = ...,
+        double_value: builtins.float = ...,
+        string_value: builtins.str = ...,
+        bytes_value: builtins.bytes = ...,
+        decimal_value: builtins.str = ...,
+        timestamp_value: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        date_value: builtins.str = ...,
+        interval_value: google.protobuf.duration_pb2.Duration | None = ...,
+        time_value: builtins.str = ...,
+        untyped_value: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["bool_value", b"bool_value", "bytes_value", b"bytes_value", "date_value", b"date_value", "decimal_value", b"decimal_value", "double_value", b"double_value", "int_value", b"int_value", "interval_value", b"interval_value", "kind", b"kind", "string_value", b"string_value", "time_value", b"time_value", "timestamp_value", b"timestamp_value", "untyped_value", b"untyped_value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["bool_value", b"bool_value", "bytes_value", b"bytes_value", "date_value", b"date_value", "decimal_value", b"decimal_value", "double_value", b"double_value", "int_value", b"int_value", "interval_value", b"interval_value", "kind", b"kind", "string_value", b"string_value", "time_value", b"time_value", "timestamp_value", b"timestamp_value", "untyped_value", b"untyped_value"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["kind", b"kind"]) -> typing.Literal["bool_value", "int_value", "double_value", "string_value", "bytes_value", "decimal_value", "timestamp_value", "date_value", "interval_value", "time_value", "untyped_value"] | None: ...
+
+global___Value = Value
+
+@typing.final
+class GetRowsRequest(google.protobuf.message.Message):
+    """Requests a page of the rows of a materialized view."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VIEW_FIELD_NUMBER: builtins.int
+    KEY_FIELD_NUMBER: builtins.int
+    MIN_POSITION_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    view: builtins.str
+    """The view's name."""
+    min_position: builtins.int
+    """Waits until the view includes the event at this position, such as that of the caller's last append."""
+    page_size: builtins.int
+    """The most rows in the page; 0 or more than 1,000 means 1,000. A page also ends after 1 MiB."""
+    page_token: builtins.bytes
+    """The `next_page_token` of the previous page. Each page is of its own position."""
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    @property
+    def key(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Value]:
+        """The values of the key's first columns; none for all rows."""
+
+    def __init__(
+        self,
+        *,
+        view: builtins.str = ...,
+        key: collections.abc.Iterable[global___Value] | None = ...,
+        min_position: builtins.int = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.bytes = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["key", b"key", "min_position", b"min_position", "page_size", b"page_size", "page_token", b"page_token", "stale", b"stale", "view", b"view"]) -> None: ...
+
+global___GetRowsRequest = GetRowsRequest
+
+@typing.final
+class GetRowsResponse(google.protobuf.message.Message):
+    """A page of the rows of a materialized view, all of one position."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    COLUMNS_FIELD_NUMBER: builtins.int
+    ROWS_FIELD_NUMBER: builtins.int
+    POSITION_FIELD_NUMBER: builtins.int
+    LOG_TIME_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    NOTES_FIELD_NUMBER: builtins.int
+    position: builtins.int
+    """The rows are the result of the events up to and including this position."""
+    next_page_token: builtins.bytes
+    """Empty if this is the last page."""
+    @property
+    def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
+        """The view's columns, in order."""
+
+    @property
+    def rows(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Each row as a JSON object, in the order of the key."""
+
+    @property
+    def log_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """The log time at which that result held."""
+
+    @property
+    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """What the reader should know, such as why the view is paused."""
+
+    def __init__(
+        self,
+        *,
+        columns: collections.abc.Iterable[global___Column] | None = ...,
+        rows: collections.abc.Iterable[builtins.str] | None = ...,
+        position: builtins.int = ...,
+        log_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        next_page_token: builtins.bytes = ...,
+        notes: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["log_time", b"log_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "log_time", b"log_time", "next_page_token", b"next_page_token", "notes", b"notes", "position", b"position", "rows", b"rows"]) -> None: ...
+
+global___GetRowsResponse = GetRowsResponse
 
 @typing.final
 class Temporaries(google.protobuf.message.Message):
@@ -266,6 +457,7 @@ class Header(google.protobuf.message.Message):
     UPDATING_FIELD_NUMBER: builtins.int
     INFERRED_FIELD_NUMBER: builtins.int
     TITLES_FIELD_NUMBER: builtins.int
+    KEY_FIELD_NUMBER: builtins.int
     continuous: builtins.bool
     """Whether the query follows new events until it is cancelled."""
     updating: builtins.bool
@@ -282,6 +474,10 @@ class Header(google.protobuf.message.Message):
     def titles(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
         """Headings for people, by the names of the columns that the query left unnamed: `count(*)` for `EXPR$1`."""
 
+    @property
+    def key(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The columns that identify a row of an updating result, if it has such a key."""
+
     def __init__(
         self,
         *,
@@ -290,8 +486,9 @@ class Header(google.protobuf.message.Message):
         updating: builtins.bool = ...,
         inferred: collections.abc.Iterable[builtins.str] | None = ...,
         titles: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        key: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "titles", b"titles", "updating", b"updating"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "continuous", b"continuous", "inferred", b"inferred", "key", b"key", "titles", b"titles", "updating", b"updating"]) -> None: ...
 
 global___Header = Header
 
@@ -394,6 +591,7 @@ class Progress(google.protobuf.message.Message):
     CAUGHT_UP_FIELD_NUMBER: builtins.int
     STATE_BYTES_FIELD_NUMBER: builtins.int
     LAST_SKIPPED_FIELD_NUMBER: builtins.int
+    LOG_TIME_FIELD_NUMBER: builtins.int
     position: builtins.int
     """All events up to and including this position were processed."""
     events: builtins.int
@@ -414,6 +612,10 @@ class Progress(google.protobuf.message.Message):
     def watermark(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """The watermark; unset if the query has none yet."""
 
+    @property
+    def log_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """The log time at which the result held. Of stored queries, only materialized views have it."""
+
     def __init__(
         self,
         *,
@@ -426,9 +628,10 @@ class Progress(google.protobuf.message.Message):
         caught_up: builtins.bool = ...,
         state_bytes: builtins.int = ...,
         last_skipped: builtins.str = ...,
+        log_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["watermark", b"watermark"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "last_skipped", b"last_skipped", "late", b"late", "position", b"position", "rows", b"rows", "skipped", b"skipped", "state_bytes", b"state_bytes", "watermark", b"watermark"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["log_time", b"log_time", "watermark", b"watermark"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "events", b"events", "last_skipped", b"last_skipped", "late", b"late", "log_time", b"log_time", "position", b"position", "rows", b"rows", "skipped", b"skipped", "state_bytes", b"state_bytes", "watermark", b"watermark"]) -> None: ...
 
 global___Progress = Progress
 
@@ -446,6 +649,8 @@ class Definition(google.protobuf.message.Message):
     ID_FIELD_NUMBER: builtins.int
     CREATE_TIME_FIELD_NUMBER: builtins.int
     TEMPORARIES_FIELD_NUMBER: builtins.int
+    SEMANTICS_FIELD_NUMBER: builtins.int
+    KEY_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name; 1 to 512 bytes."""
     kind: global___ObjectKind.ValueType
@@ -454,6 +659,8 @@ class Definition(google.protobuf.message.Message):
     """The statement that created it."""
     id: builtins.int
     """Distinguishes it from earlier objects with this name."""
+    semantics: builtins.int
+    """For a persistent query or materialized view: the version of SQL's semantics that it keeps. 0 means 1."""
     @property
     def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
         """Its columns, in order."""
@@ -470,6 +677,10 @@ class Definition(google.protobuf.message.Message):
     def temporaries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """For a persistent query: the CREATE statements of the temporary sources and views that it reads."""
 
+    @property
+    def key(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """For a materialized view: the columns of its key, in order. With none, it has at most one row."""
+
     def __init__(
         self,
         *,
@@ -481,9 +692,11 @@ class Definition(google.protobuf.message.Message):
         id: builtins.int = ...,
         create_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         temporaries: collections.abc.Iterable[builtins.str] | None = ...,
+        semantics: builtins.int = ...,
+        key: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["create_time", b"create_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "id", b"id", "kind", b"kind", "name", b"name", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["columns", b"columns", "create_time", b"create_time", "id", b"id", "key", b"key", "kind", b"kind", "name", b"name", "semantics", b"semantics", "sql", b"sql", "temporaries", b"temporaries", "uses", b"uses"]) -> None: ...
 
 global___Definition = Definition
 
@@ -656,6 +869,7 @@ class QueryStatus(google.protobuf.message.Message):
     PROGRESS_FIELD_NUMBER: builtins.int
     CHECKPOINT_BYTES_FIELD_NUMBER: builtins.int
     COMMIT_TIME_FIELD_NUMBER: builtins.int
+    VIEW_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name."""
     state: global___QueryState.ValueType
@@ -682,6 +896,10 @@ class QueryStatus(google.protobuf.message.Message):
     def commit_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
         """When it last committed; unset before the first commit."""
 
+    @property
+    def view(self) -> global___ViewStatus:
+        """Set for a materialized view, which has no `stream`."""
+
     def __init__(
         self,
         *,
@@ -695,8 +913,50 @@ class QueryStatus(google.protobuf.message.Message):
         progress: global___Progress | None = ...,
         checkpoint_bytes: builtins.int = ...,
         commit_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        view: global___ViewStatus | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["commit_time", b"commit_time", "options", b"options", "progress", b"progress"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checkpoint_bytes", b"checkpoint_bytes", "commit_time", b"commit_time", "late_stream", b"late_stream", "name", b"name", "node_id", b"node_id", "options", b"options", "progress", b"progress", "reason", b"reason", "state", b"state", "stream", b"stream"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["commit_time", b"commit_time", "options", b"options", "progress", b"progress", "view", b"view"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["checkpoint_bytes", b"checkpoint_bytes", "commit_time", b"commit_time", "late_stream", b"late_stream", "name", b"name", "node_id", b"node_id", "options", b"options", "progress", b"progress", "reason", b"reason", "state", b"state", "stream", b"stream", "view", b"view"]) -> None: ...
 
 global___QueryStatus = QueryStatus
+
+@typing.final
+class ViewStatus(google.protobuf.message.Message):
+    """What only a materialized view has."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ROWS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    POSITION_FIELD_NUMBER: builtins.int
+    LAG_FIELD_NUMBER: builtins.int
+    READY_FIELD_NUMBER: builtins.int
+    REPLACEMENT_FIELD_NUMBER: builtins.int
+    rows: builtins.int
+    """The number of its rows."""
+    bytes: builtins.int
+    """Their size, in bytes."""
+    position: builtins.int
+    """It includes the events up to and including this position."""
+    ready: builtins.bool
+    """Whether it has caught up with the events from before its creation. Until then, reads wait."""
+    replacement: builtins.bool
+    """Whether this is a new version, which replaces the view of its name once it has caught up."""
+    @property
+    def lag(self) -> google.protobuf.duration_pb2.Duration:
+        """The age of the oldest input that it lacks; zero if it lacks none."""
+
+    def __init__(
+        self,
+        *,
+        rows: builtins.int = ...,
+        bytes: builtins.int = ...,
+        position: builtins.int = ...,
+        lag: google.protobuf.duration_pb2.Duration | None = ...,
+        ready: builtins.bool = ...,
+        replacement: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["lag", b"lag"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "lag", b"lag", "position", b"position", "ready", b"ready", "replacement", b"replacement", "rows", b"rows"]) -> None: ...
+
+global___ViewStatus = ViewStatus

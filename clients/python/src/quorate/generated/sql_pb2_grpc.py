@@ -50,6 +50,11 @@ class SqlServiceStub(object):
                 request_serializer=quorate_dot_sql_dot_v1_dot_sql__pb2.ListQueriesRequest.SerializeToString,
                 response_deserializer=quorate_dot_sql_dot_v1_dot_sql__pb2.ListQueriesResponse.FromString,
                 _registered_method=True)
+        self.GetRows = channel.unary_unary(
+                '/quorate.sql.v1.SqlService/GetRows',
+                request_serializer=quorate_dot_sql_dot_v1_dot_sql__pb2.GetRowsRequest.SerializeToString,
+                response_deserializer=quorate_dot_sql_dot_v1_dot_sql__pb2.GetRowsResponse.FromString,
+                _registered_method=True)
 
 
 class SqlServiceServicer(object):
@@ -79,6 +84,14 @@ class SqlServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetRows(self, request, context):
+        """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
+        with the view's lag if it does not include `min_position` before the deadline.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_SqlServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -96,6 +109,11 @@ def add_SqlServiceServicer_to_server(servicer, server):
                     servicer.ListQueries,
                     request_deserializer=quorate_dot_sql_dot_v1_dot_sql__pb2.ListQueriesRequest.FromString,
                     response_serializer=quorate_dot_sql_dot_v1_dot_sql__pb2.ListQueriesResponse.SerializeToString,
+            ),
+            'GetRows': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRows,
+                    request_deserializer=quorate_dot_sql_dot_v1_dot_sql__pb2.GetRowsRequest.FromString,
+                    response_serializer=quorate_dot_sql_dot_v1_dot_sql__pb2.GetRowsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -180,6 +198,33 @@ class SqlService(object):
             '/quorate.sql.v1.SqlService/ListQueries',
             quorate_dot_sql_dot_v1_dot_sql__pb2.ListQueriesRequest.SerializeToString,
             quorate_dot_sql_dot_v1_dot_sql__pb2.ListQueriesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRows(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.sql.v1.SqlService/GetRows',
+            quorate_dot_sql_dot_v1_dot_sql__pb2.GetRowsRequest.SerializeToString,
+            quorate_dot_sql_dot_v1_dot_sql__pb2.GetRowsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,6 +42,14 @@ class SqlServiceStub:
     ]
     """Lists the status of persistent queries, ordered by name."""
 
+    GetRows: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.sql_pb2.GetRowsRequest,
+        quorate.generated.sql_pb2.GetRowsResponse,
+    ]
+    """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
+    with the view's lag if it does not include `min_position` before the deadline.
+    """
+
 class SqlServiceAsyncStub:
     """Runs SQL statements. docs/reference/sql.md describes the language."""
 
@@ -65,6 +73,14 @@ class SqlServiceAsyncStub:
         quorate.generated.sql_pb2.ListQueriesResponse,
     ]
     """Lists the status of persistent queries, ordered by name."""
+
+    GetRows: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.sql_pb2.GetRowsRequest,
+        quorate.generated.sql_pb2.GetRowsResponse,
+    ]
+    """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
+    with the view's lag if it does not include `min_position` before the deadline.
+    """
 
 class SqlServiceServicer(metaclass=abc.ABCMeta):
     """Runs SQL statements. docs/reference/sql.md describes the language."""
@@ -95,5 +111,15 @@ class SqlServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.sql_pb2.ListQueriesResponse, collections.abc.Awaitable[quorate.generated.sql_pb2.ListQueriesResponse]]:
         """Lists the status of persistent queries, ordered by name."""
+
+    @abc.abstractmethod
+    def GetRows(
+        self,
+        request: quorate.generated.sql_pb2.GetRowsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.sql_pb2.GetRowsResponse, collections.abc.Awaitable[quorate.generated.sql_pb2.GetRowsResponse]]:
+        """Reads the rows of a materialized view by their key, or by its first columns. FAILED_PRECONDITION
+        with the view's lag if it does not include `min_position` before the deadline.
+        """
 
 def add_SqlServiceServicer_to_server(servicer: SqlServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
