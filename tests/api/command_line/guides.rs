@@ -45,6 +45,7 @@ const PAGES: &[&str] = &[
     "docs/guides/kafka.md",
     "docs/reference/event.md",
     "docs/reference/eventsourcing.md",
+    "docs/guides/sql-views.md",
 ];
 
 /// The other pages for users that have commands, with the reason.

@@ -81,7 +81,9 @@ pub(super) fn attacks(request: &DynamicMessage, victim: &Guesses) -> Vec<Attack>
 fn victims_name(class: &str) -> Option<String> {
     match class {
         "key" | "stream" | "group" | "lock" | "election" | "service" | "document" | "user"
-        | "role" | "queue" | "resource" | "shards" => Some(format!("vault/{class}")),
+        | "role" | "queue" | "resource" | "shards" | "materialized" => {
+            Some(format!("vault/{class}"))
+        }
         "range-end" => Some("vault0".to_owned()),
         "namespace" => Some("vault".to_owned()),
         "identity" => Some("spiffe://vault/user".to_owned()),

@@ -38,6 +38,7 @@ const STATE: [(&str, &str); 21] = [
     ("config/History", "name:'vault/document'"),
     ("sql/ListDefinitions", ""),
     ("sql/ListQueries", ""),
+    ("sql/GetRows", "view:'vault/materialized'"),
     ("transaction/List", ""),
     ("transaction/ListResources", ""),
     ("auth/ListUsers", ""),
@@ -202,6 +203,14 @@ async fn state(vault: &Caller) -> Vec<Value> {
             fields.retain(|name, _| {
                 !["revision", "last_position", "read_time"].contains(&name.as_str())
             });
+            if rpc == "sql/GetRows" {
+                fields.retain(|name, _| name == "rows");
+            }
+            // The position and lag of a materialized view follow the log.
+            let queries = fields.get_mut("queries").and_then(Value::as_array_mut);
+            for view in queries.into_iter().flatten().filter_map(|query| query.get_mut("view")) {
+                *view = view["rows"].take();
+            }
             // A query may move to another node, and `resolver` follows from `scan_time` and the clock.
             for (list, field) in [("queries", "node_id"), ("resources", "resolver")] {
                 for item in fields.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
@@ -228,7 +237,8 @@ async fn plant(vault: &Caller, script: &[Line]) -> Pass {
     eventually("both queries to pause, and to quote an event", async || {
         let listed = vault.ok("sql/ListQueries", "").await;
         let quotes = |query: &Value| query["reason"].to_string().contains(MARKER);
-        listed["queries"].as_array()?.iter().all(quotes).then_some(())
+        let queries = listed["queries"].as_array()?.iter();
+        queries.filter(|query| !query["view"].is_object()).all(quotes).then_some(())
     })
     .await;
     plain

@@ -3,6 +3,7 @@
 mod intact;
 pub(crate) mod large;
 mod restored;
+pub(crate) mod views;
 
 use std::sync::Arc;
 
@@ -48,6 +49,16 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
     /// # Errors
     /// The refusal in this state.
     fn run(&self, view: &View) -> Result<Self::Response, Refusal>;
+
+    /// As [`Read::run`], if the request reads so few rows in this state that it needs no thread.
+    fn run_short(&self, view: &View) -> Option<Result<Self::Response, Refusal>> {
+        self.is_short().then(|| self.run(view))
+    }
+
+    /// The materialized views for which the read waits after `VIEW_BEHIND`, and their position.
+    fn awaited_views(&self) -> (&[String], u64) {
+        (&[], 0)
+    }
 
     /// Adds what the serving node knows beside its state.
     fn complete(_response: &mut Self::Response, _api: &Api) {}
@@ -137,20 +148,50 @@ impl Api {
             }
         }
         let view = self.authorized_view(self.node.view(), &call, &request);
-        let (request, refusal) = if request.is_short() {
-            match view.and_then(|view| request.run(&view)) {
-                Ok(response) => return Ok(self.completed::<R>(response)),
-                Err(refusal) if awaits_repair(&refusal) => (Arc::new(request), refusal),
-                Err(refusal) => return Err(refusal),
+        let (request, refusal) = match view.as_ref().ok().and_then(|view| request.run_short(view)) {
+            Some(Ok(response)) => return Ok(self.completed::<R>(response)),
+            Some(Err(refusal)) => {
+                drop(view);
+                (Arc::new(request), refusal)
             }
-        } else {
-            let request = Arc::new(request);
-            match self.read_on_thread(view, &request, &call).await {
-                Err(refusal) if awaits_repair(&refusal) => (request, refusal),
-                result => return result,
+            None => {
+                let request = Arc::new(request);
+                match self.read_on_thread(view, &request, &call).await {
+                    Err(refusal) => (request, refusal),
+                    response => return response,
+                }
             }
         };
-        Box::pin(self.read_damaged(&request, refusal, &call)).await
+        Box::pin(self.read_again(&request, refusal, call)).await
+    }
+
+    /// Serves a read that has met damage or a materialized view that is behind. Returns other refusals.
+    async fn read_again<R: Read>(
+        &self,
+        request: &Arc<R>,
+        mut refusal: Refusal,
+        mut call: Call,
+    ) -> Result<R::Response, Refusal> {
+        loop {
+            let reason = refusal.reason();
+            let result = if awaits_repair(&refusal) {
+                self.read_damaged(request, refusal, &call).await
+            } else if reason == Reason::ViewBehind {
+                // The wait takes another permit.
+                call.permit = None;
+                let view = self.await_views(request.awaited_views(), &**request, &call).await?;
+                match request.run_short(&view) {
+                    Some(result) => result.map(|response| self.completed::<R>(response)),
+                    None => self.read_on_thread(Ok(view), request, &call).await,
+                }
+            } else {
+                return Err(refusal);
+            };
+            match result {
+                Err(next) if next.reason() != reason => refusal = next,
+                result => return result,
+            }
+        }
     }
 
     async fn read_on_thread<R: Read>(

@@ -3,7 +3,12 @@
 //!
 //! A rejected call was certainly not proposed, and its request was not read.
 
-use core::{future::poll_fn, pin::pin, task::Poll};
+use core::{
+    cell::Cell,
+    future::poll_fn,
+    pin::{Pin, pin},
+    task::Poll,
+};
 use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
@@ -160,6 +165,7 @@ impl Admission {
             login: None,
             origins: None,
             is_base: false,
+            only_queries: false,
             guard: None,
         };
         Ok((AdmittedCall(call), ticket))
@@ -218,6 +224,17 @@ impl Admission {
 
 fn draining() -> Refusal {
     refusal(Reason::Draining, "this node is shutting down; use another node")
+}
+
+thread_local! {
+    /// Set by [`release_slot`] for the [`Ticket::run`] that polls it.
+    static RELEASE_REQUESTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Releases the slot of the current call when it next waits. For a read that turns out to wait for
+/// something else than this node: its latency says nothing about load.
+pub(crate) fn release_slot() {
+    RELEASE_REQUESTED.set(true);
 }
 
 /// The right to run an admitted call.
@@ -299,28 +316,40 @@ impl Ticket {
     /// If the deadline or a drain ends the call first; `work` is dropped then.
     pub async fn run<T>(
         self,
-        work: impl Future<Output = T> + Unpin,
+        mut work: impl Future<Output = T> + Unpin,
         is_rejection: impl FnOnce(&T) -> bool,
     ) -> Result<T, Refusal> {
-        let Self { operation, at, deadline, slot, permit: _permit, overload, drain } = self;
+        let Self { operation, at, deadline, mut slot, mut permit, overload, drain } = self;
         if deadline.is_some_and(|deadline| deadline.has_passed()) {
             return Err(deadline::passed());
         }
         if let Some(overload) = &overload {
             overload.measure(operation.class, at).await;
         }
-        let work = pin!(async {
+        let work = poll_fn(|context| {
+            RELEASE_REQUESTED.set(false);
+            let polled = Pin::new(&mut work).poll(context);
+            if RELEASE_REQUESTED.take() {
+                slot.take().into_iter().for_each(Slot::ignore);
+                drop(permit.take());
+            }
+            polled
+        });
+        let work = async {
             tokio::select! {
                 biased;
                 done = quorate_runtime::may_step_aside(work) => Ok(done),
                 refusal = async { drain.ends(operation).await } => Err(refusal),
             }
-        });
-        let done = match deadline {
-            Some(deadline) => timeout_at(deadline.gate, work)
-                .await
-                .unwrap_or_else(|_| Err(deadline_exceeded(operation.kind))),
-            None => work.await,
+        };
+        let done = {
+            let work = pin!(work);
+            match deadline {
+                Some(deadline) => timeout_at(deadline.gate, work)
+                    .await
+                    .unwrap_or_else(|_| Err(deadline_exceeded(operation.kind))),
+                None => work.await,
+            }
         };
         if let Some((slot, overload)) = slot.zip(overload) {
             let allowed = deadline.map(|deadline| deadline.gate.saturating_duration_since(at));

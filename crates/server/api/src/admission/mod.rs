@@ -7,5 +7,6 @@ mod memory;
 
 pub use deadline::deadline_exceeded;
 pub use drain::Drain;
+pub(crate) use gate::release_slot;
 pub use gate::{Admission, Arrival, Rejection, Ticket};
 pub use memory::Memory;

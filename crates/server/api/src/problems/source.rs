@@ -113,6 +113,15 @@ impl Finding {
         Self { quote: (!reason.is_empty()).then(|| (text, streams.map(read).collect())), ..self }
     }
 
+    /// Shows the quoted reason only to the callers that may also read these definitions.
+    pub(super) fn quoting_rows_of(mut self, definitions: &[String]) -> Self {
+        let read = |name| RequiredAccess::new(Access::Read, Kind::Sql, name).into_owned();
+        if let Some((_, wanted)) = &mut self.quote {
+            wanted.extend(definitions.iter().map(Names::exact).map(read));
+        }
+        self
+    }
+
     /// Adds a detail for programs.
     pub(super) fn with(self, key: &str, value: impl core::fmt::Display) -> Self {
         Self { problem: self.problem.with(key, value), ..self }

@@ -77,11 +77,14 @@ fn outage(ServiceOutage { service, instance_id: id, cause, since }: ServiceOutag
 pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Error> {
     for (query, reason) in view.paused_queries()? {
         let (name, streams) = (&query.name, &query.streams);
-        let summary = format!("query {name:?} is paused");
+        let kind = if query.is_view() { "materialized view" } else { "query" };
+        let summary = format!("{kind} {name:?} is paused");
         let finding = Finding::new(ProblemCode::QueryPaused, name, (Kind::Sql, name), summary);
         let exact = streams.inputs.iter().map(Names::exact);
         let inputs = exact.chain(streams.input_prefixes.iter().map(Names::prefix));
-        page.report(finding.quoting(&reason, inputs));
+        let reader = view.definition_of_query(&query)?.filter(|_| !streams.input_views.is_empty());
+        let used = reader.unwrap_or_default().uses;
+        page.report(finding.quoting(&reason, inputs).quoting_rows_of(&used));
     }
     Ok(None)
 }

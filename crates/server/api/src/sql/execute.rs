@@ -50,14 +50,21 @@ impl Watch for ExecuteRequest {
         // A request that is too large is refused only after it has waited.
         lease.set_memory(self.encoded_len())?;
         api.barrier(call.deadline).await?;
-        let (shared, caller, held) = (Arc::clone(api), call.clone(), lease.clone());
-        let planned = lease.run(move || plan(&shared, &caller, &self, &held)).await??;
+        let planned = loop {
+            let (shared, caller, held) = (Arc::clone(api), call.clone(), lease.clone());
+            let request = Arc::clone(&self);
+            match lease.run(move || plan(&shared, &caller, &request, &held)).await?? {
+                // The statement is planned again, because a view may be replaced meanwhile.
+                Planned::Behind(names, wanted) => {
+                    api.await_views((&names, self.min_position), &wanted, &call).await?;
+                }
+                planned => break planned,
+            }
+        };
 
         let mut scope = match &planned {
             Planned::Select(_, wanted) => api.guarded_scope(call.clone(), wanted.clone()),
-            Planned::Responses(_) | Planned::Change(..) | Planned::Streams => {
-                api.scope(call.clone())
-            }
+            _ => api.scope(call.clone()),
         };
         // A drain ends only a SELECT: DRAINING would deny a change that has taken effect.
         let drain = mem::take(&mut scope.drain);
@@ -67,12 +74,14 @@ impl Watch for ExecuteRequest {
         }
         let responses = match planned {
             Planned::Responses(responses) => responses,
+            Planned::Behind(..) => unreachable!("the loop has waited"),
             Planned::Change(op, notes) => {
                 let done = match api.propose((*op).clone(), &call).await? {
                     outcome::Result::CatalogChanged(done) => done,
                     _ => CatalogChanged::default(),
                 };
-                let part = Part::Message(quorate_persistent_query::message(&op, done));
+                let part =
+                    Part::Message(quorate_persistent_query::message(&op, done, &api.node.view()));
                 vec![ExecuteResponse { notes, ..show::response(part) }]
             }
             Planned::Streams => {

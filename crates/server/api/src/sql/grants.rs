@@ -30,6 +30,7 @@ pub(super) fn of_statement(
         | Statement::DescribeStream(_)
         | Statement::Set(_)
         | Statement::Insert { .. }
+        | Statement::CreateMaterialized { .. }
         | Statement::Drop { .. }
         | Statement::Pause(_)
         | Statement::Resume { .. } => Vec::new(),

@@ -11,22 +11,28 @@ use prost::Message as _;
 use tokio::time::{Duration, Instant, timeout};
 
 use crate::{
-    sql::{input::Input, resume::Delivery, show::response},
+    sql::{
+        input::Input,
+        resume::Delivery,
+        show::response,
+        views::{Pauses, PinnedRows},
+    },
     sql_pool::{Lease, Pool},
 };
 use quorate_metrics::QueryKind;
-use quorate_persistent_query::Batch;
+use quorate_persistent_query::{Batch, Item, ViewReader};
 use quorate_proto::{
-    command::v1::{Reason, Refusal},
+    command::v1::{Reason, Refusal, ViewChange},
     event::v1::RecordedEvent,
     refusal,
     sql::v1::{self as pb, ExecuteResponse, execute_response::Part},
 };
-use quorate_replica::{Handle, streaming::Queue};
+use quorate_replica::{Handle, awaits_repair, streaming::Queue};
 use quorate_sql::{
     Change, ChangeKind, Column, Engine, Inspector, Limits, Pushed, Query, Row, RunError, Selection,
-    write_row,
+    ViewInput, write_row,
 };
+use quorate_types::LogTime;
 
 /// The approximate size of the rows in a response, in bytes; one row may exceed it.
 const RESPONSE_BYTES: usize = 64 << 10;
@@ -49,6 +55,9 @@ pub(crate) struct Interactive {
     selections: Vec<Selection>,
     /// The versions of the named streams at which a resumed query starts.
     versions: Vec<(String, u64)>,
+    /// The materialized views that a continuous query follows.
+    views: Vec<ViewInput>,
+    pauses: Pauses,
     /// The query's state; `None` while a job owns it.
     work: Option<Box<QueryState>>,
 }
@@ -65,6 +74,9 @@ pub(super) struct SelectOptions {
     pub(super) inspector: Inspector,
     /// Set if the query is continuous.
     pub(super) delivery: Option<Delivery>,
+    /// Set if the query ends, and reads materialized views.
+    pub(super) pinned: Option<PinnedRows>,
+    pub(super) pauses: Pauses,
 }
 
 /// The part of a query that jobs work on.
@@ -79,7 +91,15 @@ struct QueryState {
     /// The last position that a query without EMIT CHANGES reads.
     end: Option<u64>,
     /// The rest of the batch.
-    events: VecDeque<RecordedEvent>,
+    batch: Batch,
+    /// The rows of materialized views, which a query that ends reads before its events.
+    pinned: Option<PinnedRows>,
+    /// The rest of their page.
+    rows: VecDeque<(u64, ViewChange)>,
+    reads_events: bool,
+    reads_views: bool,
+    /// If it reads materialized views: the log time of its result, in milliseconds since 1970.
+    result_time: Option<u64>,
     log_time: Option<i64>,
     /// The end of the batch.
     through: Option<u64>,
@@ -108,9 +128,23 @@ enum JobResult {
 impl Interactive {
     /// Prepares a query; call it on the pool.
     pub(super) fn new(query: &Query, pool: Pool, lease: Lease, selected: SelectOptions) -> Self {
-        let SelectOptions { last, include_late, inferred, notes, inspector, delivery } = selected;
+        let SelectOptions {
+            last,
+            include_late,
+            inferred,
+            notes,
+            inspector,
+            delivery,
+            pinned,
+            pauses,
+        } = selected;
         let (position, versions) =
             delivery.as_ref().map(|delivery| delivery.start(query)).unwrap_or_default();
+        let (selections, views) = (query.selections(), query.views());
+        // Events count only as far as the views include them.
+        let last = pinned.as_ref().map_or(last, |pinned| pinned.position);
+        let reads_events = pinned.is_none() || !selections.is_empty();
+        let key = query.key().filter(|_| query.is_updating()).unwrap_or_default();
         let memory_bytes = pool.limits().query_memory;
         let header = pb::Header {
             columns: quorate_persistent_query::columns(query.columns()),
@@ -118,6 +152,7 @@ impl Interactive {
             updating: query.is_updating(),
             inferred,
             titles: query.titles().map(|(name, title)| (name.into(), title.into())).collect(),
+            key: key.iter().map(|&column| query.columns()[column].name.clone()).collect(),
         };
         let work = QueryState {
             engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
@@ -128,11 +163,16 @@ impl Interactive {
             lease,
             include_late,
             end: (!query.is_continuous()).then_some(last),
-            events: VecDeque::new(),
+            batch: Batch::default(),
+            result_time: pinned.as_ref().map(|pinned| pinned.log_time_ms),
+            pinned,
+            rows: VecDeque::new(),
+            reads_events,
+            reads_views: !views.is_empty(),
             log_time: Some(i64::MIN),
             through: None,
             caught_up: false,
-            position,
+            position: if reads_events { position } else { last },
             finished: false,
             last_skipped: String::new(),
         };
@@ -140,8 +180,10 @@ impl Interactive {
             pool,
             header,
             notes,
-            selections: query.selections(),
+            selections,
             versions,
+            views: if query.is_continuous() { views } else { Vec::new() },
+            pauses,
             work: Some(Box::new(work)),
         }
     }
@@ -157,6 +199,25 @@ impl Interactive {
         node: Handle,
         queue: Queue<ExecuteResponse>,
     ) -> Result<(), Refusal> {
+        let Some(expiry) = self.work().pinned.as_ref().map(PinnedRows::expiry) else {
+            return self.send_result(node, queue).await;
+        };
+        let end = tokio::select! {
+            end = self.send_result(node.clone(), queue) => end,
+            expired = expiry => Err(expired),
+        };
+        if let Some(damage) = end.as_ref().err().filter(|refusal| awaits_repair(refusal)) {
+            // This only starts the repair: no later state has the same rows.
+            node.await_repair(damage.clone(), Some(Instant::now())).await?;
+        }
+        end
+    }
+
+    async fn send_result(
+        mut self,
+        node: Handle,
+        queue: Queue<ExecuteResponse>,
+    ) -> Result<(), Refusal> {
         let ticks = self.header.continuous && self.work().engine.follows_log_time();
         let (selections, after) = (mem::take(&mut self.selections), self.work().position);
         let mut input = Input::new(node.clone(), &self.pool, selections, after, ticks)
@@ -164,6 +225,7 @@ impl Interactive {
         if !self.header.continuous {
             input = input.bounded();
         }
+        input.set_views(ViewReader::new(mem::take(&mut self.views), &[]));
         let header = Part::Header(mem::take(&mut self.header));
         let header =
             ExecuteResponse { notes: mem::take(&mut self.notes), ..self.work().respond(header) };
@@ -183,12 +245,12 @@ impl Interactive {
                 delivery.is_replaying()
             });
             // Events of other streams do not make a progress report due.
-            reported.position = progress.position;
+            (reported.position, reported.log_time) = (progress.position, progress.log_time);
             let is_due = match progress.caught_up {
                 true => progress != reported,
                 false => reported_at.elapsed() >= PROGRESS_INTERVAL,
             };
-            if is_due && !is_replaying {
+            if is_due && !is_replaying && !self.work().batch.is_split {
                 (reported, reported_at) = (progress.clone(), Instant::now());
                 // A bounded query may still find the column in a later event.
                 let is_live = progress.caught_up && self.work().end.is_none();
@@ -196,10 +258,15 @@ impl Interactive {
             }
             // Writes to other streams cost a query that has caught up no job.
             let caught_up = self.work().caught_up;
-            let is_idle = |batch: &Batch| caught_up && !ticks && batch.events.is_empty();
+            let is_idle = |batch: &Batch| caught_up && !ticks && batch.is_empty();
             let batch = loop {
                 let mut next = pin!(input.next());
                 let batch = loop {
+                    let notes = self.pauses.due_notes();
+                    if !notes.is_empty() {
+                        let progress = response(Part::Progress(reported.clone()));
+                        send(&queue, ExecuteResponse { notes, ..progress }).await?;
+                    }
                     if let Ok(batch) = timeout(PROGRESS_INTERVAL, &mut next).await {
                         break batch;
                     }
@@ -219,7 +286,11 @@ impl Interactive {
                 Err(refusal) => break Err(refusal),
             }
         };
-        let progress = self.work.as_mut().map(|work| work.report(true));
+        let progress = self.work.as_mut().map(|work| {
+            // A client that stops at `caught_up` must not take a part of the result for the whole.
+            work.caught_up &= end.is_ok();
+            work.report(true)
+        });
         // The state may be over its limit, so it must not wait for the client.
         self.pool.discard(self.work.take());
         if let Some(progress) = progress {
@@ -281,13 +352,16 @@ impl Drop for Interactive {
 }
 
 impl QueryState {
-    fn accept(&mut self, batch: Batch) {
+    fn accept(&mut self, mut batch: Batch) {
         let end = self.end.unwrap_or(u64::MAX);
-        self.events = batch.events;
-        self.events.retain(|event| event.position <= end);
+        batch.events.retain(|event| event.position <= end);
         self.log_time = batch.log_time.filter(|_| self.end.is_none());
+        if let Some(time) = self.log_time.filter(|_| self.reads_views) {
+            self.result_time = u64::try_from(time).ok();
+        }
         self.through = Some(batch.position.min(end));
         self.caught_up = batch.caught_up || batch.position >= end;
+        self.batch = batch;
     }
 
     /// Works until a response is full, the time is up, or the input is used up.
@@ -305,17 +379,21 @@ impl QueryState {
                 return Ok(JobResult::End);
             } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
                 self.engine.finish().map_err(failure)?;
-                self.finished = true;
-            } else if let Some(event) = self.events.pop_front() {
-                self.push(event, output)?;
+                (self.finished, self.pinned) = (true, None);
+            } else if self.push_next(output)? {
                 if began.elapsed() >= TIME_SLICE {
                     break;
                 }
             } else if let Some(through) = self.through.take() {
                 self.position = through;
                 self.has_read(through)?;
-            } else if let Some(time) = self.log_time.take() {
-                self.engine.advance(time).map_err(failure)?;
+            } else if let Some(time) = self.log_time {
+                if !self.engine.slide(time).map_err(failure)? {
+                    self.log_time = None;
+                    self.engine.advance(time).map_err(failure)?;
+                } else if began.elapsed() >= TIME_SLICE {
+                    break;
+                }
             } else {
                 let caught_up = self.delivery.as_ref().filter(|_| self.caught_up);
                 caught_up.map_or(Ok(()), Delivery::has_caught_up)?;
@@ -323,6 +401,41 @@ impl QueryState {
             }
         }
         Ok(JobResult::Job)
+    }
+
+    /// Passes the next input to the engine, or reads more rows. Returns false if the input is used up.
+    fn push_next(&mut self, output: &mut Output) -> Result<bool, Refusal> {
+        if let Some((view_id, row)) = self.rows.pop_front() {
+            self.push_change(view_id, &row)?;
+        } else if let Some(pinned) = &mut self.pinned {
+            match pinned.next_page()? {
+                Some(rows) => self.rows = rows,
+                None => (self.pinned, self.caught_up) = (None, !self.reads_events),
+            }
+        } else if !self.slide()? {
+            match self.batch.pop() {
+                Some(Item::Event(event)) => self.push(event, output)?,
+                Some(Item::Change(update)) => self.push_change(update.view_id, &update.change)?,
+                None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Does a part of what log time causes before the next event. Returns false if nothing is left.
+    fn slide(&mut self) -> Result<bool, Refusal> {
+        let next = self.batch.events.front().filter(|_| self.engine.follows_log_time());
+        let Some(next) = next.map(|event| quorate_persistent_query::event(event, &[])) else {
+            return Ok(false);
+        };
+        let (position, time) = (next.position, next.record_time);
+        self.has_read(position - 1)?;
+        self.engine.slide(time).map_err(failure)
+    }
+
+    fn push_change(&mut self, view_id: u64, change: &ViewChange) -> Result<(), Refusal> {
+        let ViewChange { position, before, after, .. } = change;
+        self.engine.push_view(view_id, *position, before, after).map_err(failure)
     }
 
     fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
@@ -380,8 +493,12 @@ impl QueryState {
     }
 
     fn count_memory(&mut self) -> Result<(), Refusal> {
-        let data: usize = self.events.iter().map(RecordedEvent::encoded_len).sum();
-        let input = data + self.events.capacity() * size_of::<RecordedEvent>();
+        let Batch { events, changes, .. } = &self.batch;
+        let rows = self.rows.iter().map(|(_, row)| row);
+        let rows = rows.chain(changes.iter().map(|update| &update.change));
+        let input = events.iter().map(RecordedEvent::encoded_len).sum::<usize>()
+            + events.capacity() * size_of::<RecordedEvent>()
+            + rows.map(|row| size_of::<ViewChange>() + row.encoded_len()).sum::<usize>();
         self.lease.set_memory(self.engine.memory_bytes() + self.engine.plan_bytes() + input)
     }
 
@@ -389,7 +506,8 @@ impl QueryState {
         let mut progress =
             quorate_persistent_query::progress(&self.engine, self.position, self.caught_up);
         self.delivery.iter().for_each(|delivery| delivery.complete(&mut progress));
-        pb::Progress { last_skipped: self.last_skipped.clone(), ..progress }
+        let log_time = self.result_time.map(|time| LogTime::from_millis(time).to_timestamp());
+        pb::Progress { last_skipped: self.last_skipped.clone(), log_time, ..progress }
     }
 }
 

@@ -6,11 +6,13 @@ mod execute;
 mod grants;
 mod input;
 mod interactive;
+mod lookup;
 mod plan;
 mod resume;
 mod show;
 mod streams;
 mod temporaries;
+mod views;
 
 pub use crate::sql_pool::{Lease, Pool, SqlLimits};
 pub use input::Input;

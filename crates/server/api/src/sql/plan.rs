@@ -5,23 +5,27 @@
 use crate::{
     call::Call,
     node::Api,
+    read::views::first_behind,
     sql::{
         grants,
         interactive::{Interactive, SelectOptions},
-        resume::Delivery,
+        resume::{self, Delivery},
         show,
         streams::Streams,
         temporaries,
+        views::{Pauses, PinnedRows},
     },
     sql_pool::Lease,
 };
-use quorate_persistent_query::{Definitions, at_start, invalid_sql};
+use quorate_persistent_query::{Definitions, at_start, invalid_sql, start_after};
 use quorate_proto::{
     command::v1::{Refusal, command::Op},
-    sql::v1::{ExecuteRequest, ExecuteResponse, ObjectKind, execute_response::Part},
+    sql::v1::{Column, ExecuteRequest, ExecuteResponse, ObjectKind, execute_response::Part},
 };
 use quorate_replica::to_refusal;
-use quorate_sql::{Catalog, Inspector, Object, Query, SqlError, Statement, is_stored};
+use quorate_sql::{
+    Catalog, Inspector, Object, Query, SqlError, Statement, is_read_only, is_stored,
+};
 use quorate_state_machine::{RequiredAccess, Requires, SQL_BYTES_MAX, View, definition_not_found};
 
 /// The maximum number of streams without a source in one statement. Each costs a sample and another
@@ -36,6 +40,8 @@ pub(super) enum Planned {
     /// A command, and the notes to send if it succeeds.
     Change(Box<Op>, Vec<String>),
     Select(Interactive, Vec<RequiredAccess<'static>>),
+    /// A SELECT that must wait for these materialized views.
+    Behind(Vec<String>, Vec<RequiredAccess<'static>>),
     Streams,
 }
 
@@ -62,7 +68,8 @@ pub(super) fn plan(
     let mut definitions = Definitions::read(view).map_err(to_refusal)?.paced(lease.pace());
     // The last entry of an idle log is old, and this node's clock may be behind the log.
     let now = view.head().map_err(to_refusal)?.time_of_day().max(api.node.time_of_day());
-    definitions.set_now(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
+    let now = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
+    definitions.set_now(resume::began(&request.resume_token).unwrap_or(now));
     temporaries::load(&mut definitions, request)?;
     let streams = Streams { view, proceed: &|| lease.yield_if_due() };
     let inferred = Vec::new();
@@ -76,6 +83,11 @@ impl Planner<'_> {
         self.restore(inferred)?;
         let statement = self.resolve(|catalog| catalog.statement(sql))?;
         let is_live = matches!(&statement, Statement::Select(query) if query.is_continuous());
+        if self.call.only_queries && (is_live || !is_read_only(sql).map_err(invalid_sql)?) {
+            let message = "only a query that ends, SHOW, DESCRIBE or EXPLAIN is served here; run \
+                           changes and EMIT CHANGES with `quorate sql` or a client";
+            return Err(invalid_sql(at_start(message.into())));
+        }
         if !resume_token.is_empty() && !is_live {
             return Err(invalid_sql(at_start(
                 "only EMIT CHANGES can have a `resume_token`".into(),
@@ -99,6 +111,11 @@ impl Planner<'_> {
         }
         let parts = match statement {
             Statement::Select(query) => {
+                self.lease.may_select()?;
+                let names = Vec::from_iter(query.views().into_iter().map(|input| input.name));
+                if first_behind(self.view, &names, self.request.min_position)?.is_some() {
+                    return Ok(Planned::Behind(names, wanted));
+                }
                 return Ok(Planned::Select(self.select(&query, notes)?, wanted));
             }
             Statement::ShowStreams => return self.lease.may_select().map(|()| Planned::Streams),
@@ -106,23 +123,50 @@ impl Planner<'_> {
             Statement::Show(Object::Source) => show::names(&self.definitions, ObjectKind::Source),
             Statement::Show(Object::View) => show::names(&self.definitions, ObjectKind::View),
             Statement::Show(Object::Query) => show::queries(self.view)?,
+            Statement::Show(Object::MaterializedView) => show::materialized(self.view)?,
             Statement::ShowCreate(name) => self.show(&name, false)?,
-            Statement::Describe(name) => self.show(&name, true)?,
+            Statement::Describe(name) => {
+                if self.definitions.local(&name).is_none() {
+                    notes.extend(show::materialized_notes(self.view, &name)?);
+                }
+                self.show(&name, true)?
+            }
             Statement::DescribeStream(name) => self.describe_stream(&name)?,
             change @ (Statement::Create { .. }
+            | Statement::CreateMaterialized { .. }
             | Statement::Insert { .. }
             | Statement::Set(_)
             | Statement::Drop { .. }
             | Statement::Pause(_)
             | Statement::Resume { .. }) => {
                 let op = self.definitions.change(sql, &change, request_id)?;
-                let op = op.expect("these statements change the catalog");
+                let mut op = op.expect("these statements change the catalog");
+                self.set_starts(&mut op, &change)?;
                 return Ok(Planned::Change(Box::new(op), notes));
             }
         };
         let mut responses = Vec::from_iter(parts.into_iter().map(show::response));
         responses[0].notes = notes;
         Ok(Planned::Responses(responses))
+    }
+
+    /// Resolves SINCE, so that every owner of a stored query starts at the same position.
+    fn set_starts(&self, op: &mut Op, statement: &Statement) -> Result<(), Refusal> {
+        let start = |query: &Query| start_after(self.view, query, "").map_err(to_refusal);
+        match (op, statement) {
+            (
+                Op::CreateDefinition(create),
+                Statement::Insert { query, .. } | Statement::CreateMaterialized { query, .. },
+            ) => create.start_after = start(query)?,
+            (Op::CreateDefinitions(set), Statement::Set(inserts)) => {
+                for (create, (_, sql)) in set.members.iter_mut().zip(inserts) {
+                    let query = self.definitions.catalog().query(sql).map_err(invalid_sql)?;
+                    create.start_after = start(&query)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     fn require(&self, wanted: &dyn Requires) -> Result<(), Refusal> {
@@ -206,7 +250,9 @@ impl Planner<'_> {
             Statement::Create { object: Object::Source, selections, .. } => {
                 self.streams.missing_notes(selections).map_err(to_refusal)
             }
-            Statement::Insert { query, .. } => self.streams.preview(query).map_err(to_refusal),
+            Statement::Insert { query, .. } | Statement::CreateMaterialized { query, .. } => {
+                self.streams.preview(query).map_err(to_refusal)
+            }
             Statement::Set(members) => {
                 let mut notes = Vec::new();
                 for (_, sql) in members {
@@ -224,9 +270,14 @@ impl Planner<'_> {
         }
     }
 
-    fn select(&self, query: &Query, notes: Vec<String>) -> Result<Interactive, Refusal> {
+    fn select(&self, query: &Query, mut notes: Vec<String>) -> Result<Interactive, Refusal> {
         let ExecuteRequest { sql, resume_token, include_late, .. } = self.request;
-        self.lease.may_select()?;
+        let mut pauses = Pauses::new(self.api, self.call, &query.views());
+        notes.extend(pauses.notes(self.view)?);
+        let pinned = match query.is_continuous() {
+            true => None,
+            false => PinnedRows::new(self.view, query.views(), self.call.quotas.view_timeout)?,
+        };
         let mut inspector =
             Inspector::new(query, |name| self.inferred.iter().any(|source| source == name));
         if !resume_token.is_empty() {
@@ -242,6 +293,8 @@ impl Planner<'_> {
             notes,
             inspector,
             delivery: delivery.transpose()?,
+            pinned,
+            pauses,
         };
         Ok(Interactive::new(query, self.api.pool.clone(), self.lease.clone(), selected))
     }
@@ -277,11 +330,13 @@ impl Planner<'_> {
             let statements = found.temporaries.iter().chain([&found.sql]);
             let statements = Vec::from_iter(statements.map(|sql| sql.trim().trim_end_matches(';')));
             return Ok(vec![Part::Text(statements.join(";\n"))]);
-        } else if found.kind() == ObjectKind::Query {
-            let columns = found.columns.into_iter();
-            return Ok(show::columns(
-                columns.map(|column| [column.name, column.r#type, String::new()]),
-            ));
+        } else if matches!(found.kind(), ObjectKind::Query | ObjectKind::MaterializedView) {
+            let describe = |column: Column| {
+                let place = found.key.iter().position(|name| *name == column.name);
+                let remark = place.map(|place| format!("key column {}", place + 1));
+                [column.name, column.r#type, remark.unwrap_or_default()]
+            };
+            return Ok(show::columns(found.columns.iter().cloned().map(describe)));
         }
         let columns = self.resolve(|catalog| catalog.describe(name))?.into_iter();
         self.definitions.check_hiding(&[found.name]).map_err(|error| self.refuse(error))?;

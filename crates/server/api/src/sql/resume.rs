@@ -2,12 +2,13 @@
 //!
 //! The same events give the same changes. So the new node runs the query again, and withholds what the
 //! client has received. A token describes that, and nothing new is sent before the replay has matched
-//! it. A query without state starts at its last batch, any other at the first event. Tokens come from
+//! it. A query without state starts at its last batch, any other at its first event. Tokens come from
 //! clients: a forged one can only spoil the result of its own call.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use quorate_persistent_query::start_after;
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
@@ -33,6 +34,39 @@ struct ResumeToken {
     /// A hash of the cluster's id, because a restore uses positions again; 0 in a token of release 0.1.
     #[prost(fixed64, tag = "5")]
     cluster: u64,
+    /// The present time when the query began, in milliseconds since 1970.
+    #[prost(int64, optional, tag = "6")]
+    began: Option<i64>,
+    /// With SINCE: the position after which it began, and the versions of its named streams there.
+    #[prost(uint64, tag = "7")]
+    start_after: u64,
+    #[prost(uint64, repeated, tag = "8")]
+    start_versions: Vec<u64>,
+}
+
+impl ResumeToken {
+    /// The token of a query that has sent nothing.
+    fn new(view: &View, query: &Query) -> Result<Self, Refusal> {
+        let mut token = Self { began: query.began(), ..Self::default() };
+        if query.since().is_some() {
+            token.start_after = start_after(view, query, "").map_err(to_refusal)?;
+            for stream in named(query) {
+                token.start_versions.push(start_after(view, query, &stream).map_err(to_refusal)?);
+            }
+            token.mark = token.origin();
+        }
+        Ok(token)
+    }
+
+    fn origin(&self) -> BatchMark {
+        let versions = self.start_versions.clone();
+        BatchMark { position: self.start_after, versions, ..BatchMark::default() }
+    }
+}
+
+/// The present time with which the query of a token was first planned.
+pub(super) fn began(token: &[u8]) -> Option<i64> {
+    ResumeToken::decode(token).ok()?.began
 }
 
 /// The number and a hash of the first changes of a result.
@@ -105,12 +139,12 @@ impl Delivery {
         let cluster = view.cluster_id().map_err(to_refusal)?;
         let cluster = cluster.map_or(0, |id| xxh3_64_with_seed(id.uuid().as_bytes(), 0));
         let sent = if token.is_empty() {
-            Ok(ResumeToken { plan, cluster, ..ResumeToken::default() })
+            Ok(ResumeToken { plan, cluster, ..ResumeToken::new(view, query)? })
         } else {
             ResumeToken::decode(token)
         };
         let foreign = || cannot_resume(Reason::QueryFailed, "`resume_token` is not from this log");
-        let sent = sent.map_err(|_| foreign())?;
+        let mut sent = sent.map_err(|_| foreign())?;
         if sent.cluster != 0 && sent.cluster != cluster {
             return Err(cannot_resume(Reason::QueryFailed, "the cluster was restored or replaced"));
         }
@@ -120,14 +154,26 @@ impl Delivery {
                 "a source or view that it reads was replaced",
             ));
         }
+        if !query.views().is_empty() {
+            if sent.changes.count > 0 {
+                let why = "it reads a materialized view, which does not keep its earlier rows";
+                return Err(cannot_resume(Reason::QueryFailed, why));
+            }
+            sent.mark = BatchMark::default();
+        }
         let mark = &sent.mark;
         let end = view.head().map_err(to_refusal)?.position.value();
         let is_ordered = [mark.skipped, mark.events, mark.position, end].is_sorted()
+            && sent.start_after <= mark.position
             && [mark.changes.count, sent.changes.count, i64::MAX as u64].is_sorted();
         if !is_ordered {
             return Err(foreign());
         }
-        for (stream, &read) in named(query).iter().zip(&mark.versions) {
+        let start = if query.is_stateless() { mark.clone() } else { sent.origin() };
+        let streams = named(query);
+        let versions =
+            streams.iter().zip(&mark.versions).chain(streams.iter().zip(&start.versions));
+        for (stream, &read) in versions {
             let bounds = view.stream_bounds(stream).map_err(to_refusal)?;
             if read > bounds.last {
                 return Err(foreign());
@@ -139,7 +185,6 @@ impl Delivery {
                 });
             }
         }
-        let start = if query.is_stateless() { mark.clone() } else { BatchMark::default() };
         let is_before_mark = start.position < mark.position;
         Ok(Self { produced: start.changes, start, is_before_mark, sent })
     }

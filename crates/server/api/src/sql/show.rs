@@ -27,8 +27,8 @@ pub(crate) fn names(definitions: &Definitions, kind: ObjectKind) -> Vec<Part> {
 pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     let listed = view.queries(&pb::ListQueriesRequest::default());
     let listed = listed.map_err(to_refusal)?;
-    let rows = listed.queries.into_iter().map(|query| {
-        let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
+    let rows = listed.queries.into_iter().filter(|query| query.view.is_none()).map(|query| {
+        let state = state(&query);
         let pb::Progress { position, events, late, skipped, rows, state_bytes, watermark, .. } =
             query.progress.unwrap_or_default();
         let node = if query.node_id == 0 { Value::Null } else { number(query.node_id) };
@@ -44,6 +44,55 @@ pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     columns.extend(numbers.map(|name| (name, Type::BigInt)));
     columns.extend([("watermark", Type::Timestamp), ("reason", Type::String)]);
     Ok(table(&columns, rows))
+}
+
+/// SHOW MATERIALIZED VIEWS. A replacement has a row of its own.
+pub(crate) fn materialized(view: &View) -> Result<Vec<Part>, Refusal> {
+    let listed = view.queries(&pb::ListQueriesRequest::default()).map_err(to_refusal)?;
+    let rows = listed.queries.iter().filter_map(|query| {
+        let status = query.view.as_ref()?;
+        let mut row = vec![text(&query.name), text(&state(query))];
+        row.extend([status.rows, status.bytes, status.position, lag_ms(status)].map(number));
+        row.push(if query.node_id == 0 { Value::Null } else { number(query.node_id) });
+        row.push(text(&query.reason));
+        Some(row)
+    });
+    let mut columns = ["name", "state"].map(|name| (name, Type::String)).to_vec();
+    columns
+        .extend(["rows", "bytes", "position", "lag_ms", "node"].map(|name| (name, Type::BigInt)));
+    columns.push(("reason", Type::String));
+    Ok(table(&columns, rows))
+}
+
+/// The notes of DESCRIBE: the state, size and lag of a materialized view, and of its replacement.
+pub(crate) fn materialized_notes(view: &View, name: &str) -> Result<Vec<String>, Refusal> {
+    let listed = view.queries(&pb::ListQueriesRequest::default()).map_err(to_refusal)?;
+    let notes = listed.queries.iter().filter(|query| query.name == name).filter_map(|query| {
+        let status = query.view.as_ref()?;
+        let pb::ViewStatus { rows, bytes, position, .. } = status;
+        let (state, lag, reason) = (state(query), lag_ms(status), &query.reason);
+        let separator = if reason.is_empty() { "" } else { "; " };
+        Some(format!(
+            "{state}: {rows} rows, {bytes} bytes, position {position}, lag {lag} ms{separator}{reason}"
+        ))
+    });
+    Ok(notes.collect())
+}
+
+fn state(query: &pb::QueryStatus) -> String {
+    let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
+    let is_running = query.state() == pb::QueryState::Running;
+    match &query.view {
+        Some(view) if view.replacement && is_running => "replacing".to_owned(),
+        Some(view) if view.replacement => format!("replacing, {state}"),
+        Some(view) if !view.ready && is_running => "filling".to_owned(),
+        _ => state,
+    }
+}
+
+fn lag_ms(view: &pb::ViewStatus) -> u64 {
+    let lag = view.lag.unwrap_or_default();
+    lag.seconds.unsigned_abs() * 1_000 + u64::from(lag.nanos.unsigned_abs()) / 1_000_000
 }
 
 /// DESCRIBE, with the name, the type and a remark for each column.

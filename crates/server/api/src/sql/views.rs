@@ -1,0 +1,163 @@
+//! What a SELECT needs of the materialized views that it reads: their rows, and notes on their pauses.
+//!
+//! A SELECT that ends reads the rows of the state in which it was planned. A live one gets its rows and
+//! their changes from `input.rs`.
+
+use core::fmt;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use tokio::time::{Duration, Instant, sleep};
+
+use crate::{
+    auth::{authorizer::Authorizer, principal::Principal},
+    call::Call,
+    node::Api,
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal, ViewChange},
+    refusal,
+};
+use quorate_replica::to_refusal;
+use quorate_sql::ViewInput;
+use quorate_state_machine::{VIEW_KEY_BYTES_MAX, View, ViewState};
+
+/// The most rows that are read at once, and their approximate size in bytes.
+const PAGE_ROWS_MAX: usize = 1_000;
+const PAGE_BYTES: usize = 128 << 10;
+
+/// The least time between two checks of a live query for pauses.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(400);
+
+/// What the readers of a paused view should know.
+pub(super) fn pause_note(name: &str, state: &ViewState) -> Option<String> {
+    let (reason, position) = (state.paused.as_ref()?, state.position);
+    Some(format!("materialized view {name:?} is paused at position {position}: {reason}"))
+}
+
+/// The rows that a SELECT has yet to read, all from one state.
+pub(super) struct PinnedRows {
+    view: View,
+    /// The id of a materialized view, and the start and end of a range of its keys.
+    ranges: VecDeque<(u64, Bytes, Option<Vec<u8>>)>,
+    /// The lowest position of the views.
+    pub(super) position: u64,
+    /// The log time at that position, in milliseconds since 1970.
+    pub(super) log_time_ms: u64,
+    life: Duration,
+    held: Arc<()>,
+}
+
+impl PinnedRows {
+    /// `None` without inputs. The query must read the rows within `life`.
+    pub(super) fn new(
+        view: &View,
+        inputs: Vec<ViewInput>,
+        life: Duration,
+    ) -> Result<Option<Self>, Refusal> {
+        let (mut ranges, mut reached) = (VecDeque::new(), Vec::new());
+        for ViewInput { id, ranges: keys, .. } in inputs {
+            let state = view.view_state(id).map_err(to_refusal)?;
+            reached.extend(state.map(|state| (state.position, state.log_time_ms)));
+            // No key lies between a longer bound and this beginning of it.
+            let cut = |mut key: Vec<u8>| {
+                key.truncate(VIEW_KEY_BYTES_MAX + 1);
+                key
+            };
+            let keys = keys.into_iter().map(|(start, end)| (cut(start), end.map(cut)));
+            let keys = keys.filter(|(start, end)| end.as_ref().is_none_or(|end| start < end));
+            ranges.extend(keys.map(|(start, end)| (id, Bytes::from(start), end)));
+        }
+        Ok(reached.into_iter().min().map(|(position, log_time_ms)| Self {
+            view: view.clone(),
+            ranges,
+            position,
+            log_time_ms,
+            life,
+            held: Arc::default(),
+        }))
+    }
+
+    /// The next rows as insertions, each with the id of its view; `None` after the last.
+    pub(super) fn next_page(&mut self) -> Result<Option<VecDeque<(u64, ViewChange)>>, Refusal> {
+        let Some((id, start, end)) = self.ranges.pop_front() else { return Ok(None) };
+        let page = self.view.view_rows(id, &start, end.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES);
+        let (page, position) = (page.map_err(to_refusal)?, self.position);
+        if let Some(next) = page.next {
+            self.ranges.push_front((id, next, end));
+        }
+        let insertion = |(_, after)| (id, ViewChange { after, position, ..ViewChange::default() });
+        Ok(Some(page.rows.into_iter().map(insertion).collect()))
+    }
+
+    /// Completes if these rows still exist at the end of their life. Their state keeps replaced rows in
+    /// memory and on disk, so a client that stops reading must not hold it indefinitely.
+    pub(super) fn expiry(&self) -> impl Future<Output = Refusal> + use<> {
+        let (life, held) = (self.life, Arc::downgrade(&self.held));
+        async move {
+            sleep(life).await;
+            if Weak::strong_count(&held) == 0 {
+                core::future::pending::<()>().await;
+            }
+            let message = format!(
+                "the rows of the materialized view were not read in {life:?}: read faster, select by \
+                 the key, or use the pages of GetRows"
+            );
+            refusal(Reason::DeadlineExceeded, message).with("exceeded", "--view-timeout")
+        }
+    }
+}
+
+impl fmt::Debug for PinnedRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PinnedRows").field("position", &self.position).finish_non_exhaustive()
+    }
+}
+
+/// Reports each pause of a query's views once.
+#[derive(Debug)]
+pub(super) struct Pauses {
+    auth: Arc<Authorizer>,
+    principal: Principal,
+    /// The id and name of each view, and whether it was paused at the last check.
+    views: Vec<(u64, String, bool)>,
+    checked: Instant,
+}
+
+impl Pauses {
+    pub(super) fn new(api: &Api, call: &Call, inputs: &[ViewInput]) -> Self {
+        Self {
+            auth: Arc::clone(&api.auth),
+            principal: call.principal.clone(),
+            views: inputs.iter().map(|input| (input.id, input.name.clone(), false)).collect(),
+            checked: Instant::now(),
+        }
+    }
+
+    /// The notes on the views that were paused since the last check.
+    pub(super) fn notes(&mut self, view: &View) -> Result<Vec<String>, Refusal> {
+        let mut notes = Vec::new();
+        for (id, name, was_paused) in &mut self.views {
+            let state = view.view_state(*id).map_err(to_refusal)?;
+            let note = state.and_then(|state| pause_note(name, &state));
+            let is_new = !core::mem::replace(was_paused, note.is_some());
+            notes.extend(note.filter(|_| is_new));
+        }
+        Ok(notes)
+    }
+
+    /// As [`Pauses::notes`], for the newest state and the caller's present rights, if a check is due.
+    pub(super) fn due_notes(&mut self) -> Vec<String> {
+        if self.views.is_empty() || self.checked.elapsed() < PAUSE_INTERVAL {
+            return Vec::new();
+        }
+        self.checked = Instant::now();
+        let view = self.auth.node.view();
+        let rights = self.auth.rights(&view, &self.principal, None);
+        // The query's guard and input report any failure.
+        rights.and_then(|rights| self.notes(&view.for_viewer(rights))).unwrap_or_default()
+    }
+}
