@@ -52,6 +52,7 @@ pages! {
     SagaGuide: "../docs/guides/saga.md",
     SessionGuide: "../docs/guides/session.md",
     ShardGuide: "../docs/guides/shard.md",
+    SqlClientsReference: "../docs/reference/sql-clients.md",
     SqlGuide: "../docs/guides/sql.md",
     TransactionGuide: "../docs/guides/transaction.md",
     Testing: "../docs/internals/testing.md",

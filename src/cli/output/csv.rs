@@ -2,16 +2,14 @@
 //!
 //! An absent value is an empty cell, and empty text is `""`, as in PostgreSQL.
 
-use std::collections::BTreeMap;
-
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use prost::Name;
-use serde_json::value::RawValue;
 
 use crate::cli::output::{
     plain::{cast, delivery_lines, event_lines},
     table::Table,
 };
+use quorate_client::csv::{cell, from_json};
 use quorate_proto::kv::v1::{KeyValue, RangeResponse};
 
 const EVENT: &str = "stream,version,position,record_time,id,type,data,data_text,data_base64,\
@@ -53,26 +51,6 @@ fn key(kv: &KeyValue) -> String {
     let KeyValue { version, create_revision, mod_revision, session_id, lease_id, .. } = kv;
     let numbers = format!("{version},{create_revision},{mod_revision},{session_id},{lease_id}");
     [key, value, numbers, key_base64, value_base64].join(",")
-}
-
-/// The row with these fields of a JSON object. Numbers keep their digits; nested values stay JSON.
-pub(crate) fn from_json<'a>(object: &str, names: impl Iterator<Item = &'a str>) -> String {
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(object).unwrap_or_default();
-    let cells = names.map(|name| match fields.get(name).map(|value| value.get()) {
-        None | Some("null") => String::new(),
-        Some(json) => cell(serde_json::from_str::<String>(json).as_deref().unwrap_or(json)),
-    });
-    let row = cells.collect::<Vec<_>>().join(",");
-    // Readers skip blank lines.
-    if row.is_empty() { cell("") } else { row }
-}
-
-/// Text as a cell.
-pub(crate) fn cell(text: &str) -> String {
-    match text.is_empty() || text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! What commands print: tables for people, and JSON and CSV for scripts.
 
-pub(crate) mod csv;
+mod csv;
 pub(crate) mod json;
 pub(crate) mod lines;
 pub(crate) mod plain;

@@ -18,6 +18,8 @@ use crate::cli::{
         shell,
     },
 };
+use quorate_client::SqlValue;
+use quorate_proto::sql::v1::Parameter;
 
 /// The largest script, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 64 << 20;
@@ -25,7 +27,7 @@ const SCRIPT_BYTES_MAX: u64 = 64 << 20;
 /// Flags of `sql`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e 'SELECT * FROM clicks LIMIT 10'\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n  quorate sql --to-flink report.sql > flink.sql\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
+    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e 'SELECT * FROM clicks LIMIT 10'\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n  quorate sql -e 'SELECT * FROM totals WHERE customer = ?' --param ada --min-position 42\n  quorate sql --to-flink report.sql > flink.sql\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
 )]
 pub struct SqlArgs {
     /// Statements, separated by semicolons; - is standard input [default: a shell on a terminal,
@@ -34,6 +36,15 @@ pub struct SqlArgs {
     /// Run these statements
     #[arg(short, long, value_name = "SQL", conflicts_with = "file", allow_hyphen_values = true)]
     execute: Option<String>,
+    /// The value of the next ? or $n, or of :NAME, in the last statement; can be repeated. It gets
+    /// the type of its context. Write =VALUE if the value itself has an equals sign
+    #[arg(long, value_name = "[NAME=]VALUE", value_parser = parameter)]
+    #[arg(allow_hyphen_values = true, conflicts_with = "to_flink")]
+    param: Vec<Parameter>,
+    /// Wait until the materialized views that a query reads include the event at this position, and
+    /// print the position of its result
+    #[arg(long, value_name = "POSITION", conflicts_with = "to_flink")]
+    min_position: Option<u64>,
     /// Print the events that queries drop as late
     #[arg(long)]
     show_late: bool,
@@ -42,6 +53,14 @@ pub struct SqlArgs {
     history: Option<PathBuf>,
     #[command(flatten)]
     flink: FlinkArgs,
+}
+
+fn parameter(text: &str) -> Result<Parameter, String> {
+    let (name, value) = text.split_once('=').unwrap_or(("", text));
+    if !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
+        return Err(format!("{name:?} is no name; for a value with an equals sign, write ={text}"));
+    }
+    Ok(Parameter { name: name.into(), value: Some(SqlValue::untyped(value).into()) })
 }
 
 impl SqlArgs {
@@ -56,10 +75,14 @@ impl SqlArgs {
             OutputFormat::Table => Style::Lines,
         };
         let statements = context.client.sql_script();
-        let mut runner = Runner { context, style, show_late: self.show_late, statements };
+        let Self { show_late, param: parameters, min_position, .. } = self;
+        let mut runner = Runner { context, style, show_late, parameters, min_position, statements };
         let (name, script) = match (self.execute, self.file) {
             (Some(script), _) => (None, Ok(script)),
             (None, None) if io::stdin().is_terminal() && !self.flink.to_flink => {
+                if !runner.parameters.is_empty() {
+                    return Err(Error::Usage("--param needs a statement; pass it with -e".into()));
+                }
                 let at_home = || Some(std::env::home_dir()?.join(".quorate_sql_history"));
                 return shell::run(runner, self.history.or_else(at_home)).await.map(|()| 0);
             }

@@ -6,7 +6,7 @@ use crate::cli::{Error, context::Context, sql::shell::definitions};
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE, discovery::v1::ResolveRequest, sql::v1::ObjectKind,
 };
-use quorate_sql::{Catalog, SqlError, Statement, split};
+use quorate_sql::{Catalog, SqlError, Statement, StoredView, split};
 
 /// The property of Kafka's clients that lists the brokers.
 const SERVERS: &str = "bootstrap.servers";
@@ -35,7 +35,12 @@ impl FlinkArgs {
         }
         let mut catalog = Catalog::default();
         for definition in definitions(&context.client).await? {
-            if definition.kind() != ObjectKind::Query {
+            if definition.kind() == ObjectKind::MaterializedView {
+                let columns =
+                    definition.columns.into_iter().map(|of| (of.name, of.r#type)).collect();
+                let view = StoredView { id: definition.id, columns, key: definition.key };
+                catalog.insert_view(&definition.name, view);
+            } else if definition.kind() != ObjectKind::Query {
                 catalog.insert(&definition.name, &definition.sql);
             }
         }
@@ -68,6 +73,7 @@ impl FlinkArgs {
                         "--to-flink does not translate a STATEMENT SET; pass each INSERT alone";
                     return Err(Error::Usage(message.into()));
                 }
+                Statement::CreateMaterialized { query, .. } => query.to_flink(None, &options),
                 _ if number < pieces.len() => break,
                 Statement::Select(query) => query.to_flink(None, &options),
                 Statement::Insert { stream, query, .. } => query.to_flink(Some(&stream), &options),

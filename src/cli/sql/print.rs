@@ -7,12 +7,13 @@ use std::{fmt::Write as _, io, mem};
 
 use crate::cli::{
     Error,
-    output::{Show, counted, csv, json, lines, printable, say},
+    output::{Show, counted, json, lines, printable, say},
     sql::{
         grid::{Grid, cut},
         live::LiveRows,
     },
 };
+use quorate_client::csv;
 use quorate_proto::sql::v1::{
     ChangeKind, ExecuteResponse, Header, Progress, Row, execute_response::Part,
 };
@@ -36,6 +37,8 @@ pub(super) enum Style {
 pub(super) struct Printer {
     show: Show,
     style: Style,
+    /// Whether the position of a result that ends is printed.
+    shows_position: bool,
     header: Option<Header>,
     grid: Grid,
     needs_names: bool,
@@ -52,12 +55,13 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    pub(super) fn new(mut show: Show, style: Style) -> Self {
+    pub(super) fn new(mut show: Show, style: Style, has_min_position: bool) -> Self {
         // Only a table has a frame.
         show.terminal &= style == Style::Table;
         Self {
             show,
             style,
+            shows_position: has_min_position || show.terminal,
             header: None,
             grid: Grid::default(),
             needs_names: true,
@@ -242,10 +246,14 @@ impl Printer {
             lines.push(self.show.bold(&self.grid.line(&self.grid.names())));
         }
         self.write(&lines.into_iter().map(|line| line + "\n").collect::<String>())?;
-        let Progress { late, skipped, last_skipped, .. } =
+        let Progress { late, skipped, last_skipped, position, log_time, .. } =
             self.progress.clone().unwrap_or_default();
         if is_table || late > 0 || skipped > 0 {
             say(&format!("({}{})", self.counts(), if interrupted { "; interrupted" } else { "" }));
+        }
+        let has_ended = !(interrupted || failed || self.is_continuous());
+        if let Some(time) = log_time.filter(|_| self.shows_position && has_ended) {
+            say(&format!("(at position {position}, log time {time})"));
         }
         if !last_skipped.is_empty() {
             say(&format!("last skipped: {}", printable(&last_skipped)));

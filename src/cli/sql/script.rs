@@ -13,7 +13,7 @@ use crate::cli::{
     sql::print::{Printer, Style},
 };
 use quorate_client::SqlScript;
-use quorate_proto::sql::v1::ExecuteRequest;
+use quorate_proto::sql::v1::{ExecuteRequest, Parameter};
 use quorate_sql::{Piece, split};
 
 /// The exit code after Ctrl-C, as if SIGINT had ended the process.
@@ -31,6 +31,9 @@ pub(super) struct Runner<'a> {
     pub(super) context: &'a Context,
     pub(super) style: Style,
     pub(super) show_late: bool,
+    /// The values for the last statement of a script.
+    pub(super) parameters: Vec<Parameter>,
+    pub(super) min_position: Option<u64>,
     /// Keeps the temporary definitions.
     pub(super) statements: SqlScript,
 }
@@ -42,14 +45,22 @@ impl Runner<'_> {
             .map_err(|error| Error::failed(format!("cannot handle Ctrl-C: {error}")))?;
         let pieces = split(script);
         for (index, piece) in pieces.iter().enumerate() {
-            let mut printer = Printer::new(self.context.show, self.style);
+            let mut printer =
+                Printer::new(self.context.show, self.style, self.min_position.is_some());
+            let left = pieces.len() - index - 1;
+            let request = ExecuteRequest {
+                sql: piece.text.into(),
+                include_late: self.show_late,
+                parameters: if left == 0 { self.parameters.clone() } else { Vec::new() },
+                min_position: self.min_position.unwrap_or(0),
+                ..Default::default()
+            };
             let ended = tokio::select! {
                 biased;
                 _ = interrupts.recv() => None,
-                ended = self.statement(piece.text, &mut printer) => Some(ended),
+                ended = self.statement(request, &mut printer) => Some(ended),
             };
             let printed = printer.finish(ended.is_none(), matches!(ended, Some(Err(_))));
-            let left = pieces.len() - index - 1;
             match ended.map(|ended| ended.and(printed)) {
                 None => return Ok(INTERRUPTED),
                 Some(Ok(())) => {}
@@ -77,9 +88,11 @@ impl Runner<'_> {
         Ok(0)
     }
 
-    async fn statement(&mut self, sql: &str, printer: &mut Printer) -> Result<(), Error> {
-        let request =
-            ExecuteRequest { sql: sql.into(), include_late: self.show_late, ..Default::default() };
+    async fn statement(
+        &mut self,
+        request: ExecuteRequest,
+        printer: &mut Printer,
+    ) -> Result<(), Error> {
         let mut result = self.statements.sql_with(request).await?;
         let mut frames = interval(FRAME);
         frames.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -32,9 +32,12 @@ A statement ends with a semicolon and may have several lines.
   SELECT ...;                            the result up to now
   SELECT ... EMIT CHANGES;               also follows new events
   CREATE [OR REPLACE] [TEMPORARY] VIEW name AS SELECT ...;
+  CREATE [OR REPLACE] MATERIALIZED VIEW name AS SELECT ...;
+                                         stores its current rows by their key
   INSERT INTO STREAM 'name' SELECT ...;  keeps running in the cluster
   SHOW SOURCES|VIEWS|QUERIES;  DESCRIBE name;  EXPLAIN SELECT ...;
   PAUSE|RESUME QUERY name;  DROP SOURCE|VIEW|QUERY name;
+  SHOW MATERIALIZED VIEWS;  PAUSE|RESUME|DROP MATERIALIZED VIEW name;
 Commands and keys:
   late on, late off   print the events that queries drop as late
   Tab                 complete a keyword, function, source or column

@@ -20,6 +20,7 @@ use crate::{
         compare::{Operator, Target},
         request_op::Request,
     },
+    sql::v1::{ExecuteRequest, GetRowsRequest},
     transaction::v1::{CommitRequest, WriteRequest},
 };
 
@@ -112,6 +113,10 @@ impl<'a> Found<'a> {
         } else if let Some(commit) = request.downcast_ref::<CommitRequest>() {
             commit.keys.iter().for_each(|txn| self.txn(txn));
             commit.events.iter().for_each(|append| self.append(append));
+        } else if let Some(get) = request.downcast_ref::<GetRowsRequest>() {
+            self.event("", get.min_position, Role::Choice);
+        } else if let Some(execute) = request.downcast_ref::<ExecuteRequest>() {
+            self.event("", execute.min_position, Role::Choice);
         } else {
             self.of_events(request);
             self.of_groups(request);

@@ -94,7 +94,10 @@ pub use requests::{Append, Condition, Delete, EventsOf, Filter, Put, Range, Txn,
 pub use session::Sessions;
 pub use session::guard::{SessionGuard, SessionRequest};
 pub use shard::{ShardUpdate, ShardWatch, Shards};
-pub use sql::{SqlResult, SqlRow, SqlScript};
+pub use sql::row::SqlRow;
+pub use sql::statement::{Sql, SqlValue};
+pub use sql::view::{Lookup, ViewRows};
+pub use sql::{SqlResult, SqlScript};
 pub use tls::Tls;
 pub use transaction::{Transactions, Write};
 
@@ -112,3 +115,7 @@ pub use call::resume::{Disposition, Resume};
 /// How watches resume, for the simulator. Not part of the API.
 #[doc(hidden)]
 pub use kv::Watching;
+/// For the command line and the HTTP listener. Not part of the API.
+#[cfg(feature = "serde")]
+#[doc(hidden)]
+pub use sql::csv;

@@ -48,6 +48,7 @@ paged! {
     pb::lock::v1::ListRequest => locks, revision;
     pb::session::v1::ListRequest => sessions, revision;
     pb::shard::v1::ListRequest => sets + statuses;
+    pb::sql::v1::GetRowsRequest => rows;
     pb::sql::v1::ListDefinitionsRequest => definitions;
     pb::sql::v1::ListQueriesRequest => queries, last_position;
     pb::transaction::v1::ListRequest => branches, read_time;

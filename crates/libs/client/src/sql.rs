@@ -3,6 +3,12 @@
 //! A statement is retried until a node has accepted it. A query with EMIT CHANGES then survives the
 //! loss of its node: another one continues it from the last token. Any other result ends with an error.
 
+#[cfg(feature = "serde")]
+pub mod csv;
+pub(crate) mod row;
+pub(crate) mod statement;
+pub(crate) mod view;
+
 use std::{
     collections::VecDeque,
     fmt,
@@ -13,7 +19,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Duration, Instant, timeout_at};
 use tokio_stream::Stream;
 use tonic::{Code, Status};
 
@@ -24,31 +30,38 @@ use crate::{
         resume::{Disposition, Opened, Resume, Resuming},
     },
     client::stack::Node,
+    sql::{row::SqlRow, statement::Sql},
 };
 use quorate_proto::{
     Effect,
+    command::v1::Reason,
     sql::v1::{
-        ChangeKind, ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest,
-        ListDefinitionsResponse, ListQueriesRequest, ListQueriesResponse, Progress, Row, Rows,
-        Temporaries, execute_response::Part, sql_service_client::SqlServiceClient,
+        ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest, ListDefinitionsResponse,
+        ListQueriesRequest, ListQueriesResponse, Progress, Row, Rows, Temporaries,
+        execute_response::Part, sql_service_client::SqlServiceClient,
     },
 };
 
 /// Every statement that changes something has one of these words.
 const CHANGING_WORDS: [&str; 5] = ["CREATE", "DROP", "INSERT", "PAUSE", "RESUME"];
 
+/// A node that reports `VIEW_BEHIND` sooner has not waited for the view, so a repetition would not either.
+const VIEW_WAIT_MIN: Duration = Duration::from_secs(1);
+
 impl Client {
     /// Runs one SQL statement; `docs/guides/sql.md` has the language and an example. When this
-    /// returns, a change has taken effect, and a query has started.
+    /// returns, a change has taken effect, and a query has started. [`Sql`] adds parameters, and a position
+    /// to wait for.
     ///
     /// Not cancel-safe: if dropped, a change may or may not take effect, but never twice.
     ///
     /// # Errors
     /// INVALID_ARGUMENT with the facts `line` and `column` for a wrong statement; ALREADY_EXISTS,
     /// NOT_FOUND or FAILED_PRECONDITION if the catalog does not permit a change; DEADLINE_EXCEEDED
-    /// with an unknown outcome; UNAVAILABLE or RESOURCE_EXHAUSTED if no node accepted it.
-    pub async fn sql(&self, statement: impl Into<String>) -> Result<SqlResult, Error> {
-        self.sql_with(ExecuteRequest { sql: statement.into(), ..Default::default() }).await
+    /// with an unknown outcome; UNAVAILABLE or RESOURCE_EXHAUSTED if no node accepted it; `VIEW_BEHIND`
+    /// if a materialized view has not reached the position within the client's timeout.
+    pub async fn sql(&self, statement: impl Into<Sql>) -> Result<SqlResult, Error> {
+        self.sql_with(statement.into().into()).await
     }
 
     /// As [`Client::sql`], with a request id or with late events.
@@ -105,11 +118,13 @@ impl Client {
         let may_change = request.sql.split(|c: char| !c.is_alphanumeric() && c != '_').any(changes);
         let effect = if may_change { Effect::Write } else { Effect::Read };
         self.retries.called();
-        let mut attempts = Attempts::new(self, effect, Limit::Within(self.timeout));
-        let deadline = Instant::now() + self.timeout;
+        let naming = self.origins(&request).map(|origins| Box::new(self.naming(&origins)));
+        let client = naming.as_deref().unwrap_or(self);
+        let mut attempts = Attempts::new(client, effect, Limit::Within(self.timeout));
+        let (deadline, mut behind) = (Instant::now() + self.timeout, None);
         loop {
             let started = Instant::now();
-            let node = match self.pick(&attempts).await {
+            let node = match client.pick(&attempts).await {
                 Ok(node) => node,
                 Err(error) => {
                     attempts.failed(None, started, error).await?;
@@ -117,16 +132,20 @@ impl Client {
                 }
             };
             let opening = Execution(request.clone()).start(
-                self,
+                client,
                 Node::Right(node.clone()),
                 node.address().into(),
             );
-            match timeout_at(deadline, opening).await {
+            let error = match timeout_at(deadline, opening).await {
                 Ok(Ok(result)) => return Ok(result),
-                Ok(Err(status)) => {
-                    attempts.failed(Some(node.address()), started, status.into()).await?
-                }
-                Err(_) => return Err(attempts.expired()),
+                Ok(Err(status)) => Error::from(status),
+                Err(_) => return Err(behind.unwrap_or_else(|| attempts.expired())),
+            };
+            // The call has no deadline, because that would end its result. So a node waits only briefly.
+            if error.reason() == Some(Reason::ViewBehind) && started.elapsed() >= VIEW_WAIT_MIN {
+                behind = Some(error);
+            } else {
+                attempts.failed(Some(node.address()), started, error).await?;
             }
         }
     }
@@ -158,8 +177,8 @@ impl SqlScript {
     ///
     /// # Errors
     /// As [`Client::sql`].
-    pub async fn sql(&mut self, statement: impl Into<String>) -> Result<SqlResult, Error> {
-        self.sql_with(ExecuteRequest { sql: statement.into(), ..Default::default() }).await
+    pub async fn sql(&mut self, statement: impl Into<Sql>) -> Result<SqlResult, Error> {
+        self.sql_with(statement.into().into()).await
     }
 
     /// As [`Client::sql_with`]; sets the request's `temporaries`.
@@ -187,13 +206,15 @@ impl Execution {
         node: Node,
         at: Arc<str>,
     ) -> Result<SqlResult, Status> {
-        let mut responses = self.clone().open(node).await?.into_inner();
+        let opened = self.clone().open(node).await?;
+        let cluster = client.history.responded(opened.metadata());
+        let mut responses = opened.into_inner();
         let first = responses.message().await?.filter(|response| response.part.is_some());
         let first = first.ok_or_else(|| Status::internal("malformed response: it is empty"))?;
         let responses = if let Some(Part::Header(header)) = &first.part {
             self.0.inferred.clone_from(&header.inferred);
             self.0.resume_token.clone_from(&first.resume_token);
-            Some(Box::new(Resuming::opened(client.clone(), self, at, responses)))
+            Some(Box::new(Resuming::opened(client.clone(), self, (at, cluster), responses)))
         } else {
             None
         };
@@ -245,28 +266,6 @@ pub struct SqlResult {
     notes: Vec<String>,
 }
 
-/// A change of a result.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SqlRow {
-    /// What happens to the row; always an insert unless the result is updating.
-    pub kind: ChangeKind,
-    /// The row as a JSON object with one field for each column.
-    pub json: String,
-}
-
-#[cfg(feature = "serde")]
-impl SqlRow {
-    /// The row as a value whose fields have the names of columns.
-    ///
-    /// # Errors
-    /// INVALID_ARGUMENT if the row does not fit the type.
-    pub fn parse<T: serde::de::DeserializeOwned>(&self) -> Result<T, Error> {
-        serde_json::from_str(&self.json).map_err(|error| {
-            Error::invalid(format!("a row does not fit {}: {error}", std::any::type_name::<T>()))
-        })
-    }
-}
-
 impl SqlResult {
     /// The columns and the kind of the result; `None` for a statement without rows.
     #[must_use]
@@ -285,7 +284,7 @@ impl SqlResult {
     }
 
     /// The last progress that was read, with the numbers of late and skipped events. It is final
-    /// after the end of a SELECT.
+    /// after the end of a SELECT, and then has the position and the log time of the result.
     #[must_use]
     pub const fn progress(&self) -> Option<&Progress> {
         self.progress.as_ref()
@@ -396,6 +395,7 @@ impl fmt::Debug for SqlResult {
 #[cfg(all(test, feature = "serde"))]
 mod tests {
     use super::*;
+    use quorate_proto::sql::v1::ChangeKind;
 
     #[test]
     fn a_double_is_parsed_to_its_last_bit() {

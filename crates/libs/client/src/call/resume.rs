@@ -147,14 +147,14 @@ impl<Q: Resume> Resuming<Q> {
         Self { cluster, ..self }
     }
 
-    /// Takes over a stream that was opened at this address.
+    /// Takes over a stream that was opened at this address, in this cluster.
     pub(crate) fn opened(
         client: Client,
         request: Q,
-        address: Arc<str>,
+        (address, cluster): (Arc<str>, Option<Arc<str>>),
         responses: Streaming<Q::Response>,
     ) -> Self {
-        let connected = Connected { address, since: Instant::now(), responses, cluster: None };
+        let connected = Connected { address, since: Instant::now(), responses, cluster };
         Self {
             client,
             request,

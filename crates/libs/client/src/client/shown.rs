@@ -8,6 +8,7 @@ use quorate_proto::{
     group::v1 as group,
     kept::{Counter, Role, kept},
     kv::v1::{self as kv, response_op::Response},
+    sql::v1::{self as sql, execute_response::Part},
     transaction::v1 as transaction,
 };
 
@@ -42,6 +43,7 @@ pub(crate) fn shown(request: &dyn Any, response: &dyn Any, visit: &mut dyn FnMut
     visitor.of_keys(response);
     visitor.of_events(request, response);
     visitor.of_groups(response);
+    visitor.of_views(response);
     visitor.of_documents(request, response);
 }
 
@@ -172,6 +174,16 @@ impl Visitor<'_> {
             self.groups(&described.progress);
         } else if let Some(list) = response.downcast_ref::<group::ListResponse>() {
             self.groups(&list.groups);
+        }
+    }
+
+    fn of_views(&mut self, response: &dyn Any) {
+        if let Some(page) = response.downcast_ref::<sql::GetRowsResponse>() {
+            self.position(page.position, How::Mentioned);
+        } else if let Some(sql::ExecuteResponse { part: Some(Part::Progress(progress)), .. }) =
+            response.downcast_ref()
+        {
+            self.position(progress.position, How::Mentioned);
         }
     }
 
