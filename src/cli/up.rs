@@ -48,7 +48,7 @@ pub struct UpArgs {
     /// Serve feature flags, for flagd's OpenFeature providers, on PORT+71 and up
     #[arg(long)]
     flagd: bool,
-    /// Serve Spring Cloud Config and receive CloudEvents, on PORT+81 and up
+    /// Serve Spring Cloud Config and SQL, and receive CloudEvents, on PORT+81 and up
     #[arg(long)]
     http: bool,
     /// Allow faults, from the web page and from `quorate lab`

@@ -118,7 +118,7 @@ pub(super) fn all(addresses: Addresses, tls: Option<&Arc<ClientConfig>>) -> Vec<
         ("xds", xds, tls, h2(&[ADS, HEALTH_WATCH], ADS)),
         ("flagd", flagd, tls, h2(of_flagd, fetch_flags)),
         ("http, HTTP/1.1", http, tls, h1("/readyz", "/events/a", "GET /config/a/b")),
-        ("http, HTTP/2", http, tls, h2(&["/events/a", "/readyz"], "/readyz")),
+        ("http, HTTP/2", http, tls, h2(&["/events/a", "/readyz", "/sql"], "/readyz")),
         ("dns", dns, None, Protocol::Dns),
     ];
     let listeners = rows.map(|(name, address, tls, protocol)| {

@@ -87,6 +87,8 @@ pub struct Call {
     pub(crate) origins: Option<Arc<str>>,
     /// Whether the request has the metadata [`quorate_proto::BASE_KEY`].
     pub is_base: bool,
+    /// Whether SQL is refused unless it only reads and its result ends.
+    pub only_queries: bool,
 }
 
 impl Call {

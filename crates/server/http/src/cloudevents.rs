@@ -12,7 +12,7 @@ use http::{
 };
 use percent_encoding::percent_decode;
 
-use crate::messages::{decoded, invalid, refused};
+use crate::messages::{decoded, invalid, media_type, refused};
 use quorate_api::{Api, Call, Memory, Refusal};
 use quorate_client::cloudevents::{Attributes, Malformed, from_attributes, from_batch, from_json};
 use quorate_proto::{
@@ -79,13 +79,6 @@ fn plain_name(stream: &str) -> String {
         parts.extend(Some(part.trim_end_matches('.')).filter(|part| !part.is_empty()));
     }
     parts.join("/")
-}
-
-/// The body's media type, in lower case and without parameters.
-fn media_type(headers: &HeaderMap) -> String {
-    let value =
-        headers.get(CONTENT_TYPE).and_then(|header| header.to_str().ok()).unwrap_or_default();
-    value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
 fn unsupported(headers: &HeaderMap) -> Option<String> {

@@ -3,7 +3,7 @@
 use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use serde_json::json;
 use tonic::{Status, body::Body};
@@ -12,13 +12,13 @@ use crate::{
     access::{self, AllowedHosts},
     cloudevents,
     messages::{invalid, json, refused},
-    spring,
+    spring, sql,
 };
 use quorate_api::{Api, Class, Operation, Permission::OfRequest};
 use quorate_health::{Health, Probe};
 use quorate_listener::{
     Handler, Protocol, Protos, Reporters, Requests, ResponseFuture, Serve, Services,
-    rows::{change, read},
+    rows::{change, finite_stream, read},
 };
 use quorate_net::Caller;
 use quorate_proto::status::from_refusal;
@@ -26,9 +26,14 @@ use quorate_proto::status::from_refusal;
 /// The names of the operations, which metrics show as service and method.
 const GET_CONFIG: &str = "/http.Spring/GetEnvironment";
 const POST_EVENTS: &str = "/http.CloudEvents/Post";
+const QUERY: &str = "/http.Sql/Query";
 
-static OPERATIONS: &[Operation] =
-    &[read(GET_CONFIG, Class::Keys, OfRequest), change(POST_EVENTS, Class::Keys, OfRequest)];
+static OPERATIONS: &[Operation] = &[
+    read(GET_CONFIG, Class::Keys, OfRequest),
+    change(POST_EVENTS, Class::Keys, OfRequest),
+    // It has the limits of gRPC's Execute, and its duration is no sign of overload.
+    finite_stream(QUERY, Class::Lists, OfRequest),
+];
 
 /// No request is a protobuf message.
 static PROTOS: Protos = Protos::new(&[]);
@@ -84,28 +89,27 @@ impl Handler for Frontend {
             return now(refused(&self.api.deny("http", &connection, refusal)));
         }
         let path = request.uri().path();
-        let (method, name, serve): (Method, &str, Serve) = if path.starts_with(spring::PATH) {
-            (Method::GET, GET_CONFIG, |api, call, request| {
-                Box::pin(spring::get(api, call, request))
-            })
+        let (methods, name, serve): (&str, &str, Serve) = if path.starts_with(spring::PATH) {
+            ("GET", GET_CONFIG, |api, call, request| Box::pin(spring::get(api, call, request)))
         } else if path.starts_with("/events/") {
-            (Method::POST, POST_EVENTS, |api, call, request| {
+            ("POST", POST_EVENTS, |api, call, request| {
                 Box::pin(cloudevents::post(api, call, request))
             })
+        } else if path == "/sql" {
+            ("GET, POST", QUERY, |api, call, request| Box::pin(sql::query(api, call, request)))
         } else if path == "/readyz" {
             return now(self.readiness());
         } else {
             let mut response = refused(&invalid(format!(
-                "there is nothing at {path:.200}; use /config/APPLICATION/PROFILES or /events/STREAM"
+                "there is nothing at {path:.200}; use /config/APPLICATION/PROFILES, /events/STREAM or /sql"
             )));
             *response.status_mut() = StatusCode::NOT_FOUND;
             return now(response);
         };
-        if request.method() != method {
-            let mut response = refused(&invalid(format!("this path takes only {method}")));
+        if !methods.split(", ").any(|method| request.method() == method) {
+            let mut response = refused(&invalid(format!("this path takes only {methods}")));
             *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-            let allowed = HeaderValue::from_str(method.as_str()).expect("a method has letters");
-            response.headers_mut().insert(header::ALLOW, allowed);
+            response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(methods));
             return now(response);
         }
         access::basic_as_bearer(request.headers_mut());

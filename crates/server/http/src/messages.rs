@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{
-    HeaderValue, Response, StatusCode,
+    HeaderMap, HeaderValue, Response, StatusCode,
     header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use percent_encoding::percent_decode_str;
@@ -25,6 +25,13 @@ pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
 pub(crate) fn decoded(part: &str) -> Result<String, Refusal> {
     let text = percent_decode_str(part).decode_utf8();
     text.map(String::from).map_err(|_| invalid(format!("{part:.200} in the path is not UTF-8")))
+}
+
+/// The body's media type, in lower case and without parameters.
+pub(crate) fn media_type(headers: &HeaderMap) -> String {
+    let value =
+        headers.get(CONTENT_TYPE).and_then(|header| header.to_str().ok()).unwrap_or_default();
+    value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
 /// A response with a JSON value.

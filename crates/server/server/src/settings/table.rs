@@ -100,7 +100,7 @@ settings! {
     xds_advertise: String, value("HOST:PORT").if_empty("from --xds-listen and --advertise");
     /// Address to serve feature flags on, for flagd's OpenFeature providers.
     flagd_listen: String, value("IP:PORT").if_empty("off");
-    /// Address to serve Spring Cloud Config and to receive CloudEvents on.
+    /// Address to serve Spring Cloud Config and SQL queries, and to receive CloudEvents on.
     http_listen: String, value("IP:PORT").if_empty("off");
     /// Names in public domains by which clients reach --http-listen without TLS, such as quorate.shop
     /// or *.example.com.

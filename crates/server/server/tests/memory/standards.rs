@@ -1,4 +1,4 @@
-//! The worst requests of xDS, flagd, Spring and CloudEvents.
+//! The worst requests of xDS, flagd, Spring, CloudEvents and SQL over HTTP.
 
 use bytes::Bytes;
 use tonic::{Code, Status};
@@ -52,6 +52,7 @@ impl Node {
             ("flagd/LongSelector", FETCH, delimited(2, &vec![1; 1_000_000]), invalid),
             ("flagd/Fetch", FETCH, delimited(2, b"a"), Code::Ok),
             ("http/Spring", "/config/a/g", Vec::new(), Code::Ok),
+            ("http/Sql", "/sql?format=csv&sql=SELECT+REPEAT('x',500000)", Vec::new(), Code::Ok),
             ("http/Data", "/events/a", batch(&data), Code::Ok),
             ("http/Attributes", "/events/b", batch(&attributes), Code::Ok),
         ] {
