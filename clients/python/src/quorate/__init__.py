@@ -1,6 +1,6 @@
 """The client of Quorate. Start with `quorate.Client`, or with `quorate.aio.Client` for asyncio."""
 
-from . import aio, pb
+from . import aio, dbapi, pb
 from ._flavor import Async, Blocking, Stream
 from .client import BaseClient, Client
 from .config import Config, Document
@@ -45,6 +45,7 @@ from .errors import (
     Trimmed,
     Unauthenticated,
     Unavailable,
+    ViewBehind,
     WrongConfigVersion,
     WrongExpectedVersion,
     WrongFencingToken,
@@ -70,7 +71,7 @@ from .shard import (
     ShardSet,
     shard_of,
 )
-from .sql import Result, Row, Script
+from .sql import Result, Row, Script, ViewRows
 from .transaction import Barrier, Resource, Step, Transaction, WriteResult
 
 __all__ = [
@@ -168,6 +169,8 @@ __all__ = [
     "TxnResult",
     "Unauthenticated",
     "Unavailable",
+    "ViewBehind",
+    "ViewRows",
     "WriteResult",
     "WrongConfigVersion",
     "WrongExpectedVersion",
@@ -175,6 +178,7 @@ __all__ = [
     "WrongIdentity",
     "WrongResource",
     "aio",
+    "dbapi",
     "pb",
     "shard_of",
 ]

@@ -284,7 +284,8 @@ class _Call:
         nodes = self._core.nodes
         if all(self._flying.values()) and len(self._flying) < max(len(nodes.all), 1):
             self._flying[spawn(self._attempt())] = None
-        if self._effect == "once" or self._wait_ends > now():
+        # A node that waits for a materialized view is not silent either.
+        if self._effect == "once" or self._wait_ends > now() or getattr(self._request, "min_position", 0) > 0:
             return math.inf
         silence = min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX)
         return now() + max(silence, 0.05)

@@ -76,6 +76,8 @@ def _kept(request: Any) -> Iterator[tuple[Counter, int, Role]]:
             yield ("stream", request.stream), request.version, "choice"
         case "event.DescribeErasureRequest":
             yield ("erasure", ""), request.erasure_id, "choice"
+        case "sql.ExecuteRequest" | "sql.GetRowsRequest":
+            yield _POSITION, request.min_position, "choice"
         case "group.CreateRequest":
             yield _events(request.group.stream), start - 1, "choice"
         case "group.SeekRequest":
@@ -136,6 +138,8 @@ def _shown_beside(kind: str, request: Any, response: Any) -> Iterator[tuple[Coun
             yield _POSITION, response.last_position, "listed"
         case "group.ListParkedResponse":
             yield _POSITION, response.next_after, "mentioned"
+        case "sql.GetRowsResponse" | "sql.Progress":
+            yield _POSITION, response.position, "mentioned"
         case "transaction.Transaction":
             yield _POSITION, response.last_position, "written"
 

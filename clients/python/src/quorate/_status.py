@@ -31,6 +31,7 @@ _BY_REASON: dict[str, type[QuorateError]] = {
     "TOO_LARGE": errors.TooLarge,
     "TRANSACTION_NOT_FOUND": errors.TransactionNotFound,
     "TRIMMED": errors.Trimmed,
+    "VIEW_BEHIND": errors.ViewBehind,
     "WRONG_CONFIG_VERSION": errors.WrongConfigVersion,
     "WRONG_EXPECTED_VERSION": errors.WrongExpectedVersion,
     "WRONG_FENCING_TOKEN": errors.WrongFencingToken,

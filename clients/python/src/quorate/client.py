@@ -18,7 +18,7 @@ from ._history import History
 from ._nodes import open_channel
 from ._runner import Work
 from ._settings import File, resolve
-from ._values import Seconds, as_uuid, duration, positive, process_name, seconds
+from ._values import Seconds, duration, positive, process_name, seconds
 from .config import Config, Configs
 from .discovery import Probe, Registration, Services
 from .event import Events
@@ -28,7 +28,7 @@ from .lock import Elections, Leadership, Lock, Session
 from .problem import ProblemList
 from .saga import Sagas
 from .shard import Shards
-from .sql import Result, Script
+from .sql import Params, Result, Script, ViewRows, execution, lookup
 from .transaction import Coordinator, Observer, Transaction, Transactions
 
 C = TypeVar("C", bound="BaseClient[Any]")
@@ -267,13 +267,31 @@ class BaseClient(Handle[F]):
         return Config(self, name, into, optional=optional, validate=validate, local_copy=local_copy)
 
     @operation
-    async def sql(self, statement: str, *, request_id: str | None = None) -> Result[F]:
+    async def sql(
+        self, statement: str, params: Params = None, *, min_position: int = 0, request_id: str | None = None
+    ) -> Result[F]:
         """Runs one statement, and returns an iterator over its rows.
+
+        `params` has the values of `?` or `$1` in a list, or those of `:name` in a dict. A query waits until its
+        materialized views include the event at `min_position`, or raises `ViewBehind`.
 
         Raises `InvalidSql`. The iterator raises `QueryFailed`, or `Unavailable` if the query's node fails.
         A query with EMIT CHANGES then continues on any node, without a gap or a repeated row.
         """
-        return await Result(self, pb.sql.ExecuteRequest(sql=statement, request_id=as_uuid(request_id)))._opened()
+        return await Result(self, execution(statement, params, min_position, request_id))._opened()
+
+    @operation
+    async def sql_get(
+        self, view: str, *key: Any, min_position: int = 0, stale: bool = False, page_token: bytes | None = None
+    ) -> ViewRows:
+        """The rows of a materialized view whose key begins with these values. `one()` is the row of a whole key.
+
+        It waits until the view includes the event at `min_position`, such as the `last_position` of an append, or
+        raises `ViewBehind`. More than 1,000 rows or 1 MiB raise `TooLarge`, unless there is a `page_token`: empty
+        for the first page, and then the `next_page_token` of the previous one.
+        """
+        request = pb.sql.GetRowsRequest(view=view, min_position=min_position, stale=stale)
+        return await lookup(self._core, request, key, page_token)
 
     def sql_script(self) -> Script[F]:
         """Begins a sequence of statements that share temporary sources and views."""

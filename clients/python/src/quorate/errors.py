@@ -218,6 +218,10 @@ class QueryFailed(FailedPrecondition):
     """An event does not fit its source, or an expression has no value."""
 
 
+class ViewBehind(FailedPrecondition):
+    """The materialized view has not reached the position in time. `metadata` has its `position` and `lag_ms`."""
+
+
 class WrongExpectedVersion(Aborted):
     """The stream is at `actual_version` of `metadata`."""
 

@@ -6,8 +6,9 @@ its node: another one continues it from the last token. Any other result ends wi
 
 import base64
 import json
+import operator
 import re
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Literal
@@ -17,12 +18,16 @@ from grpc import StatusCode
 from . import pb
 from ._core import Core
 from ._flavor import F, Handle, Stream, operation
-from ._values import as_uuid
-from .errors import QuorateError
+from ._values import as_uuid, now, timestamp
+from .errors import QuorateError, TooLarge, ViewBehind
 
 Kind = Literal["insert", "update_before", "update_after", "delete"]
+# The values of `?` or `$1` in their order, or those of `:name` by name.
+Params = Iterable[Any] | Mapping[str, Any] | None
 _Convert = Callable[[Any], Any]
 
+# A node that reports a view's lag sooner has not waited for the view, so a repetition would not either.
+_VIEW_WAIT_SECONDS_MIN = 1
 _KINDS: dict[int, Kind] = {1: "insert", 2: "update_before", 3: "update_after", 4: "delete"}
 _CHANGING = re.compile(
     r"(\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(BEGIN|CREATE|DROP|EXECUTE|INSERT|PAUSE|RESUME)\b", re.I | re.S
@@ -38,7 +43,7 @@ _SCALARS: dict[str, _Convert] = {
     "TIMESTAMP": lambda text: datetime.fromisoformat(_microseconds(text)).replace(tzinfo=timezone.utc),
 }
 _NAMES = "BOOLEAN|INTERVAL|TINYINT|SMALLINT|INT|BIGINT|FLOAT|DOUBLE|DECIMAL|STRING|BYTES|DATE|TIMESTAMP|TIME|NULL"
-_TYPE = rf"ARRAY<|MAP<|ROW<|({_NAMES})(?:\([\d, ]+\))?(?=, |>|$)"
+_TYPE = rf"ARRAY<|MAP<|MULTISET<|ROW<|({_NAMES})(?:\([\d, ]+\))?(?=, |>|$)"
 
 
 def _microseconds(text: str) -> str:
@@ -53,6 +58,85 @@ class Row(dict[str, Any]):
     kind: Kind = "insert"
 
 
+class ViewRows(list[Row]):
+    """Rows of a materialized view in the order of their key, from `Client.sql_get`.
+
+    They are the result of the events up to `position`, which held at `log_time`. `notes` has what the reader
+    should know, such as why the view is paused. `next_page_token` is empty if there are no further rows.
+    """
+
+    def __init__(self, page: pb.sql.GetRowsResponse) -> None:
+        self.columns = {column.name: column.type for column in page.columns}
+        converters = {name: _converter(kind)[0] for name, kind in self.columns.items()}
+        super().__init__(_row(text, "insert", converters) for text in page.rows)
+        self.position: int = page.position
+        self.log_time: datetime = page.log_time.ToDatetime(timezone.utc)
+        self.notes = list(page.notes)
+        self.next_page_token: bytes = page.next_page_token
+
+    def one(self) -> Row | None:
+        """The row of a whole key; None if the view has none."""
+        if len(self) > 1 or self.next_page_token:
+            raise ValueError("the lookup has several rows; give all columns of the key")
+        return self[0] if self else None
+
+
+async def lookup(core: Core, request: pb.sql.GetRowsRequest, key: Iterable[Any], page_token: bytes | None) -> ViewRows:
+    """See `Client.sql_get`."""
+    request.key.extend(map(_value, key))
+    request.page_token = page_token or b""
+    rows = ViewRows(await core.call(request, pb.sql.GetRowsResponse))
+    if page_token is None and rows.next_page_token:
+        message = f'the lookup has more than {len(rows)} rows; use a SELECT, or begin with page_token=b""'
+        raise TooLarge(message, code=StatusCode.INVALID_ARGUMENT)
+    return rows
+
+
+def execution(statement: str, params: Params, min_position: int, request_id: str | None) -> pb.sql.ExecuteRequest:
+    """The request of `Client.sql`."""
+    if isinstance(params, str | bytes | bytearray | set | frozenset):
+        raise TypeError(f"params is a list, a tuple or a dict, not {type(params).__name__}")
+    named = params.items() if isinstance(params, Mapping) else [("", one) for one in (() if params is None else params)]
+    parameters = [pb.sql.Parameter(name=name, value=_value(value)) for name, value in named]
+    return pb.sql.ExecuteRequest(
+        sql=statement, request_id=as_uuid(request_id), parameters=parameters, min_position=min_position
+    )
+
+
+def _value(value: Any) -> pb.sql.Value:
+    result = pb.sql.Value()
+    match value:
+        case None:
+            pass
+        case bool():
+            result.bool_value = value
+        case float():
+            result.double_value = value
+        case str():
+            result.string_value = value
+        case bytes() | bytearray() | memoryview():
+            result.bytes_value = bytes(value)
+        case Decimal():
+            result.decimal_value = f"{value:f}"
+        case datetime():
+            result = pb.sql.Value(timestamp_value=timestamp(value))
+            # A Timestamp of pandas is finer than a datetime.
+            result.timestamp_value.nanos += getattr(value, "nanosecond", 0)
+        case date():
+            result.date_value = value.isoformat()
+        case time():
+            result.time_value = value.isoformat()
+        case timedelta():
+            result.interval_value.FromTimedelta(value)
+        case _ if not hasattr(value, "__index__"):
+            raise TypeError(f"SQL has no value for the {type(value).__name__} {value!r:.100}")
+        case _ if -(2**63) <= operator.index(value) < 2**63:
+            result.int_value = operator.index(value)
+        case _:
+            result.decimal_value = str(value)
+    return result
+
+
 def _converter(text: str) -> tuple[_Convert, str]:
     """Parses the type at the start of `text`. Returns the conversion of its JSON, and the rest of the text."""
     match = re.match(_TYPE, text)
@@ -63,12 +147,12 @@ def _converter(text: str) -> tuple[_Convert, str]:
     if match[0] == "ARRAY<":
         item, rest = _converter(rest)
         convert, rest = lambda items: [item(element) for element in items], rest[1:]
-    elif match[0] == "MAP<":
+    elif match[0] in ("MAP<", "MULTISET<"):
         # JSON has only strings as keys; any other key is its JSON text.
         is_text = rest.startswith(("STRING", "BYTES", "DATE", "TIME"))
-        is_nested = rest.startswith(("ARRAY<", "MAP<", "ROW<"))
+        is_nested = rest.startswith(("ARRAY<", "MAP<", "MULTISET<", "ROW<"))
         key, rest = _converter(rest)
-        item, rest = _converter(rest[2:])
+        item, rest = _converter(rest[2:] if match[0] == "MAP<" else f"INT{rest}")
 
         def read(name: str) -> Any:
             return name if is_nested else key(name if is_text else json.loads(name, parse_float=str))
@@ -76,9 +160,10 @@ def _converter(text: str) -> tuple[_Convert, str]:
         convert, rest = lambda entries: {read(name): item(cell) for name, cell in entries.items()}, rest[1:]
     elif match[0] == "ROW<":
         fields: dict[str, _Convert] = {}
-        # Names are not quoted, so one ends where a type begins.
-        while not rest.startswith(">") and (name := re.match(rf"(?:, )?(.+?) (?={_TYPE})", rest, re.S)):
-            fields[name[1]], rest = _converter(rest[name.end() :])
+        # Only the types of a materialized view quote names. Any other name ends where a type begins.
+        pattern = rf"(?:, )?(?:`((?:[^`]|``)+)`|(.+?)) (?={_TYPE})"
+        while not rest.startswith(">") and (name := re.match(pattern, rest, re.S)):
+            fields[name[2] or name[1].replace("``", "`")], rest = _converter(rest[name.end() :])
         convert, rest = lambda row: {name: fields[name](cell) for name, cell in row.items()}, rest[1:]
     else:
         convert = _SCALARS.get(match[1], lambda value: value)
@@ -105,7 +190,10 @@ class Result(Stream[F, Row]):
 
     @property
     def progress(self) -> pb.sql.Progress:
-        """How far the query has read, and how many events were late or skipped."""
+        """How far the query has read, and how many events were late or skipped.
+
+        After the last row, it has the `position` and the `log_time` of the result.
+        """
         return self._state.progress
 
     @property
@@ -122,9 +210,12 @@ class Script(Handle[F]):
         self._temporaries = pb.sql.Temporaries()
 
     @operation
-    async def sql(self, statement: str, *, request_id: str | None = None) -> Result[F]:
+    async def sql(
+        self, statement: str, params: Params = None, *, min_position: int = 0, request_id: str | None = None
+    ) -> Result[F]:
         """As `Client.sql`."""
-        request = pb.sql.ExecuteRequest(sql=statement, request_id=as_uuid(request_id), temporaries=self._temporaries)
+        request = execution(statement, params, min_position, request_id)
+        request.temporaries.CopyFrom(self._temporaries)
         result = await Result(self, request)._opened()
         if result._state.temporaries is not None:
             self._temporaries = result._state.temporaries
@@ -135,9 +226,11 @@ class _Query:
     def __init__(self, core: Core, request: pb.sql.ExecuteRequest) -> None:
         self.columns: dict[str, str] = {}
         self.text = ""
+        self.is_text = self.is_continuous = False
         self.progress = pb.sql.Progress()
         self.notes: list[str] = []
         self.temporaries: pb.sql.Temporaries | None = None
+        self._converters: dict[str, _Convert] = {}
         self._core = core
         self._request = request
 
@@ -148,17 +241,28 @@ class _Query:
             return
         # With an id, a retry is safe even for a change that the pattern has missed.
         self._request.request_id = self._request.request_id or self._core.ids.draw()
-        converters: dict[str, _Convert] = {}
-        async with self._core.stream(self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives) as parts:
-            async for part, _ in parts:
-                if part.HasField("header"):
-                    self.columns = {column.name: column.type for column in part.header.columns}
-                    converters = {name: _converter(kind)[0] for name, kind in self.columns.items()}
-                    self._request.inferred[:] = part.header.inferred
-                self._take(part)
-                yield [_row(row, converters) for row in part.rows.rows]
+        deadline = now() + self._core.timeout
+        while True:
+            began = now()
+            stream = self._core.stream(self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives)
+            try:
+                async with stream as parts:
+                    async for part, _ in parts:
+                        self._take(part)
+                        yield [_row(row.json, _KINDS[row.kind], self._converters) for row in part.rows.rows]
+                return
+            except ViewBehind:
+                # The call has no deadline, because that would end its result. So a node waits only briefly.
+                if self.columns or not _VIEW_WAIT_SECONDS_MIN <= now() - began <= deadline - now():
+                    raise
 
     def _take(self, part: pb.sql.ExecuteResponse) -> None:
+        if part.HasField("header"):
+            self.columns = {column.name: column.type for column in part.header.columns}
+            self._converters = {name: _converter(kind)[0] for name, kind in self.columns.items()}
+            self._request.inferred[:] = part.header.inferred
+            self.is_continuous = part.header.continuous
+        self.is_text |= part.HasField("text")
         if part.HasField("progress"):
             self.progress = part.progress
         if part.HasField("temporaries"):
@@ -173,9 +277,9 @@ class _Query:
         return bool(self._request.resume_token) and not is_too_large
 
 
-def _row(change: pb.sql.Row, converters: dict[str, _Convert]) -> Row:
+def _row(text: str, kind: Kind, converters: dict[str, _Convert]) -> Row:
     # Numbers stay text until their type is known, so that a DECIMAL is exact.
-    values = json.loads(change.json, parse_float=str)
+    values = json.loads(text, parse_float=str)
     row = Row((name, convert(values.get(name))) for name, convert in converters.items())
-    row.kind = _KINDS[change.kind]
+    row.kind = kind
     return row
