@@ -27,6 +27,18 @@ pub fn columns(columns: &[Column]) -> Vec<pb::Column> {
     columns.iter().map(convert).collect()
 }
 
+/// A time in milliseconds since 1970.
+pub(crate) fn millis(time: Timestamp) -> i64 {
+    time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos) / 1_000_000)
+}
+
+pub(crate) fn timestamp(millis: i64) -> Option<Timestamp> {
+    MILLIS.contains(&millis).then(|| Timestamp {
+        seconds: millis.div_euclid(1_000),
+        nanos: millis.rem_euclid(1_000) as i32 * 1_000_000,
+    })
+}
+
 /// The headers of an event, for [`event`].
 #[must_use]
 pub fn headers(event: &RecordedEvent) -> Vec<(&str, Option<&[u8]>)> {
@@ -39,9 +51,6 @@ pub fn event<'a>(
     event: &'a RecordedEvent,
     headers: &'a [(&'a str, Option<&'a [u8]>)],
 ) -> Event<'a> {
-    let millis = |time: Timestamp| {
-        time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos) / 1_000_000)
-    };
     Event {
         stream: &event.stream,
         version: event.version,
@@ -53,6 +62,7 @@ pub fn event<'a>(
         key: event.key.as_deref(),
         headers,
         data: event.data(),
+        is_tombstone: event.key.is_some() && event.data.is_none() && !event.redacted,
     }
 }
 
@@ -60,19 +70,15 @@ pub fn event<'a>(
 #[must_use]
 pub fn progress(engine: &Engine, position: u64, caught_up: bool) -> pb::Progress {
     let counts = engine.counts();
-    let watermark = engine.watermark().filter(|time| MILLIS.contains(time)).map(|time| Timestamp {
-        seconds: time.div_euclid(1_000),
-        nanos: time.rem_euclid(1_000) as i32 * 1_000_000,
-    });
     pb::Progress {
         position,
-        watermark,
+        watermark: engine.watermark().and_then(timestamp),
         events: counts.events,
         late: counts.late,
         skipped: counts.skipped,
         rows: counts.rows,
         caught_up,
         state_bytes: engine.state_bytes() as u64,
-        last_skipped: String::new(),
+        ..pb::Progress::default()
     }
 }

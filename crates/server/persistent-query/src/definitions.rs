@@ -15,7 +15,9 @@ use quorate_proto::{
     refusal,
     sql::v1::{Definition, ListDefinitionsRequest, ObjectKind},
 };
-use quorate_sql::{Catalog, Column, Object, Pace, Query, SqlError, Statement, defined_by};
+use quorate_sql::{
+    Catalog, Column, Object, Pace, Query, SEMANTICS, SqlError, Statement, StoredView, defined_by,
+};
 use quorate_state_machine::{MEMBERS_MAX, SQL_BYTES_MAX, View, catch_refusal, kind_name, validate};
 use quorate_store::StoreError;
 
@@ -25,6 +27,8 @@ pub struct Definitions {
     all: Vec<Definition>,
     local: Vec<Definition>,
     catalog: Catalog,
+    /// What new stored queries record: 0 below feature level 2.
+    semantics: u32,
 }
 
 impl Definitions {
@@ -44,9 +48,9 @@ impl Definitions {
                 break;
             }
         }
-        for definition in read.all.iter().filter(|of| of.kind() != ObjectKind::Query) {
-            read.catalog.insert(&definition.name, &definition.sql);
-        }
+        read.semantics = if view.has_level(2)? { SEMANTICS } else { 0 };
+        read.catalog.set_semantics(read.semantics);
+        read.all.iter().for_each(|definition| insert(&mut read.catalog, definition));
         Ok(read)
     }
 
@@ -57,7 +61,7 @@ impl Definitions {
         self
     }
 
-    /// Sets the present time for queries that end, in milliseconds since 1970.
+    /// Sets the present time for queries that begin, in milliseconds since 1970.
     pub const fn set_now(&mut self, millis: i64) {
         self.catalog.set_now(millis);
     }
@@ -98,7 +102,9 @@ impl Definitions {
     /// If one does; the error names the hidden definition as the missing one.
     pub fn check_hiding(&self, uses: &[String]) -> Result<(), SqlError> {
         let stored = uses.iter().filter(|name| self.local(name).is_none());
-        for view in stored.filter_map(|name| self.get(name)) {
+        let stored = stored.filter_map(|name| self.get(name));
+        // The statement of a materialized view is not planned again for its readers.
+        for view in stored.filter(|used| used.kind() != ObjectKind::MaterializedView) {
             if let Some(name) = view.uses.iter().find(|name| self.local(name).is_some()) {
                 let message = format!(
                     "`{}` reads the stored `{name}`, which a temporary definition hides; drop that",
@@ -110,9 +116,14 @@ impl Definitions {
         Ok(())
     }
 
-    /// Plans a persistent query with the temporary definitions that it was created with.
-    pub(crate) fn into_query(mut self, name: &str) -> Result<Query, SqlError> {
-        let Definition { sql, temporaries, .. } = self.get(name).cloned().unwrap_or_default();
+    /// Plans a stored query with the temporary definitions and the semantics that it was created with.
+    pub(crate) fn into_query(mut self, definition: Definition) -> Result<Query, SqlError> {
+        let Definition { sql, temporaries, semantics, create_time, .. } = definition;
+        if semantics > SEMANTICS {
+            return Err(at_start(format!("it has the later semantics {semantics}")));
+        }
+        self.catalog.set_semantics(semantics);
+        self.catalog.set_now(create_time.map_or(0, crate::convert::millis));
         temporaries.iter().try_for_each(|sql| self.add_local(sql).map(drop))?;
         self.catalog.query(&sql)
     }
@@ -194,7 +205,7 @@ impl Definitions {
                     Op::CreateDefinition(CreateDefinition { if_not_exists, request_id, ..create })
                 }
             }
-            Statement::Insert { name, .. } => {
+            Statement::Insert { name, .. } | Statement::CreateMaterialized { name, .. } => {
                 let create = self.insert(sql, sql, name, statement)?;
                 Op::CreateDefinition(CreateDefinition { request_id, ..create })
             }
@@ -216,7 +227,8 @@ impl Definitions {
                 request_id,
             }),
             Statement::Pause(name) => {
-                let reason = "paused by PAUSE QUERY".to_owned();
+                let kind = self.get(name).map_or(ObjectKind::Query, Definition::kind);
+                let reason = format!("paused by PAUSE {}", kind_name(kind).to_uppercase());
                 Op::PauseQuery(PauseQuery {
                     name: name.clone(),
                     reason,
@@ -226,7 +238,12 @@ impl Definitions {
             }
             Statement::Resume { name, options } => {
                 let options = Some(options::parse(sql, options, None).map_err(invalid_sql)?);
-                Op::ResumeQuery(ResumeQuery { name: name.clone(), options, request_id, epoch: 0 })
+                Op::ResumeQuery(ResumeQuery {
+                    name: name.clone(),
+                    options,
+                    request_id,
+                    ..Default::default()
+                })
             }
             _ => return Ok(None),
         };
@@ -234,7 +251,7 @@ impl Definitions {
         Ok(Some(op))
     }
 
-    /// The query of an INSERT. `sql` is its text, which is all or a part of `whole`.
+    /// The query of an INSERT, or a materialized view. `sql` is its text, which is all or a part of `whole`.
     fn insert(
         &self,
         whole: &str,
@@ -242,23 +259,42 @@ impl Definitions {
         name: &str,
         statement: &Statement,
     ) -> Result<CreateDefinition, Refusal> {
-        let Statement::Insert { if_not_exists, stream, options, query, uses, .. } = statement
-        else {
-            return Err(invalid_sql(at_start("expected INSERT".into())));
+        let (object, if_not_exists, stream, options, query, uses) = match statement {
+            Statement::Insert { if_not_exists, stream, options, query, uses, .. } => {
+                (Object::Query, if_not_exists, stream.as_str(), options, query, uses)
+            }
+            Statement::CreateMaterialized { .. } if self.semantics == 0 => {
+                let message =
+                    "a materialized view needs feature level 2: finish the upgrade of all members";
+                return Err(refusal(Reason::FeatureLevelTooLow, message));
+            }
+            Statement::CreateMaterialized { if_not_exists, options, query, uses, .. } => {
+                (Object::MaterializedView, if_not_exists, "", options, query, uses)
+            }
+            _ => return Err(invalid_sql(at_start("expected INSERT".into()))),
         };
         self.check_hiding(uses).map_err(invalid_sql)?;
         let mut streams = streams(query, stream);
-        let options =
-            options::parse(whole, options, Some(&mut streams.late)).map_err(invalid_sql)?;
+        let late = (object == Object::Query).then_some(&mut streams.late);
+        let options = options::parse(whole, options, late).map_err(invalid_sql)?;
         if streams.late == streams.output && !stream.is_empty() {
             let message = "'late-stream' is the stream of the results; expected another";
             return Err(invalid_sql(options::error_at(whole, "late-stream", message.into())));
         }
+        let mut create = self.create(sql, object, name, query.columns(), uses);
+        let new = create.definition.get_or_insert_default();
+        new.semantics = self.semantics;
+        if object == Object::MaterializedView {
+            let (all, key) = (query.columns(), query.key().unwrap_or_default());
+            new.key = key.iter().map(|&at| all[at].name.clone()).collect();
+            new.columns.iter_mut().zip(all).for_each(|(new, of)| new.r#type = of.ty.to_sql());
+        }
         Ok(CreateDefinition {
+            or_replace: matches!(statement, Statement::CreateMaterialized { or_replace: true, .. }),
             if_not_exists: *if_not_exists,
             streams: Some(streams),
             options: Some(options),
-            ..self.create(sql, Object::Query, name, query.columns(), uses)
+            ..create
         })
     }
 
@@ -269,10 +305,14 @@ impl Definitions {
         name: &str,
         new: CreateDefinition,
     ) -> Result<Vec<CreateDefinition>, Refusal> {
-        let mut stored =
-            Self { all: self.all.clone(), local: Vec::new(), catalog: self.catalog.clone() };
+        let mut stored = Self {
+            all: self.all.clone(),
+            local: Vec::new(),
+            catalog: self.catalog.clone(),
+            ..*self
+        };
         for hidden in self.local.iter().filter_map(|local| self.get(&local.name)) {
-            stored.catalog.insert(&hidden.name, &hidden.sql);
+            insert(&mut stored.catalog, hidden);
         }
         stored.catalog.insert(name, sql);
         let mut members = vec![new];
@@ -333,6 +373,23 @@ impl Definitions {
     }
 }
 
+fn insert(catalog: &mut Catalog, definition: &Definition) {
+    match definition.kind() {
+        ObjectKind::Query => {}
+        ObjectKind::MaterializedView => {
+            catalog.insert_view(&definition.name, stored_view(definition))
+        }
+        _ => catalog.insert(&definition.name, &definition.sql),
+    }
+}
+
+/// What a statement needs to read a materialized view.
+#[must_use]
+pub fn stored_view(definition: &Definition) -> StoredView {
+    let columns = definition.columns.iter().map(|of| (of.name.clone(), of.r#type.clone()));
+    StoredView { id: definition.id, columns: columns.collect(), key: definition.key.clone() }
+}
+
 /// An error that concerns the whole statement.
 #[must_use]
 pub const fn at_start(message: String) -> SqlError {
@@ -346,11 +403,13 @@ pub const fn kind(object: Object) -> ObjectKind {
         Object::Source => ObjectKind::Source,
         Object::View => ObjectKind::View,
         Object::Query => ObjectKind::Query,
+        Object::MaterializedView => ObjectKind::MaterializedView,
     }
 }
 
 fn streams(query: &Query, output: &str) -> QueryStreams {
     let mut streams = QueryStreams { output: output.to_owned(), ..QueryStreams::default() };
+    streams.input_views = query.views().iter().map(|input| input.id).collect();
     for selection in query.selections() {
         let list = if selection.prefix { &mut streams.input_prefixes } else { &mut streams.inputs };
         if !list.contains(&selection.stream) {
@@ -360,13 +419,28 @@ fn streams(query: &Query, output: &str) -> QueryStreams {
     streams
 }
 
-/// What a command of [`Definitions::change`] has done, for people.
+/// What a command of [`Definitions::change`] has done, for people. `view` shows its effect.
 #[must_use]
-pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) -> String {
+pub fn message(
+    op: &Op,
+    CatalogChanged { changed, replaced }: CatalogChanged,
+    view: &View,
+) -> String {
+    let kind_of =
+        |name| view.definition(name).ok().flatten().map_or(ObjectKind::Query, |of| of.kind());
     let (kind, name, done, unchanged) = match op {
-        Op::CreateDefinition(CreateDefinition { definition: Some(new), .. }) => {
-            (new.kind(), &new.name, "created", "exists already")
+        Op::CreateDefinition(CreateDefinition { definition: Some(new), .. }) if replaced => {
+            let name = &new.name;
+            return format!(
+                "replacing materialized view {name}; readers keep the old one until the new one has caught up"
+            );
         }
+        Op::CreateDefinition(CreateDefinition { definition: Some(new), or_replace, .. }) => (
+            new.kind(),
+            &new.name,
+            "created",
+            if *or_replace { "is unchanged" } else { "exists already" },
+        ),
         Op::CreateDefinitions(CreateDefinitions { members, or_replace, .. }) => {
             let all = members.iter().filter_map(|member| member.definition.as_ref());
             let Some(new) = all.clone().next().filter(|_| *or_replace || members.len() == 1) else {
@@ -384,8 +458,10 @@ pub fn message(op: &Op, CatalogChanged { changed, replaced }: CatalogChanged) ->
             (new.kind(), &new.name, if replaced { "replaced" } else { "created" }, unchanged)
         }
         Op::DropDefinition(drop) => (drop.kind(), &drop.name, "dropped", "does not exist"),
-        Op::PauseQuery(pause) => (ObjectKind::Query, &pause.name, "paused", "is paused already"),
-        Op::ResumeQuery(resume) => (ObjectKind::Query, &resume.name, "resumed", "is not paused"),
+        Op::PauseQuery(pause) => (kind_of(&pause.name), &pause.name, "paused", "is paused already"),
+        Op::ResumeQuery(resume) => {
+            (kind_of(&resume.name), &resume.name, "resumed", "is not paused")
+        }
         _ => return String::new(),
     };
     let kind = kind_name(kind);

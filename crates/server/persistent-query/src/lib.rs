@@ -5,17 +5,23 @@
 //! runs one persistent query. Both are deterministic, so the simulator runs them too; both block,
 //! so a node never calls them on a worker of its runtime.
 
+mod batch;
 mod convert;
 mod definitions;
+mod keyed;
 mod options;
 mod outbox;
 mod owner;
 mod run;
+mod since;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod view_tests;
 
+pub use batch::{Batch, Item, ViewReader, ViewUpdate};
 pub use convert::{columns, event, headers, invalid_sql, progress};
-pub use definitions::{Definitions, at_start, kind, message};
+pub use definitions::{Definitions, at_start, kind, message, stored_view};
 pub use outbox::EntrySize;
 pub use owner::{Owner, OwnerStep};
-pub use run::Batch;
+pub use since::start_after;

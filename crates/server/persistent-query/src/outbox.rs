@@ -6,17 +6,20 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use quorate_proto::{
-    command::v1::CommitQuery,
+    command::v1::{CommitQuery, ViewChange},
     event::v1::{Event, RecordedEvent},
 };
-use quorate_sql::{Change, ChangeKind, Column, Row, write_row};
+use quorate_sql::{Change, ChangeKind, Column, Row, Value, write_row};
+use quorate_state_machine::{DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX};
+
+use crate::keyed::KeyedChange;
 
 /// How much of a commit one log entry holds. A single event may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySize {
     /// Bytes of checkpoint and events; from 1 byte to 2 MiB.
     pub bytes: usize,
-    /// Events; from 1 to 1,000.
+    /// Events, or changes of a view; from 1 to 1,000.
     pub events: usize,
 }
 
@@ -34,6 +37,8 @@ pub(crate) struct Outbox {
     /// The size of the checkpoint's allocation, which its parts share.
     state_bytes: usize,
     events: VecDeque<Event>,
+    changes: VecDeque<ViewChange>,
+    /// The size of the events and of the changes.
     event_bytes: usize,
 }
 
@@ -42,24 +47,55 @@ impl Outbox {
         (self.state_bytes, self.state) = (checkpoint.len(), checkpoint.into_boxed_slice().into());
     }
 
-    /// Adds a change of the result, and returns the size of its data.
-    pub(crate) fn add_result(&mut self, columns: &[Column], change: &Change<Row>) -> usize {
-        let mut data = Vec::new();
-        write_row(columns, &change.row, &mut data, quorate_state_machine::DATA_BYTES_MAX);
-        let bytes = data.len();
+    /// Adds a change of a result without a key. Fails if no event can hold it.
+    pub(crate) fn add_result(
+        &mut self,
+        columns: &[Column],
+        change: &Change<Row>,
+    ) -> Result<(), String> {
         let kind = match change.kind {
             ChangeKind::Insert => "INSERT",
             ChangeKind::UpdateBefore => "UPDATE_BEFORE",
             ChangeKind::UpdateAfter => "UPDATE_AFTER",
             ChangeKind::Delete => "DELETE",
         };
+        self.add_row(kind, None, columns, Some(&change.row))
+    }
+
+    /// Adds a change as one event with the row's key. A deletion is a tombstone.
+    pub(crate) fn add_keyed(
+        &mut self,
+        columns: &[Column],
+        key: &[usize],
+        change: &KeyedChange,
+    ) -> Result<(), String> {
+        let (kind, row) = match (&change.before, &change.after) {
+            (None, None) => return Ok(()),
+            (None, Some(row)) => ("INSERT", row),
+            (Some(_), Some(row)) => ("UPDATE_AFTER", row),
+            (Some(row), None) => ("DELETE", row),
+        };
+        let (names, values): (Vec<_>, Vec<_>) =
+            key.iter().map(|&at| (columns[at].clone(), row[at].clone())).unzip();
+        let key = to_json("the key of a result", &names, &values, EVENT_KEY_BYTES_MAX)?;
+        self.add_row(kind, Some(key), columns, change.after.as_ref())
+    }
+
+    fn add_row(
+        &mut self,
+        kind: &str,
+        key: Option<Bytes>,
+        columns: &[Column],
+        row: Option<&Row>,
+    ) -> Result<(), String> {
         self.add(Event {
             r#type: kind.to_owned(),
-            data: Some(data.into_boxed_slice().into()),
+            key,
+            data: row.map(|row| to_json("a result", columns, row, DATA_BYTES_MAX)).transpose()?,
             content_type: "application/json".to_owned(),
             ..Event::default()
         });
-        bytes
+        Ok(())
     }
 
     /// Adds a copy of a late event. The copy has no tags: conditions of appends and reads by tag
@@ -78,23 +114,32 @@ impl Outbox {
         });
     }
 
+    /// Adds a change of a materialized view.
+    pub(crate) fn add_change(&mut self, change: ViewChange) {
+        self.event_bytes += change.encoded_len();
+        self.changes.push_back(change);
+    }
+
     fn add(&mut self, event: Event) {
         self.event_bytes += event.encoded_len();
         self.events.push_back(event);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.state.is_empty() && self.events.is_empty()
+        self.state.is_empty() && self.events.is_empty() && self.changes.is_empty()
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.state_bytes + self.event_bytes + self.events.len() * size_of::<Event>()
+        self.state_bytes
+            + self.event_bytes
+            + self.events.len() * size_of::<Event>()
+            + self.changes.len() * size_of::<ViewChange>()
     }
 
     /// Whether the outbox fills half an entry, together with a checkpoint of this size. The other
     /// half is for the effects of the last event, so that a commit rarely needs a second entry.
     pub(crate) fn is_half_full(&self, size: EntrySize, checkpoint_bytes: usize) -> bool {
-        2 * self.events.len() >= size.events
+        2 * (self.events.len() + self.changes.len()) >= size.events
             || 2 * (self.event_bytes + checkpoint_bytes) >= size.bytes
     }
 
@@ -109,11 +154,33 @@ impl Outbox {
             bytes += event.encoded_len();
             events.push(event);
         }
+        let mut changes = Vec::new();
+        while bytes < size.bytes
+            && changes.len() < size.events
+            && let Some(change) = self.changes.pop_front()
+        {
+            bytes += change.encoded_len();
+            changes.push(change);
+        }
         self.event_bytes -= bytes - state.len();
         if self.is_empty() {
             // Releases the memory of a large commit.
             *self = Self::default();
         }
-        CommitQuery { state, events, ..CommitQuery::default() }
+        CommitQuery { state, events, changes, ..CommitQuery::default() }
     }
+}
+
+fn to_json(
+    what: &str,
+    columns: &[Column],
+    row: &[Value],
+    bytes_max: usize,
+) -> Result<Bytes, String> {
+    let mut json = Vec::new();
+    write_row(columns, row, &mut json, bytes_max);
+    if json.len() > bytes_max {
+        return Err(format!("{what} has more than the {bytes_max} bytes that an event holds"));
+    }
+    Ok(json.into_boxed_slice().into())
 }

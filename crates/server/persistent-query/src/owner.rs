@@ -6,20 +6,19 @@
 //! before the failing one, and pauses the query.
 
 use crate::{
+    batch::{Batch, ViewReader},
     definitions::Definitions,
     outbox::EntrySize,
-    run::{Batch, Failure, Run},
+    run::{Failure, Run},
 };
-use quorate_proto::{
-    command::v1::{CommitQuery, PauseQuery, command::Op},
-    sql::v1::Progress,
-};
+use quorate_proto::command::v1::{CommitQuery, PauseQuery, command::Op};
 use quorate_sql::{Counts, Pace, Selection};
 use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, Instant};
 
-/// The shortest time between two commits that do not fill an entry.
+/// The shortest time between two commits that do not fill an entry. A materialized view that has
+/// processed all its input commits at once.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two commits if the query has only skipped events that it does not
 /// select.
@@ -31,7 +30,7 @@ const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(30);
 pub enum OwnerStep {
     /// Nothing; other queries may run.
     Continue,
-    /// Passes the next events to [`Owner::deliver`], if there are any in time.
+    /// Passes the next events through [`Owner::views`] to [`Owner::deliver`], if there are any in time.
     Read {
         /// The position after which the events start. The position goes back after an error.
         after: u64,
@@ -55,8 +54,8 @@ pub struct Owner {
     run: Option<Run>,
     /// The command that the state does not show yet.
     proposed: Option<CommitQuery>,
-    /// While parts of a commit are left: its progress, and whether its checkpoint is a full one.
-    committing: Option<(Progress, bool)>,
+    /// While parts of a commit are left: what only its last part has.
+    committing: Option<CommitQuery>,
     committed_at: Option<Instant>,
     failure: Option<Failure>,
     pace: Pace,
@@ -110,20 +109,34 @@ impl Owner {
             Some(_) => run.load(view)?,
             None => run.process(self.size, last),
         };
-        if let Err(failure) = worked {
+        if let Err(mut failure) = worked {
+            // The changes of a view can fail without a later position.
+            if last.is_some_and(|last| failure.after >= last) {
+                failure.after = 0;
+            }
             (self.run, self.failure) = (None, Some(failure));
             return Ok(OwnerStep::Continue);
         }
-        let has_changes =
-            !run.outbox.is_empty() || run.engine.counts().events != row.progress.events;
+        let has_changes = !run.outbox.is_empty()
+            || run.engine.counts().events != row.progress.events
+            || run.views.cursors() != row.cursors;
+        let is_news = has_changes || (run.caught_up && !row.progress.caught_up);
+        let is_prompt = self.of.is_view() && run.is_drained;
         let interval = if run.loading.is_some() {
             return Ok(OwnerStep::Continue);
+        } else if run.open.is_some() || run.engine.is_sliding() {
+            None
         } else if last == Some(run.position) || (has_changes && run.is_full(self.size)) {
             Some(Duration::ZERO)
-        } else if has_changes || (run.caught_up && !row.progress.caught_up) {
-            Some(COMMIT_INTERVAL)
+        } else if is_news {
+            Some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
         } else if run.position == row.progress.position {
             None
+        } else if self.of.is_view() {
+            // Without a commit, the view includes everything before the next event of its streams.
+            let state = view.view_state(self.of.id)?;
+            let is_behind = state.is_some_and(|of| !of.is_ready || of.position < run.position);
+            is_behind.then_some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
         } else if view.query_trimmed(self.of.id)? > row.progress.position {
             // The next owner could not know that the deleted events were of other types.
             Some(COMMIT_INTERVAL)
@@ -135,8 +148,8 @@ impl Owner {
             self.committing = Some(run.checkpoint(&row, self.size));
             self.committed_at = Some(now);
         } else if run.batch.is_none() {
-            let from_feed = run.position >= row.created_after;
-            return Ok(OwnerStep::Read { after: run.position, until, from_feed });
+            let after = run.open.unwrap_or(run.position);
+            return Ok(OwnerStep::Read { after, until, from_feed: after >= row.created_after });
         }
         Ok(OwnerStep::Continue)
     }
@@ -155,6 +168,12 @@ impl Owner {
     #[must_use]
     pub fn selections(&self) -> Vec<Selection> {
         self.run.as_ref().map(|run| run.query.selections()).unwrap_or_default()
+    }
+
+    /// The reader that adds the changes of views to those events.
+    #[must_use]
+    pub fn views(&self) -> ViewReader {
+        self.run.as_ref().map(|run| run.views.clone()).unwrap_or_default()
     }
 
     /// Whether [`OwnerStep::Read`] also asks for batches that only have a later log time.
@@ -185,6 +204,7 @@ impl Owner {
             epoch: of.epoch,
             request_id: String::new(),
             memory_bytes,
+            query_id: if of.is_view() { of.id } else { 0 },
         })
     }
 
@@ -194,11 +214,12 @@ impl Owner {
         if self.proposed.is_none() {
             let mut part = CommitQuery::default();
             if !row.has_pending_output() {
-                let (progress, full) = self.committing.clone()?;
+                self.committing.as_ref()?;
                 let outbox = &mut self.run.as_mut()?.outbox;
                 part = outbox.take_part(self.size);
                 if outbox.is_empty() {
-                    (part.progress, part.full, self.committing) = (Some(progress), full, None);
+                    let CommitQuery { state, events, changes, .. } = part;
+                    part = CommitQuery { state, events, changes, ..self.committing.take()? };
                 }
             }
             (part.query_id, part.epoch, part.sequence) = (self.of.id, self.of.epoch, row.sequence);
@@ -208,7 +229,8 @@ impl Owner {
     }
 
     fn plan(&mut self, view: &View, row: &QueryRow) -> Result<(), StoreError> {
-        match Definitions::read(view)?.paced(self.pace.clone()).into_query(&self.of.name) {
+        let definition = view.definition_of_query(&self.of)?.unwrap_or_default();
+        match Definitions::read(view)?.paced(self.pace.clone()).into_query(definition) {
             Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
             Err(error) => {
                 let reason = format!("this version of Quorate cannot run the statement: {error}");

@@ -1,18 +1,17 @@
 //! The engine of a persistent query, with its position and its output since the last commit.
 
-use std::collections::VecDeque;
-
 use crate::{
+    batch::{Batch, Item, ViewReader, ViewUpdate},
     convert,
     options::limits,
     outbox::{EntrySize, Outbox},
 };
 use quorate_proto::{
-    event::v1::RecordedEvent,
-    sql::v1::{Progress, QueryOptions},
+    command::v1::{CommitQuery, ViewChange},
+    sql::v1::QueryOptions,
 };
-use quorate_sql::{Engine, Pace, Pushed, Query, RunError};
-use quorate_state_machine::{Assignment, DATA_BYTES_MAX, QueryRow, View};
+use quorate_sql::{Engine, Pace, Pushed, Query, Row, RunError, write_row};
+use quorate_state_machine::{Assignment, DATA_BYTES_MAX, QueryRow, VIEW_KEY_BYTES_MAX, View};
 use quorate_store::StoreError;
 
 /// The maximum number of events that one step processes.
@@ -21,22 +20,6 @@ const EVENTS_PER_STEP: usize = 512;
 const LOADED_BYTES_PER_STEP: usize = 1 << 20;
 /// Loading this many checkpoints costs as much as loading one more entry's worth of bytes.
 const CHECKPOINTS_PER_ENTRY: usize = 128;
-
-/// The next events of a query.
-#[derive(Debug, Default)]
-pub struct Batch {
-    /// The events that the query selects, in the order of the log; may be empty.
-    pub events: VecDeque<RecordedEvent>,
-    /// No other event up to this position is selected.
-    pub position: u64,
-    /// No later event has an earlier record time; in milliseconds since 1970.
-    pub log_time: Option<i64>,
-    /// Whether no later event was recorded yet.
-    pub caught_up: bool,
-    /// [`View::query_trimmed`] of the state that the events were read from; 0 if they come from the
-    /// feed, which retention does not affect.
-    pub trimmed: u64,
-}
 
 /// Why a query cannot continue.
 #[derive(Debug)]
@@ -53,7 +36,16 @@ pub(crate) struct Run {
     pub(crate) outbox: Outbox,
     /// All events up to this position were processed.
     pub(crate) position: u64,
+    /// The position whose input is processed in part. Its results are still in the engine, and the
+    /// query cannot commit.
+    pub(crate) open: Option<u64>,
+    /// How far the views are read, unless a position is open.
+    pub(crate) views: ViewReader,
+    /// The log time at which the result held, in milliseconds since 1970.
+    log_time: i64,
     pub(crate) caught_up: bool,
+    /// Whether all input is processed that could be read.
+    pub(crate) is_drained: bool,
     /// What is left of the current batch.
     pub(crate) batch: Option<Batch>,
     /// Where the next checkpoint to load is; `None` once all are loaded.
@@ -73,10 +65,14 @@ impl Run {
             engine: Engine::new(&query, limits(&row.options))
                 .skipping(row.options.skip_invalid, row.options.skip_position)
                 .paced(pace),
+            views: ViewReader::new(query.views(), &row.cursors),
             query,
             outbox: Outbox::default(),
             position: row.progress.position,
+            open: None,
+            log_time: row.progress.log_time.map_or(i64::MIN, convert::millis),
             caught_up: false,
+            is_drained: false,
             batch: None,
             loading: Some(0),
             checkpoints: 0,
@@ -108,7 +104,12 @@ impl Run {
 
     /// Takes the next batch, unless events before it are missing. The run stays usable.
     pub(crate) fn accept(&mut self, batch: Batch) -> Result<(), Failure> {
-        let needs_all = self.has_started && !self.options.skip_trimmed() && !self.engine.is_done();
+        if let Some(gap) = &batch.gap {
+            return Err(Failure { after: 0, reason: format!("{gap}; {}", self.again("the same")) });
+        }
+        // A query that copies the rows of a view has not begun with its events.
+        let has_started = self.has_started && (self.position > 0 || !self.views.is_partial());
+        let needs_all = has_started && !self.options.skip_trimmed() && !self.engine.is_done();
         if needs_all && batch.trimmed > self.position {
             let reason = format!(
                 "input events up to position {} were deleted, but the query has read only to {}; to \
@@ -117,9 +118,10 @@ impl Run {
                 self.position,
                 self.resume()
             );
-            return Err(Failure { after: self.position, reason });
+            return Err(Failure { after: self.open.map_or(self.position, |_| 0), reason });
         }
-        (self.has_started, self.caught_up, self.batch) = (true, false, Some(batch));
+        (self.has_started, self.batch) = (true, Some(batch));
+        (self.caught_up, self.is_drained) = (false, false);
         Ok(())
     }
 
@@ -127,55 +129,176 @@ impl Run {
     /// run is unusable.
     pub(crate) fn process(&mut self, size: EntrySize, until: Option<u64>) -> Result<(), Failure> {
         let Some(mut batch) = self.batch.take() else { return Ok(()) };
-        let last = until.unwrap_or(u64::MAX);
-        for _ in 0..EVENTS_PER_STEP {
-            let Some(event) = batch.events.pop_front().filter(|next| next.position <= last) else {
-                (self.position, self.caught_up) = (batch.position.min(last), batch.caught_up);
-                if until.is_some() || self.engine.is_done() {
-                    return Ok(());
+        let (last, changes) = (until.unwrap_or(u64::MAX), batch.changes.len());
+        for step in 0..=EVENTS_PER_STEP {
+            let split = batch.is_split.then_some(batch.position);
+            let next = batch.next_position();
+            if let Some(position) = self.open.take_if(|open| next.or(split) != Some(*open)) {
+                // The changes of a view cannot be skipped.
+                self.take_output(position, self.views.is_empty().then_some(position))?;
+                self.position = position;
+                // Otherwise a query that is behind a view might never be between two positions.
+                if self.is_full(size) || (split.is_some() && next.or(split) == split) {
+                    break;
                 }
-                let advanced = self.engine.advance(batch.log_time.unwrap_or(i64::MIN));
-                let advanced = advanced.and_then(|()| self.take_results(self.position));
-                return advanced.map_err(|error| self.failure(&error, None));
-            };
-            let position = event.position;
-            self.push(event).map_err(|error| self.failure(&error, Some(position)))?;
-            self.position = position;
-            if self.is_full(size) {
+            }
+            if step == EVENTS_PER_STEP {
                 break;
             }
+            if self.open.is_none() && self.pass_time(&batch, until)? {
+                if self.is_full(size) {
+                    break;
+                }
+                continue;
+            }
+            let Some(item) = next.filter(|&next| next <= last).and_then(|_| batch.pop()) else {
+                return self.end_batch(&batch, until);
+            };
+            let cause = next.filter(|_| matches!(item, Item::Event(_)));
+            self.push(item).map_err(|error| self.failure(&error, cause))?;
+            self.open = next;
+        }
+        // Log time may have filled the step before the first row of a page.
+        if batch.changes.len() < changes {
+            self.views = batch.rest_of_views();
         }
         self.batch = Some(batch);
         Ok(())
     }
 
-    fn push(&mut self, event: RecordedEvent) -> Result<(), RunError> {
-        let (position, late) = (event.position, &self.of.streams.late);
+    /// Does a part of what log time causes before the next item. Returns false if nothing is left.
+    fn pass_time(&mut self, batch: &Batch, until: Option<u64>) -> Result<bool, Failure> {
+        let log_time = match batch.events.front() {
+            _ if self.engine.is_done() => None,
+            Some(next) if until.is_none_or(|last| next.position <= last) => {
+                next.record_time.map(convert::millis)
+            }
+            _ => batch.log_time.filter(|_| until.is_none()),
+        };
+        let Some(time) = log_time else { return Ok(false) };
+        if self.engine.slide(time).map_err(|error| self.failure(&error, None))? {
+            self.log_time = self.log_time.max(self.engine.log_time());
+            return self.take_output(self.position, None).map(|()| true);
+        } else if batch.events.is_empty() && !batch.is_empty() {
+            // The changes of a view have no time of their own.
+            self.advance(log_time)?;
+        }
+        Ok(false)
+    }
+
+    fn end_batch(&mut self, batch: &Batch, until: Option<u64>) -> Result<(), Failure> {
+        let last = until.unwrap_or(u64::MAX);
+        self.views = batch.rest_of_views();
+        if batch.is_split && batch.position <= last {
+            self.open = Some(batch.position);
+            return Ok(());
+        }
+        self.position = batch.position.min(last);
+        // A query that is about to pause has not caught up, and such a view must not replace another.
+        self.caught_up = batch.caught_up && until.is_none();
+        self.is_drained = !batch.more;
+        if until.is_some() {
+            return Ok(());
+        }
+        self.advance(batch.log_time)?;
+        self.log_time = self.log_time.max(batch.log_time.unwrap_or(i64::MIN));
+        Ok(())
+    }
+
+    fn advance(&mut self, log_time: Option<i64>) -> Result<(), Failure> {
         if self.engine.is_done() {
             return Ok(());
         }
-        let pushed = self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
-        if pushed == Pushed::Late && !late.is_empty() {
-            self.outbox.add_late(late, event);
+        let advanced = self.engine.advance(log_time.unwrap_or(i64::MIN));
+        advanced.map_err(|error| self.failure(&error, None))?;
+        self.take_output(self.position, None)
+    }
+
+    fn push(&mut self, item: Item) -> Result<(), RunError> {
+        match item {
+            _ if self.engine.is_done() => {}
+            Item::Change(ViewUpdate { view_id, change, .. }) => {
+                self.engine.push_view(view_id, change.position, &change.before, &change.after)?;
+            }
+            Item::Event(event) => {
+                self.log_time = self.log_time.max(event.record_time.map_or(0, convert::millis));
+                let pushed =
+                    self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
+                if pushed == Pushed::Late && !self.of.streams.late.is_empty() {
+                    self.outbox.add_late(&self.of.streams.late, event);
+                }
+            }
         }
-        self.take_results(position)
+        Ok(())
+    }
+
+    /// Moves the output of the engine to the outbox. `cause` is the position of the event to blame.
+    fn take_output(&mut self, position: u64, cause: Option<u64>) -> Result<(), Failure> {
+        if !self.of.is_view() {
+            return self.take_results(position).map_err(|error| self.failure(&error, cause));
+        }
+        let changes = Vec::from_iter(core::iter::from_fn(|| self.engine.pop()));
+        let (columns, key) = (self.query.columns(), self.query.key().unwrap_or_default());
+        let json = |row: Option<&Row>| {
+            let mut json = Vec::new();
+            if let Some(row) = row {
+                write_row(columns, row, &mut json, DATA_BYTES_MAX);
+            }
+            bytes::Bytes::from(json.into_boxed_slice())
+        };
+        let unfit = |run: &Self, what: String, instead: &str| {
+            let skip = cause.map_or_else(String::new, |at| {
+                format!("; to skip the event, run {} ('skip-position' = '{at}')", run.resume())
+            });
+            let reason = format!("at position {position}: {what}; {}{skip}", run.again(instead));
+            Failure { after: run.position, reason }
+        };
+        let netted = crate::keyed::net(columns, key, changes).map_err(|duplicate| {
+            let row = json(Some(&duplicate.0));
+            let what = format!("another row has the key of {:.200}", String::from_utf8_lossy(&row));
+            unfit(self, what, "a unique PRIMARY KEY, or GROUP BY the key in the")
+        })?;
+        let (limit, start) = (limits(&self.options).memory_bytes, self.outbox.memory_bytes());
+        for change in netted {
+            let (before, after) = (json(change.before.as_ref()), json(change.after.as_ref()));
+            if change.key.len() > VIEW_KEY_BYTES_MAX {
+                let bytes = change.key.len();
+                let what =
+                    format!("a key has {bytes} bytes, and the limit is {VIEW_KEY_BYTES_MAX}");
+                return Err(unfit(self, what, "a shorter key, such as a hash, in the"));
+            } else if after.len() > DATA_BYTES_MAX {
+                let what = format!("a row has more than {DATA_BYTES_MAX} bytes");
+                return Err(unfit(self, what, "fewer or shorter columns in the"));
+            }
+            self.outbox.add_change(ViewChange { key: change.key.into(), before, after, position });
+            if self.memory_bytes() - start > limit {
+                return Err(self.failure(&RunError::MemoryLimit { limit }, cause));
+            }
+        }
+        Ok(())
     }
 
     /// Moves the results of one event to the outbox. As JSON they may need more memory than before.
     fn take_results(&mut self, position: u64) -> Result<(), RunError> {
         let limit = limits(&self.options).memory_bytes;
         let before = self.outbox.memory_bytes();
+        let wrong = |reason| RunError::Evaluation { position, reason, by_watermark: false };
+        let check = |bytes: usize| {
+            if bytes - before > limit { Err(RunError::MemoryLimit { limit }) } else { Ok(()) }
+        };
+        let columns = self.query.columns();
+        if let Some(key) = self.query.key().filter(|_| self.query.is_updating()) {
+            let changes = std::iter::from_fn(|| self.engine.pop()).collect();
+            let changes = crate::keyed::net(columns, key, changes)
+                .map_err(|_| wrong("two rows of the result have the same key".to_owned()))?;
+            for change in changes {
+                self.outbox.add_keyed(columns, key, &change).map_err(wrong)?;
+                check(self.memory_bytes())?;
+            }
+        }
         while let Some(change) = self.engine.pop() {
-            let bytes = self.outbox.add_result(self.query.columns(), &change);
-            if bytes > DATA_BYTES_MAX {
-                let reason = format!(
-                    "a result has more than the {DATA_BYTES_MAX} bytes that an event holds"
-                );
-                return Err(RunError::Evaluation { position, reason, by_watermark: false });
-            }
-            if self.memory_bytes() - before > limit {
-                return Err(RunError::MemoryLimit { limit });
-            }
+            self.outbox.add_result(columns, &change).map_err(wrong)?;
+            check(self.memory_bytes())?;
         }
         Ok(())
     }
@@ -189,15 +312,23 @@ impl Run {
         self.outbox.is_half_full(size, self.engine.changed_bytes())
     }
 
-    /// Adds a checkpoint to the outbox. Returns the progress, and whether the checkpoint is a full
-    /// one. Full checkpoints are written once the chain has outgrown the state, so their cost is
-    /// proportional to that of the changes.
-    pub(crate) fn checkpoint(&mut self, row: &QueryRow, size: EntrySize) -> (Progress, bool) {
+    /// Adds a checkpoint to the outbox, and returns what only the last part of the commit has. Full
+    /// checkpoints are written once the chain has outgrown the state, so their cost is proportional to
+    /// that of the changes.
+    pub(crate) fn checkpoint(&mut self, row: &QueryRow, size: EntrySize) -> CommitQuery {
         let cost = row.chain_bytes + (self.checkpoints * size.bytes / CHECKPOINTS_PER_ENTRY) as u64;
         let full = cost > (2 * self.engine.state_bytes() + size.bytes) as u64;
         self.checkpoints = if full { 1 } else { self.checkpoints + 1 };
         self.outbox.set_state(self.engine.checkpoint(full));
-        (convert::progress(&self.engine, self.position, self.caught_up), full)
+        let mut progress = convert::progress(&self.engine, self.position, self.caught_up);
+        progress.log_time = convert::timestamp(self.log_time).filter(|_| self.of.is_view());
+        CommitQuery {
+            progress: Some(progress),
+            full,
+            cursors: self.views.cursors().to_vec(),
+            partial: self.views.is_partial(),
+            ..CommitQuery::default()
+        }
     }
 
     /// Describes an error, which the event at a position may have caused.
@@ -207,22 +338,30 @@ impl Run {
         let advice = match (error, position) {
             (RunError::StateLimit { .. }, _) => raise("max-state"),
             (RunError::MemoryLimit { .. } | RunError::WorkLimit { .. }, _) => raise("max-memory"),
-            (RunError::Evaluation { by_watermark: true, .. }, _) => {
-                "this is a result of earlier events, so skipping does not help: drop the query, \
-                 and create a corrected one"
-                    .to_owned()
-            }
+            (RunError::Evaluation { by_watermark: true, .. }, _) => format!(
+                "this is a result of earlier events, so skipping does not help: {}",
+                self.again("a corrected")
+            ),
             (RunError::InvalidEvent { position, .. }, _) => format!(
                 "to skip all such events, resume with ('on-error' = 'skip'); to skip this one, run \
                  {resume} ('skip-position' = '{position}')"
             ),
             (_, Some(at)) => format!("to skip the event, run {resume} ('skip-position' = '{at}')"),
-            (_, None) => "drop the query, and create a corrected one".to_owned(),
+            (_, None) => self.again("a corrected"),
         };
         Failure { after: self.position, reason: format!("{:.300}; {advice}", error.to_string()) }
     }
 
+    /// The advice to start again with `which` statement.
+    fn again(&self, which: &str) -> String {
+        match self.of.is_view() {
+            true => format!("use CREATE OR REPLACE MATERIALIZED VIEW with {which} statement"),
+            false => format!("drop the query, and create {which} one"),
+        }
+    }
+
     fn resume(&self) -> String {
-        format!("RESUME QUERY `{}` WITH", self.of.name.replace('`', "``"))
+        let kind = if self.of.is_view() { "MATERIALIZED VIEW" } else { "QUERY" };
+        format!("RESUME {kind} `{}` WITH", self.of.name.replace('`', "``"))
     }
 }

@@ -1,5 +1,7 @@
 //! Runs owners against a state machine, without a cluster.
 
+mod tables;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::*;

@@ -188,9 +188,17 @@ impl Feed {
 
     /// Waits until one of these streams may have an event after a position, or is deleted.
     pub fn appended(&self, streams: &[&str], after: Position) -> impl Future<Output = ()> + use<> {
-        let sleep = |stream: &&str| {
-            self.sleep(Topic::Events, &KeyRange::single(stream.as_bytes()), after.value())
-        };
+        let ranges = streams.iter().map(|stream| KeyRange::single(stream.as_bytes()));
+        self.appended_in(&Vec::from_iter(ranges), after)
+    }
+
+    /// Like [`Feed::appended`], for ranges of names.
+    pub fn appended_in(
+        &self,
+        streams: &[KeyRange],
+        after: Position,
+    ) -> impl Future<Output = ()> + use<> {
+        let sleep = |range| self.sleep(Topic::Events, range, after.value());
         let sleepers: Option<Vec<Sleeper>> = streams.iter().map(sleep).collect();
         async move {
             let Some(sleepers) = sleepers else { return };

@@ -25,13 +25,13 @@ use quorate_metrics::QueryKind;
 use quorate_net::{FairSemaphore, Tenant};
 use quorate_persistent_query::{EntrySize, Owner, OwnerStep};
 use quorate_proto::command::v1::{
-    AssignQueries, Reason, Refusal, ResumeQuery, command::Op, outcome,
+    AssignQueries, CommitQuery, Reason, Refusal, ResumeQuery, command::Op, outcome,
 };
 use quorate_replica::{Handle, streaming::for_tenant, to_refusal};
 use quorate_state_machine::{Assignment, OFFER_TTL};
 use quorate_types::{SessionId, lock};
 
-/// How often the share is read, and the input of a query that has caught up.
+/// How often the share is read, and the input of a query that has caught up, unless it is a view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between two renewals of the session.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,6 +48,9 @@ const BUSY_DELAY_FACTOR: u32 = 9;
 const LARGE_BYTES: usize = 16 << 10;
 /// The log is busy if it grows by more entries than this during a commit and the delay before it.
 const BUSY_ENTRIES: u64 = 8;
+/// If the log grows by no more entries than this during the small commit of a view, the next commit
+/// follows at once.
+const IDLE_ENTRIES: u64 = 2;
 /// How often a paused query asks for its memory, and the first delay before it does.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
 /// That delay doubles with each pause of a query, up to this.
@@ -194,7 +197,9 @@ impl PersistentQueries {
             sleep_until(Instant::now() + MEMORY_INTERVAL).await;
         }
         let (name, epoch) = (query.name.clone(), query.epoch);
-        let resume = Op::ResumeQuery(ResumeQuery { name, epoch, ..ResumeQuery::default() });
+        let query_id = if query.is_view() { query.id } else { 0 };
+        let resume =
+            Op::ResumeQuery(ResumeQuery { name, epoch, query_id, ..ResumeQuery::default() });
         while !self.propose(tenant, resume.clone()).await? {}
         tracing::info!(query = query.name, epoch, "resuming a query that waited for memory");
         Ok(reserved)
@@ -223,7 +228,7 @@ impl PersistentQueries {
         let (started, mut is_waiting, mut reserved) = (Instant::now(), query.awaited_bytes > 0, 0);
         let owner = Box::new(Owner::new(query.clone(), EntrySize::default()).paced(lease.pace()));
         let mut held = OwnerGuard { owner: Some(owner), pool: &self.pool };
-        let mut input = None;
+        let (mut input, mut is_loaded_again) = (None, false);
         let mut next_read = started;
         loop {
             // A waiting query first appends the output that it has committed.
@@ -234,6 +239,7 @@ impl PersistentQueries {
             let owner = held.owner.take().expect("each step returns it");
             let (owner, step) = self.step(lease, owner, started.elapsed()).await?;
             let owner = held.owner.insert(owner);
+            is_loaded_again |= owner.counts().is_none();
             lease.check()?;
             lease.set_memory(owner.memory_bytes().max(reserved))?;
             let step = match step {
@@ -256,13 +262,18 @@ impl PersistentQueries {
                         lease.set_memory(owner.memory_bytes())?;
                         reserved = 0;
                     }
-                    input.take_if(|input: &mut Input| input.position() != after);
+                    input.take_if(|input: &mut Input| input.position() != after || is_loaded_again);
                     let input = input.get_or_insert_with(|| {
                         let (of, timed) = (owner.selections(), owner.follows_log_time());
                         Input::new(self.node.clone(), &self.pool, of, after, timed)
                             .of(query.id, from_feed)
+                            .sleeping(query.is_view())
                     });
-                    sleep_until(next_read).await;
+                    input.set_views(owner.views());
+                    is_loaded_again = false;
+                    if !query.is_view() {
+                        sleep_until(next_read).await;
+                    }
                     let read = match until.map(|at| started + Duration::from_nanos(at.as_nanos())) {
                         Some(until) => timeout_at(until, input.next()).await.ok(),
                         None => Some(input.next().await),
@@ -312,9 +323,11 @@ impl PersistentQueries {
         let pause = if let Op::PauseQuery(pause) = &op { Some(pause.clone()) } else { None };
         // A command without progress is a part of a larger commit, or appends its output.
         let is_part = matches!(&op, Op::CommitQuery(commit) if commit.progress.is_none());
+        let is_view = matches!(&op, Op::CommitQuery(CommitQuery { progress: Some(of), .. }) if of.log_time.is_some());
         let outcome = self.node.propose(op, Some(began + ATTEMPT_TIMEOUT)).await;
         let yields = (is_part || bytes >= LARGE_BYTES) && index() > before + BUSY_ENTRIES;
-        let delay = began.elapsed() * if yields { BUSY_DELAY_FACTOR } else { 1 };
+        let hurries = is_view && bytes < LARGE_BYTES && index() <= before + IDLE_ENTRIES;
+        let delay = began.elapsed() * if yields { BUSY_DELAY_FACTOR } else { u32::from(!hurries) };
         let delay = if outcome.is_ok() { delay.min(COMMIT_DELAY_MAX) } else { RETRY_INTERVAL };
         *lock(&self.next_commit) = Instant::now() + delay;
         match (outcome.map(|outcome| outcome.result), pause) {

@@ -1,5 +1,6 @@
 //! Checks persistent queries: their output is that of a computation without the SQL engine, each
-//! result once, and the catalog has every definition that another one uses.
+//! result once; so are the rows of materialized views at their positions; and the catalog has every
+//! definition that another one uses.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +36,21 @@ pub(crate) const DEFINITIONS: [(&str, &str); 2] = [
     ),
 ];
 
+/// The materialized views. `shifted` reads `sales` twice, and a sale of key 0 changes all its rows.
+pub(crate) const VIEWS: [(&str, &str); 2] = [
+    (
+        "sums",
+        "CREATE MATERIALIZED VIEW sums WITH ('on-error' = 'skip') AS \
+         SELECT k, SUM(v) AS v FROM sales GROUP BY k",
+    ),
+    (
+        "shifted",
+        "CREATE OR REPLACE MATERIALIZED VIEW shifted (PRIMARY KEY (k)) WITH ('on-error' = 'skip') AS \
+         SELECT k, v + base AS v FROM sums, (SELECT SUM(v) AS base FROM sales WHERE k = 0) AS b \
+         WHERE base > 0",
+    ),
+];
+
 /// The data of an input event, or of a result. Without `v` it does not fit the source.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Sale {
@@ -67,7 +83,7 @@ pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
     let mut finished = 0;
     for query in statuses(view) {
         if query.state() == QueryState::Paused
-            && !(query.reason.contains("PAUSE QUERY") || query.reason.contains("does not fit"))
+            && !(query.reason.contains("by PAUSE") || query.reason.contains("does not fit"))
         {
             return Err(Broken::new("query-runs", format!("{}: {}", query.name, query.reason)));
         }
@@ -77,7 +93,18 @@ pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
         // Otherwise a part of the output may still be staged.
         let complete = progress.caught_up;
         match query.name.as_str() {
-            "totals" => compare(view, "totals", totals(sales), complete)?,
+            "totals" => {
+                let definition = view.definition("totals").expect(READABLE);
+                let is_keyed = definition.is_some_and(|of| of.semantics >= 2);
+                compare(view, "totals", totals(sales, is_keyed), complete)?;
+                for (event, Sale { k, .. }) in self::read(view, "totals") {
+                    let key = is_keyed.then(|| format!(r#"{{"k":{k}}}"#));
+                    if event.key.as_deref() != key.as_deref().map(str::as_bytes) {
+                        let message = format!("totals: {event:?} lacks the key {key:?}");
+                        return Err(Broken::new("query-exactly-once", message));
+                    }
+                }
+            }
             "windows" => {
                 let (results, late) = windows(sales);
                 compare(view, "windows", results, complete)?;
@@ -87,7 +114,34 @@ pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
         }
         finished += usize::from(complete && read == input.len());
     }
-    Ok(finished == 2)
+    Ok(check_views(view, &input)? && finished == 2)
+}
+
+/// Checks the rows of the views. Returns whether they include all input.
+fn check_views(view: &View, input: &[(RecordedEvent, Sale)]) -> Result<bool, Broken> {
+    let mut finished = 0;
+    for definition in VIEWS.iter().filter_map(|(name, _)| view.definition(name).expect(READABLE)) {
+        let state = view.view_state(definition.id).expect(READABLE);
+        let Some(state) = state.filter(|state| state.is_ready) else { continue };
+        let read = input.partition_point(|(event, _)| event.position <= state.position);
+        let mut sums = BTreeMap::new();
+        for (k, v) in input[..read].iter().filter_map(|(_, sale)| Some((sale.k, sale.v?))) {
+            *sums.entry(k).or_insert(0) += v;
+        }
+        let base = if definition.name == "sums" { Some(&0) } else { sums.get(&0) };
+        let expected = Vec::from_iter(sums.iter().filter_map(|(k, v)| Some((*k, Some(v + base?)))));
+        let page =
+            view.view_rows(definition.id, &[], None, usize::MAX, usize::MAX).expect(READABLE);
+        let sale = |json| serde_json::from_slice::<Sale>(json).expect("it is JSON");
+        let rows = Vec::from_iter(page.rows.iter().map(|row| sale(&row.1)).map(|of| (of.k, of.v)));
+        if rows != expected || state.rows != rows.len() as u64 {
+            let (name, at, count) = (&definition.name, state.position, state.rows);
+            let message = format!("{name} has {count} rows {rows:?} at {at}, not {expected:?}");
+            return Err(Broken::new("query-exactly-once", message));
+        }
+        finished += usize::from(read == input.len());
+    }
+    Ok(finished == VIEWS.len() || !view.has_level(2).expect(READABLE))
 }
 
 /// Compares a stream with groups of results; those of one group may come in any order.
@@ -115,12 +169,13 @@ fn compare(
     }
 }
 
-fn totals(sales: impl Iterator<Item = Sale>) -> Vec<Vec<Line<'static>>> {
+fn totals(sales: impl Iterator<Item = Sale>, is_keyed: bool) -> Vec<Vec<Line<'static>>> {
     let (mut sums, mut lines) = (BTreeMap::new(), Vec::new());
     for Sale { k, v, .. } in sales {
         let sum = sums.get(&k).unwrap_or(&0) + v.unwrap_or(0);
         match sums.insert(k, sum) {
             None => lines.push(("INSERT", k, v)),
+            _ if is_keyed => lines.push(("UPDATE_AFTER", k, Some(sum))),
             old => lines.extend([("UPDATE_BEFORE", k, old), ("UPDATE_AFTER", k, Some(sum))]),
         }
     }

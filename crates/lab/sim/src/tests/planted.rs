@@ -334,6 +334,11 @@ fn output_of_a_query_before_its_commit() {
 }
 
 #[test]
+fn rows_of_a_view_that_are_visible_before_their_commit() {
+    finds(Planted::ViewOverlayVisibleEarly, QUERIES_FROM, 80, &["query-exactly-once"]);
+}
+
+#[test]
 fn a_resumed_query_that_skips_its_backlog() {
     finds(Planted::ResumeSkipsBacklog, QUERIES_FROM, 80, &["query-exactly-once", "query-runs"]);
 }

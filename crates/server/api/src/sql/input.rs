@@ -2,23 +2,25 @@
 //!
 //! Like a subscription, the input reads the state until it has caught up, then the feed, and the
 //! state again if it falls behind. The input holds only a position, and reads only when the query
-//! asks.
+//! asks. A materialized view, and a query that reads one, sleeps until its own input changes, and then
+//! reads without a delay.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, future::pending, sync::Arc};
 
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
 use crate::sql_pool::Pool;
-use quorate_persistent_query::Batch;
+use quorate_persistent_query::{Batch, ViewReader};
 use quorate_proto::{
-    command::v1::{AdvanceTime, Refusal, command::Op},
+    command::v1::{AdvanceTime, Reason, Refusal, command::Op},
     event::v1::EventFilter,
+    refusal,
 };
 use quorate_replica::{Handle, streaming::catch_up, to_refusal};
 use quorate_sql::Selection;
 use quorate_state_machine::{Block, Error, EventPage, View};
 use quorate_store::StoreError;
-use quorate_types::{LogIndex, Position};
+use quorate_types::{KeyRange, LogIndex, Position};
 
 /// The approximate size of a batch, in bytes; one event may exceed it.
 const BATCH_BYTES: usize = 128 << 10;
@@ -31,6 +33,13 @@ const IDLE_DELAY: Duration = Duration::from_millis(10);
 
 /// How often log time advances in an idle cluster while a query follows it.
 const TICK: Duration = Duration::from_secs(1);
+
+/// The shortest time between two batches that only have a later log time, for an input that sleeps.
+const TIME_DELAY: Duration = Duration::from_millis(250);
+
+/// A commit of a view is an entry like any other, so its readers look at the state after each. In a
+/// busy log, they do so only this often in each interval.
+const VIEW_CHECKS: (u32, Duration) = (5, Duration::from_millis(100));
 
 /// The position of a query in the log.
 #[derive(Debug)]
@@ -51,6 +60,11 @@ pub struct Input {
     reads_feed: bool,
     /// When the last batch caught up, and at which log index; `None` if it did not.
     caught_up_at: Option<(Instant, LogIndex)>,
+    views: ViewReader,
+    /// Whether only its own input wakes the query.
+    sleeps: bool,
+    /// The position through which the last batch had all events; `None` if some wait for a view.
+    scanned: Option<u64>,
 }
 
 impl Input {
@@ -73,6 +87,9 @@ impl Input {
             query: None,
             reads_feed: false,
             caught_up_at: None,
+            views: ViewReader::default(),
+            sleeps: false,
+            scanned: None,
         }
     }
 
@@ -80,6 +97,17 @@ impl Input {
     /// With `reads_feed`, even the first batch comes from the feed if that still has it.
     pub fn of(self, query: u64, reads_feed: bool) -> Self {
         Self { query: Some(query), reads_feed, ..self }
+    }
+
+    /// For a materialized view, which needs no position beyond its own input.
+    pub fn sleeping(self, sleeps: bool) -> Self {
+        Self { sleeps, ..self }
+    }
+
+    /// Merges the changes of views into the next batches.
+    pub fn set_views(&mut self, views: ViewReader) {
+        self.sleeps |= !views.is_empty();
+        self.views = views;
     }
 
     /// Limits the query to the events that exist now; later ones may be removed unread.
@@ -106,8 +134,12 @@ impl Input {
     /// Fails if events of a named stream were removed before they were read.
     pub async fn next(&mut self) -> Result<Batch, Refusal> {
         if let Some((since, index)) = self.caught_up_at {
-            sleep_until(since + IDLE_DELAY).await;
-            self.wait(index).await;
+            if self.sleeps {
+                self.sleep(since, index).await;
+            } else {
+                sleep_until(since + IDLE_DELAY).await;
+                self.wait(index).await;
+            }
         } else if let Some(until) = self.pool.rest_until() {
             sleep_until(until).await;
         }
@@ -118,27 +150,101 @@ impl Input {
             Some(page) => (page, 0),
             None => self.history().await?,
         };
+        let mut read = Vec::new();
         for name in names(&self.selections, false) {
-            if let Some(last) = page.events.iter().rfind(|event| event.stream == name) {
-                self.versions.insert(name.to_owned(), last.version);
-            }
+            let events = page.events.iter().filter(|event| event.stream == name);
+            read.push((name, Vec::from_iter(events.map(|event| (event.position, event.version)))));
         }
         let selections = &self.selections;
         page.events.retain(|e| selections.iter().any(|of| of.matches(&e.stream, &e.r#type)));
-        let caught_up = page.through >= head.position.value();
-        // The state is a moment ahead of the feed, so the end of the feed is a reason to wait too.
-        self.caught_up_at = (!page.more).then(|| (Instant::now(), head.index));
-        self.reads_feed |= !page.more;
-        self.position = page.through;
+        let is_at_head = page.through >= head.position.value();
         let time = i64::try_from(head.time_of_day().as_millis()).ok();
-        let log_time = time.filter(|_| caught_up);
-        Ok(Batch {
+        let mut batch = Batch {
             events: page.events.into(),
-            position: self.position,
-            log_time,
-            caught_up,
+            position: page.through,
+            log_time: time.filter(|_| is_at_head),
+            // The events that the feed lacks may never wake an input that sleeps.
+            caught_up: is_at_head || (self.sleeps && !page.more),
+            more: page.more,
             trimmed,
-        })
+            ..Batch::default()
+        };
+        if !self.views.is_empty() {
+            let (node, views, after) = (self.node.clone(), self.views.clone(), self.position);
+            let merge = move || Ok(views.read(&node.view(), after, batch, BATCH_BYTES)?);
+            batch = catch_up(&self.node, merge).await?;
+        }
+        if let Some(gap) = batch.gap.as_ref().filter(|_| self.query.is_none()) {
+            return Err(refusal(Reason::QueryFailed, format!("{gap}: start the query again")));
+        }
+        for (name, events) in read {
+            let waiting = events.iter().find(|(position, _)| *position > batch.position);
+            let version = waiting.map(|(_, next)| next - 1).or(events.last().map(|last| last.1));
+            self.versions.extend(version.map(|version| (name.to_owned(), version)));
+        }
+        // The state is a moment ahead of the feed, so the end of the feed is a reason to wait too.
+        self.caught_up_at = (!batch.more).then(|| (Instant::now(), head.index));
+        self.reads_feed |= !page.more;
+        self.scanned = Some(batch.position).filter(|&position| position >= page.through);
+        (self.position, self.views) = (batch.position, batch.views.clone());
+        Ok(batch)
+    }
+
+    /// Waits until the query has input, or its time is due. Other writes cost it nothing, unless it
+    /// reads views.
+    async fn sleep(&self, since: Instant, index: LogIndex) {
+        let events = async {
+            self.wait_for_events().await;
+            if !self.views.is_empty() {
+                self.wait_for_views(true).await;
+            }
+        };
+        let time = async {
+            sleep_until(since + TIME_DELAY).await;
+            self.wait(index).await;
+        };
+        tokio::select! {
+            () = events => {}
+            () = self.wait_for_views(false), if !self.views.is_empty() => {}
+            () = time, if self.follows_log_time => {}
+        }
+    }
+
+    /// Waits until a selected stream may have an event that the query has not read.
+    async fn wait_for_events(&self) {
+        let range = |of: &Selection| match of.prefix {
+            true => KeyRange::prefix(of.stream.as_bytes()),
+            false => KeyRange::single(of.stream.as_bytes()),
+        };
+        let (feed, streams) = (self.node.feed(), Vec::from_iter(self.selections.iter().map(range)));
+        if streams.is_empty() {
+            return pending().await;
+        }
+        let is_read =
+            |of: &Block| streams.iter().any(|range| range.contains(of.stream().as_bytes()));
+        let Some(mut after) = self.scanned.map(Position::new) else { return };
+        while let Some(batches) = feed.after_position(after, LIVE_BATCHES_MAX)
+            && !batches.iter().flat_map(|batch| &batch.events).any(is_read)
+        {
+            after = batches.last().map_or(after, |last| last.position);
+            feed.appended_in(&streams, after).await;
+        }
+    }
+
+    /// Waits until the views let the query continue. The next read reports a failure.
+    async fn wait_for_views(&self, has_events: bool) {
+        let mut feed = self.node.feed().subscribe();
+        loop {
+            let until = Instant::now() + VIEW_CHECKS.1;
+            for _ in 0..VIEW_CHECKS.0 {
+                feed.mark_unchanged();
+                let has_news = self.views.has_news(&self.node.view(), self.position, has_events);
+                if has_news.unwrap_or(true) || feed.changed().await.is_err() {
+                    return;
+                }
+            }
+            sleep_until(until).await;
+        }
     }
 
     /// Waits for an event, or for any entry after `index` if its time matters.

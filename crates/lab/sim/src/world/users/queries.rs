@@ -1,4 +1,4 @@
-//! Persistent queries: each process runs the owners of its share, while a user appends events, runs
+//! Persistent queries and materialized views: each process runs the owners of its share, while a user appends events, runs
 //! statements and kills owners. Entries are small, so that many commits have several parts. Some
 //! proposals arrive late, after their owner has repeated them or lost the query.
 
@@ -9,7 +9,7 @@ use crate::world::{World, WorldEvent, state::Phase};
 use crate::{
     invariants::{
         Broken,
-        queries::{DEFINITIONS, SALES, Sale, check_catalog, check_output, statuses},
+        queries::{DEFINITIONS, SALES, Sale, VIEWS, check_catalog, check_output, statuses},
     },
     world::actors::owners::{Analyst, Running},
 };
@@ -145,7 +145,9 @@ impl World {
     fn run_statement(&mut self, node: usize, view: &View, rng: &mut Rng) -> Result<(), Broken> {
         let definitions = Definitions::read(view).expect(READABLE);
         check_catalog(&definitions)?;
-        let missing = DEFINITIONS.iter().find(|(name, _)| definitions.get(name).is_none());
+        let views = if view.has_level(2).expect(READABLE) { &VIEWS[..] } else { &[] };
+        let missing =
+            DEFINITIONS.iter().chain(views).find(|(name, _)| definitions.get(name).is_none());
         let paused = statuses(view).into_iter().find(|query| query.state() == QueryState::Paused);
         let sql = match (missing, paused) {
             (Some((_, sql)), _) => (*sql).to_owned(),
@@ -154,6 +156,10 @@ impl World {
                 None => format!("RESUME QUERY `{}`", query.name),
             },
             _ if self.phase != Phase::Faults => return Ok(()),
+            _ if !views.is_empty() && rng.below(16) == 0 => match rng.below(3) {
+                0 => "PAUSE MATERIALIZED VIEW sums".to_owned(),
+                n => format!("{} AND k < {n}00", VIEWS[1].1),
+            },
             _ => STATEMENTS[rng.below(STATEMENTS.len() as u64) as usize].to_owned(),
         };
         let checked = definitions.statement(&sql);
@@ -191,12 +197,15 @@ fn next_proposal(owner: &mut Owner, now: Instant, view: &View, rng: &mut Rng) ->
             OwnerStep::Continue => {}
             OwnerStep::Propose(op) => return Some(op),
             OwnerStep::Read { after, .. } if !caught_up => {
-                let page = view.merged_page(&[SALES], &[], after, 1 + rng.below(1_000) as usize);
+                let bytes = 1 + rng.below(1_000) as usize;
+                let page = view.merged_page(&[SALES], &[], after, bytes);
                 let page = page.expect(READABLE).expect("it is one stream");
-                caught_up = !page.more;
-                let position = if caught_up { end } else { page.through };
-                let events = page.events.into();
-                owner.deliver(Batch { events, position, caught_up, ..Batch::default() });
+                let (events, more) = (page.events.into(), page.more);
+                let position = if more { page.through } else { end };
+                let batch = Batch { events, position, caught_up: !more, more, ..Batch::default() };
+                let batch = owner.views().read(view, after, batch, bytes).expect(READABLE);
+                caught_up = !batch.more;
+                owner.deliver(batch);
             }
             OwnerStep::Read { .. } | OwnerStep::Stop => return None,
         }
