@@ -255,6 +255,8 @@ pub enum Planted {
     AbandonedPartsKept,
     /// The output in a part of a commit is appended before the last part has arrived.
     OutputBeforeCommit,
+    /// Readers of a materialized view see the parts of a large commit before the last one has arrived.
+    ViewOverlayVisibleEarly,
     /// A resumed query misses the events that were appended during its pause.
     ResumeSkipsBacklog,
     /// A view is created although its source was dropped after the statement was checked.

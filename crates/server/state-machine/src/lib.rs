@@ -76,7 +76,8 @@ pub use event::page::EventPage;
 pub use event::start::{check_from, check_past};
 pub use event::stream::{StreamBounds, check_start, check_stream};
 pub use event::{
-    APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX, needs_record_limits,
+    APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX, EVENTS_MAX,
+    STREAMS_MAX, needs_record_limits,
 };
 pub use group::{Availability, GroupBacklog, OldestEvent, SearchCursor};
 pub use kafka::{GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, TopicInfo};
@@ -107,6 +108,6 @@ pub use snapshot::scrub::{describe_without_names, skip_newer_rows};
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
     Assignment, MEMBERS_MAX, OFFER_TTL, QueryRow, QueryShare, REASON_BYTES_MAX, SQL_BYTES_MAX,
-    definition_not_found, kind_name,
+    VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewPage, ViewState, definition_not_found, kind_name,
 };
 pub use transaction::TransactionCounts;

@@ -420,6 +420,7 @@ fn commit_query(query_id: u64, sequence: u64, state_bytes: usize) -> Op {
         events: vec![event()],
         progress: Some(Progress { rows: sequence + 1, ..Progress::default() }),
         full: true,
+        ..CommitQuery::default()
     }
     .into()
 }

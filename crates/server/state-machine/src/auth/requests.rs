@@ -132,6 +132,7 @@ requirements! {
     sql::ListQueriesRequest => |_, _| {};
     transaction::DescribeRequest => |_, _| {};
     transaction::ListResourcesRequest => |_, _| {};
+    sql::GetRowsRequest => |request, require| require(Requirement::read(Kind::Sql, &request.view));
     // The statement has further requirements, once it is parsed.
     sql::ExecuteRequest => |_, require| require(Requirement::AnySql);
 }

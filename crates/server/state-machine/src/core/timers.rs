@@ -81,6 +81,8 @@ timer_kinds! {
     Purge = 50, "purge";
     /// A namespace has the bytes that a paused query waits for; the key is the namespace.
     QueryResume = 40, "query-resume";
+    /// Rows of a materialized view to delete; the key is its id.
+    ViewSweep = 41, "view-sweep";
     /// The next count of the wait for locks after a restore; there is no key.
     RestoreWait = 70, "restore-wait";
     /// The queues of locks to serve after that wait; the key is the name to continue with.
@@ -104,6 +106,7 @@ impl TimerKind {
             Self::EventSweep
             | Self::LeftoverWork
             | Self::QuerySweep
+            | Self::ViewSweep
             | Self::NamespaceHistory
             | Self::PrefixPass
             | Self::Erasure

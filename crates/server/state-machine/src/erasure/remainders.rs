@@ -63,6 +63,21 @@ impl ErasureRow {
     }
 }
 
+/// A stream or a materialized view that may have data of the erased stream.
+enum Input {
+    Stream(String),
+    View(u64),
+}
+
+impl Input {
+    fn is_read_by(&self, query: &roster::Assignment) -> bool {
+        match self {
+            Self::Stream(name) => query.reads(name),
+            Self::View(id) => query.streams.input_views.contains(id),
+        }
+    }
+}
+
 /// Lists all objects except roles. The limits of the catalog and of groups bound the work.
 pub(super) fn list_objects(
     buffer: &mut WriteBuffer<'_>,
@@ -71,17 +86,21 @@ pub(super) fn list_objects(
     let name = row.stream.clone();
     spend_all(buffer);
     let mut queries = roster::all(buffer)?;
-    let mut reached = vec![name.clone()];
-    while let Some(stream) = reached.pop() {
-        for query in queries.extract_if(.., |query| query.reads(&stream)) {
+    let mut reached = vec![Input::Stream(name.clone())];
+    while let Some(input) = reached.pop() {
+        for query in queries.extract_if(.., |query| input.is_read_by(query)) {
             let outputs =
                 Vec::from_iter(query.outputs().map(|output| format!("{:?}", row.masked(output))));
-            let detail = format!(
-                "its checkpoints and its output may have copies: drop it, then delete and erase {}",
-                outputs.join(" and ")
-            );
+            let copies = match query.is_view() {
+                true => "the rows and checkpoints of this materialized view",
+                false => "its checkpoints and its output",
+            };
+            let then = if outputs.is_empty() { "erase again" } else { "delete and erase " };
+            let detail =
+                format!("{copies} may have copies: drop it, then {then}{}", outputs.join(" and "));
             row.list("query", &query.name, &detail);
-            reached.extend(query.outputs().cloned());
+            reached.extend(query.outputs().cloned().map(Input::Stream));
+            reached.push(Input::View(query.id));
         }
     }
     if !row.summary.erases_name {
@@ -91,7 +110,8 @@ pub(super) fn list_objects(
         row.list("query", &query.name, "it writes to the stream: drop it, then erase again");
     }
     let literal = format!("'{}'", name.replace('\'', "''"));
-    for stored in buffer.scan_prefix(Key::of(Table::Definition)) {
+    let tables = [Table::Definition, Table::Replacement];
+    for stored in tables.into_iter().flat_map(|table| buffer.scan_prefix(Key::of(table))) {
         let stated: Definition = decode(stored?.1)?;
         if stated.kind() == ObjectKind::Source
             && (stated.name == name || stated.sql.contains(&literal))

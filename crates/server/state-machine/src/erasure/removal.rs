@@ -25,7 +25,7 @@ use crate::{
         sweep::{is_spent, resume_time, spend, spend_all},
         write::{Edit, rewrite},
     },
-    group, kafka, transaction,
+    group, kafka, sql, transaction,
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -72,7 +72,16 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
             let cursor = (&mut row.next_key, &mut row.next_number);
             Ok(group::drop_swept(buffer, &row.stream, cursor)? && !group::is_behind(buffer))
         }
-        Stage::Objects => list_objects(buffer, row).map(|()| true),
+        // A view that was dropped before the list is not in it, so its rows must be gone. The count of
+        // a new namespace may store the key of one.
+        Stage::Objects => {
+            if row.next_number == 0 {
+                list_objects(buffer, row)?;
+                row.next_number = buffer.now.as_millis().max(1);
+            }
+            let is_counting = buffer.has_level(2) && buffer.counters.counting_namespaces > 0;
+            Ok(!is_counting && !sql::has_dropped_rows(buffer, row.next_number)?)
+        }
         Stage::Roles => visit(buffer, row, Table::Role),
         Stage::Requests => visit(buffer, row, Table::Request),
         Stage::Sequences => visit(buffer, row, Table::Sequence),

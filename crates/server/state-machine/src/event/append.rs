@@ -50,7 +50,7 @@ pub const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// this keeps each response below the 4 MiB that gRPC's clients accept by default.
 pub(crate) const RECORD_BYTES_MAX: usize = 3 << 20;
 /// The longest key of an event, in bytes.
-pub(crate) const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
+pub const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of labels of one event.
 const TAGS_MAX: usize = 32;
 /// The maximum number of headers of one event.

@@ -16,7 +16,12 @@ pub(crate) const fn is_spent(buffer: &WriteBuffer<'_>) -> bool {
 /// Counts towards that share one row or event that compaction or an erasure has read and may have
 /// changed. With the default limits, an entry handles 1,250 small ones, or 5 MB.
 pub(crate) const fn spend(buffer: &mut WriteBuffer<'_>, bytes: usize) {
-    buffer.removal_work = buffer.removal_work.saturating_add(16 + (bytes / 256) as u64);
+    buffer.removal_work = buffer.removal_work.saturating_add(work_of(bytes));
+}
+
+/// What [`spend`] counts.
+pub(crate) const fn work_of(bytes: usize) -> u64 {
+    16 + (bytes / 256) as u64
 }
 
 /// Counts work that takes the whole share.

@@ -282,6 +282,7 @@ fn apply_entry(
     entry: &Entry,
 ) -> Result<(), ApplyError> {
     buffer.enter(entry);
+    let first_block = buffer.applied.events.len();
     if buffer.counters.restored {
         Work::Step("restore").begin();
         match &entry.payload {
@@ -331,6 +332,8 @@ fn apply_entry(
     group::continue_counting(buffer);
     Work::Step("decisions").begin();
     transaction::drop_excess(buffer)?;
+    Work::Step("views").begin();
+    sql::inputs::appended(buffer, first_block)?;
     Work::Step("usage").begin();
     usage::settle(buffer)?;
     counting::continue_counting(buffer)?;

@@ -105,10 +105,9 @@ impl Authorizer<'_> {
                 None => Ok(()),
             },
             Requirement::QueryStreams(name) => {
-                match roster::find(reader, |query| query.name == *name)? {
-                    Some(query) => self.check_all(&query.streams),
-                    None => Ok(()),
-                }
+                let all = roster::all(reader)?;
+                let mut versions = all.iter().filter(|query| query.name == *name);
+                versions.try_for_each(|query| self.check_all(&roster::Needs(query, &all)))
             }
             Requirement::ShardService(name) => match shard::find_set(reader, name)? {
                 Some(set) => {

@@ -65,7 +65,8 @@ pub(super) fn authorize_query(
     if buffer.head.auth.mode != Mode::Enforce {
         return Ok(());
     }
-    let Some(query) = roster::find(buffer, |query| query.id == commit.query_id)? else {
+    let all = roster::all(buffer)?;
+    let Some(query) = all.iter().find(|query| query.id == commit.query_id) else {
         return Ok(());
     };
     let rights = callers.rights(buffer, query.caller())?;
@@ -73,7 +74,7 @@ pub(super) fn authorize_query(
         let message = "the query has no user: resume it as the user that is to run it";
         return Err(refusal(Reason::PermissionDenied, message).into());
     }
-    enforce(buffer, &rights, &query.streams)
+    enforce(buffer, &rights, &roster::Needs(query, &all))
 }
 
 fn enforce(buffer: &WriteBuffer<'_>, rights: &Rights, request: &dyn Requires) -> Result<(), Error> {

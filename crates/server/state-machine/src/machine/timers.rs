@@ -52,6 +52,7 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             TimerKind::GroupDelivery => group::on_timer(buffer, &name()?, deadline)?,
             TimerKind::GroupCount => group::count(buffer, &name()?, deadline)?,
             TimerKind::QuerySweep => sql::sweep(buffer, &key, deadline)?,
+            TimerKind::ViewSweep => sql::sweep_view(buffer, &key, deadline)?,
             TimerKind::QueryResume => sql::resume_waiting(buffer, &name()?, deadline)?,
             TimerKind::NamespaceHistory => history::compact(buffer, &key, deadline)?,
             TimerKind::KeyRetention => kv::retention::on_timer(buffer, &key, deadline)?,

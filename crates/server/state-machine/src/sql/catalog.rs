@@ -7,23 +7,16 @@
 use prost::Message as _;
 
 use super::{
-    commit::{self, QueryRow, query_key},
-    inputs,
     roster::{Assignment, Roster},
+    versions::{self, definition_key as key, replacement_key},
 };
 use crate::{
     core::{
         CHECKED, Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, Requirement, Requires, Retry, Table, View, WriteBuffer, done, invalid,
+        Require, Requirement, Requires, Retry, Table, WriteBuffer, done, invalid,
         limits::{STREAM_BYTES_MAX, check_size, check_text},
-        rows::{
-            page::{page_size, page_start},
-            write_buffer,
-        },
-        tenant::{
-            payers,
-            share::{check_share, prefix_namespace},
-        },
+        rows::write_buffer,
+        tenant::share::check_share,
     },
     event::stream::{check_not_beside_topic, check_writable, load_stream},
 };
@@ -34,7 +27,7 @@ use quorate_proto::{
         Reason, Refusal, command::Op, outcome::Result as Answer,
     },
     refusal,
-    sql::v1::{Definition, ListDefinitionsRequest, ListDefinitionsResponse, ObjectKind},
+    sql::v1::{Definition, ObjectKind},
 };
 use quorate_store::StoreError;
 use quorate_types::plant;
@@ -55,12 +48,6 @@ pub const MEMBERS_MAX: usize = 100;
 const MEMBER_SHIFT: u32 = 56;
 /// The largest size of the names of one query's streams, in bytes.
 const STREAMS_BYTES_MAX: usize = 2 << 10;
-/// A page ends after this many bytes.
-const PAGE_BYTES_MAX: usize = 1 << 20;
-
-fn key(name: &str) -> Key {
-    Key::of(Table::Definition).raw(name.as_bytes())
-}
 
 /// A query may have the name of its stream.
 pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
@@ -75,6 +62,7 @@ pub const fn kind_name(kind: ObjectKind) -> &'static str {
         ObjectKind::Source => "source",
         ObjectKind::View => "view",
         ObjectKind::Query => "query",
+        ObjectKind::MaterializedView => "materialized view",
     }
 }
 
@@ -85,10 +73,11 @@ pub fn definition_not_found(name: &str) -> Refusal {
 }
 
 pub(super) fn not_found(kind: ObjectKind, name: &str) -> Refusal {
-    let message = format!(
-        "there is no {} \"{name}\": SHOW SOURCES, SHOW VIEWS and SHOW QUERIES list the names",
-        kind_name(kind)
-    );
+    let lists = match kind {
+        ObjectKind::MaterializedView => "SHOW MATERIALIZED VIEWS lists",
+        _ => "SHOW SOURCES, SHOW VIEWS and SHOW QUERIES list",
+    };
+    let message = format!("there is no {} \"{name}\": {lists} the names", kind_name(kind));
     refusal(Reason::DefinitionNotFound, message).with("name", name)
 }
 
@@ -97,8 +86,9 @@ fn full(limit: usize, what: &str) -> Refusal {
     refusal(Reason::CatalogFull, message).with("limit", limit)
 }
 
-fn load_all(buffer: &WriteBuffer<'_>) -> Result<Vec<Definition>, StoreError> {
-    buffer.scan_prefix(key("")).map(|row| write_buffer::decode(row?.1)).collect()
+/// The definitions, or the replacements that wait, in the order of their names.
+fn load_all(buffer: &WriteBuffer<'_>, table: Table) -> Result<Vec<Definition>, StoreError> {
+    buffer.scan_prefix(Key::of(table)).map(|row| write_buffer::decode(row?.1)).collect()
 }
 
 fn find<'a>(all: &'a [Definition], name: &str) -> Option<&'a Definition> {
@@ -114,7 +104,7 @@ impl Command for CreateDefinition {
             rate: Rate::Counted,
             quota: QuotaCheck::Enforced,
             precheck: Precheck::None,
-            streams: &[],
+            streams: &[Mention::AuditObject("DropDefinition")],
         }
     }
 
@@ -126,8 +116,13 @@ impl Command for CreateDefinition {
         self.streams.iter().for_each(|streams| streams.requires(require));
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        Vec::new()
+    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        match (response, &self.definition) {
+            (Answer::CatalogChanged(done), Some(new)) if done.replaced => {
+                vec![Record::new("DropDefinition", &new.name, "replaced")]
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn retried(&self) -> Op {
@@ -142,10 +137,18 @@ impl Command for CreateDefinition {
         if new.uses.len() != self.used_ids.len() {
             return Err(invalid("`used_ids` must have an id for each name in `uses`"));
         }
+        let is_view = new.kind() == ObjectKind::MaterializedView;
+        if self.or_replace && !is_view {
+            return Err(invalid("`or_replace` is only for a materialized view"));
+        }
         match (new.kind(), &self.streams) {
             (ObjectKind::Source | ObjectKind::View, None) => Ok(()),
-            (ObjectKind::Query, Some(streams)) => {
-                check_writable(&streams.output)?;
+            (ObjectKind::Query | ObjectKind::MaterializedView, Some(streams)) => {
+                if !is_view {
+                    check_writable(&streams.output)?;
+                } else if !streams.output.is_empty() {
+                    return Err(invalid("a materialized view must have no `output`"));
+                }
                 if !streams.late.is_empty() {
                     check_writable(&streams.late)?;
                 }
@@ -156,7 +159,12 @@ impl Command for CreateDefinition {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        create(buffer, core::slice::from_ref(self), false)
+        match buffer.load::<Definition>(&key(&definition_of(self).name))? {
+            Some(old) if self.or_replace && old.kind() == ObjectKind::MaterializedView => {
+                replace_view(buffer, self, &old)
+            }
+            _ => create(buffer, core::slice::from_ref(self), false),
+        }
     }
 }
 
@@ -177,13 +185,8 @@ impl Command for CreateDefinitions {
         self.members.requires(require);
     }
 
-    fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
-        match (response, self.members.first().map(|first| &first.definition)) {
-            (Answer::CatalogChanged(done), Some(Some(new))) if done.replaced => {
-                vec![Record::new("DropDefinition", &new.name, "replaced")]
-            }
-            _ => Vec::new(),
-        }
+    fn audit(&self, buffer: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
+        self.members.first().map_or_else(Vec::new, |first| first.audit(buffer, response))
     }
 
     fn retried(&self) -> Op {
@@ -198,6 +201,9 @@ impl Command for CreateDefinitions {
         }
         if self.members.iter().any(|member| member.streams.is_some() == self.or_replace) {
             return Err(invalid("`members` must be queries, or with `or_replace` no queries"));
+        }
+        if self.members.iter().any(|member| member.or_replace) {
+            return Err(invalid("a member must not have `or_replace`"));
         }
         self.members.iter().try_for_each(Command::check)
     }
@@ -227,7 +233,7 @@ fn create(
     members: &[CreateDefinition],
     or_replace: bool,
 ) -> Result<Option<Outcome>, Error> {
-    let mut all = load_all(buffer)?;
+    let mut all = load_all(buffer, Table::Definition)?;
     let first = definition_of(&members[0]);
     let old = find(&all, &first.name).filter(|old| or_replace && old.kind == first.kind);
     if old.is_some_and(|old| old.sql == first.sql) {
@@ -240,7 +246,7 @@ fn create(
     let mut needed = members
         .iter()
         .filter(|member| !(member.if_not_exists && exists(&all, definition_of(member))));
-    let mut checked = needed.try_for_each(|member| check_uses(&all, member));
+    let mut checked = needed.try_for_each(|member| check_uses(buffer, &all, member));
     if or_replace {
         checked = checked.and_then(|()| check_readers(buffer, &all, members, replaced));
     }
@@ -248,11 +254,7 @@ fn create(
     let mut roster = None;
     let mut created = Vec::new();
     for (number, member) in (0_u64..).zip(members) {
-        let new = Definition {
-            id: buffer.entry_number() + if or_replace { 0 } else { number << MEMBER_SHIFT },
-            create_time: Some(buffer.time_of_day().to_timestamp()),
-            ..definition_of(member).clone()
-        };
+        let new = stamp(buffer, member, if or_replace { 0 } else { number });
         let found = all.binary_search_by_key(&&new.name, |other| &other.name);
         plant!(StatementSetInPart if found.is_ok() && members.len() > 1 => continue);
         let at = match found {
@@ -264,25 +266,10 @@ fn create(
             Ok(at) => return Err(name_exists(&all[at]).into()),
             Err(at) => at,
         };
-        if let Some(streams) = member.streams.clone() {
+        if member.streams.is_some() {
             let mut queries = roster.map_or_else(|| Roster::load(buffer), Ok)?;
-            let name = new.name.clone();
-            let mut query = Assignment { id: new.id, name, streams, ..Assignment::default() };
-            query.adopt(buffer);
-            admit_query(buffer, &queries.queries, &query)?;
-            for stream in query.outputs().filter(|_| buffer.has_level(2)) {
-                check_not_beside_topic(buffer, stream, &load_stream(buffer, stream)?)?;
-            }
-            let at = queries.queries.partition_point(|other| other.name < query.name);
-            queries.queries.insert(at, query);
-            inputs::index(buffer, &queries, &queries.queries[at])?;
+            add_query(buffer, &mut queries, member, new.id)?;
             roster = Some(queries);
-            payers::record(buffer, Table::QueryState, new.id, prefix_namespace(&new.name));
-            let position = buffer.head.position.value();
-            buffer.save(
-                query_key(new.id),
-                &QueryRow::new(member.options.unwrap_or_default(), position),
-            );
         }
         buffer.save(key(&new.name), &new);
         all.insert(at, new);
@@ -291,9 +278,77 @@ fn create(
     if created.is_empty() {
         return changed(false);
     }
-    check_limits(buffer, &all, &created)?;
+    check_limits(buffer, all, &created)?;
     roster.map(|roster| roster.save(buffer)).transpose()?;
     done(CatalogChanged { changed: true, replaced })
+}
+
+/// The definition of the member with this number, as it is stored.
+fn stamp(buffer: &WriteBuffer<'_>, member: &CreateDefinition, number: u64) -> Definition {
+    Definition {
+        id: buffer.entry_number() + (number << MEMBER_SHIFT),
+        create_time: Some(buffer.time_of_day().to_timestamp()),
+        ..definition_of(member).clone()
+    }
+}
+
+/// Starts the next version of a materialized view, in place of another that waits.
+fn replace_view(
+    buffer: &mut WriteBuffer<'_>,
+    member: &CreateDefinition,
+    old: &Definition,
+) -> Result<Option<Outcome>, Error> {
+    let (new, mut roster) = (stamp(buffer, member, 0), Roster::load(buffer)?);
+    let waiting: Option<Definition> = buffer.load(&replacement_key(&old.name))?;
+    // The same statement builds a paused view again, such as one that has missed input.
+    let runs = |id| roster.queries.iter().any(|query| query.id == id && !query.paused);
+    let is_current = |stored: &Definition| {
+        (&stored.sql, &stored.temporaries) == (&new.sql, &new.temporaries) && runs(stored.id)
+    };
+    if is_current(waiting.as_ref().unwrap_or(old)) {
+        return changed(false);
+    }
+    let returns = is_current(old);
+    if let Some(waiting) = waiting {
+        versions::remove(buffer, &mut roster, waiting.id)?;
+        buffer.delete(replacement_key(&old.name));
+    }
+    if !returns {
+        if new.uses.contains(&new.name) {
+            let message = format!("\"{}\" would read itself: choose another name", new.name);
+            return Err(invalid(message).into());
+        }
+        let all = load_all(buffer, Table::Definition)?;
+        check_uses(buffer, &all, member)?;
+        let breaks = |reader: &Definition| is_query(reader) || new.columns != old.columns;
+        check_unused(buffer, &all, &new.name, breaks)?;
+        add_query(buffer, &mut roster, member, new.id)?;
+        buffer.save(replacement_key(&new.name), &new);
+        check_limits(buffer, all, &[&new])?;
+    }
+    roster.save(buffer)?;
+    done(CatalogChanged { changed: true, replaced: !returns })
+}
+
+/// Checks the query of a member, and adds it to the roster.
+fn add_query(
+    buffer: &mut WriteBuffer<'_>,
+    roster: &mut Roster,
+    member: &CreateDefinition,
+    id: u64,
+) -> Result<(), Error> {
+    let (name, streams) = (definition_of(member).name.clone(), member.streams.clone());
+    let mut query = Assignment { id, name, streams: streams.expect(CHECKED), ..Default::default() };
+    query.adopt(buffer);
+    admit_query(buffer, &roster.queries, &query)?;
+    for stream in query.outputs().filter(|_| buffer.has_level(2)) {
+        check_not_beside_topic(buffer, stream, &load_stream(buffer, stream)?)?;
+    }
+    versions::add(buffer, roster, query, member)
+}
+
+fn is_query(definition: &Definition) -> bool {
+    matches!(definition.kind(), ObjectKind::Query | ObjectKind::MaterializedView)
 }
 
 fn name_exists(old: &Definition) -> Refusal {
@@ -312,14 +367,31 @@ fn outdated(name: &str) -> Refusal {
     refusal(Reason::CatalogChanged, message).with("name", name)
 }
 
-fn check_uses(all: &[Definition], member: &CreateDefinition) -> Result<(), Refusal> {
+fn check_uses(
+    buffer: &WriteBuffer<'_>,
+    all: &[Definition],
+    member: &CreateDefinition,
+) -> Result<(), Error> {
     for (name, id) in definition_of(member).uses.iter().zip(&member.used_ids) {
-        if find(all, name).is_none_or(|used| used.id != *id) {
+        let Some(used) = find(all, name).filter(|used| used.id == *id) else {
             plant!(OutdatedStatementCounts => continue);
-            return Err(outdated(name));
-        }
+            return Err(outdated(name).into());
+        };
+        versions::check_stays(buffer, used, member.streams.is_some())?;
     }
     Ok(())
+}
+
+/// Refuses if a definition or a replacement uses a name, and `breaks` without it.
+fn check_unused(
+    buffer: &WriteBuffer<'_>,
+    all: &[Definition],
+    name: &String,
+    breaks: impl Fn(&Definition) -> bool,
+) -> Result<(), Error> {
+    let waiting = load_all(buffer, Table::Replacement)?;
+    let user = all.iter().chain(&waiting).find(|other| other.uses.contains(name) && breaks(other));
+    user.map_or(Ok(()), |user| Err(in_use(buffer, name, user).into()))
 }
 
 /// Checks that the members after the first are exactly the current readers of the first.
@@ -328,21 +400,21 @@ fn check_readers(
     all: &[Definition],
     members: &[CreateDefinition],
     replaces: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), Error> {
     let name = &definition_of(&members[0]).name;
     let checked = || members[1..].iter().map(definition_of);
     let is_current = |used: &Definition| find(all, &used.name).is_some_and(|now| now.id == used.id);
     if let Some(view) = checked().find(|view| !is_current(view)) {
-        return Err(outdated(&view.name));
+        return Err(outdated(&view.name).into());
     }
     plant!(UsedDefinitionReplaced => return Ok(()));
     let mut readers = all.iter().filter(|other| replaces && other.uses.contains(name));
     match readers.find(|reader| checked().all(|view| view.name != reader.name)) {
-        None => Ok(()),
+        None => check_unused(buffer, &[], name, |_| replaces),
         Some(view) if view.kind() == ObjectKind::View && may_read(buffer, &view.name) => {
-            Err(outdated(&view.name))
+            Err(outdated(&view.name).into())
         }
-        Some(reader) => Err(in_use(buffer, name, reader)),
+        Some(reader) => Err(in_use(buffer, name, reader).into()),
     }
 }
 
@@ -360,22 +432,19 @@ fn in_use(buffer: &WriteBuffer<'_>, name: &str, user: &Definition) -> Refusal {
 /// Checks the limits of the cluster, and the shares of namespaces. `all` includes the new ones.
 fn check_limits(
     buffer: &WriteBuffer<'_>,
-    all: &[Definition],
+    mut all: Vec<Definition>,
     new: &[&Definition],
 ) -> Result<(), Error> {
+    all.extend(load_all(buffer, Table::Replacement)?);
     let sizes = |size: fn(&Definition) -> usize| {
         Vec::from_iter(all.iter().map(|definition| (&*definition.name, size(definition))))
     };
     let limits = [
-        (
-            "persistent queries",
-            QUERIES_MAX,
-            sizes(|definition| (definition.kind() == ObjectKind::Query).into()),
-        ),
+        ("persistent queries", QUERIES_MAX, sizes(|definition| is_query(definition).into())),
         ("sources, views and queries", DEFINITIONS_MAX, sizes(|_| 1)),
         ("bytes of definitions", CATALOG_BYTES_MAX, sizes(Definition::encoded_len)),
     ];
-    let limits = &limits[usize::from(new[0].kind() != ObjectKind::Query)..];
+    let limits = &limits[usize::from(!is_query(new[0]))..];
     for (what, limit, sizes) in limits {
         if sizes.iter().map(|(_, size)| size).sum::<usize>() > *limit {
             return Err(full(*limit, what).into());
@@ -401,6 +470,11 @@ fn admit_query(
 ) -> Result<(), Refusal> {
     let (mut reached, mut others) = (vec![new], Vec::from_iter(queries));
     while let Some(writer) = reached.pop() {
+        if new.streams.input_views.contains(&writer.id) {
+            return Err(invalid("the query would read its own output through a materialized view"));
+        }
+        reached
+            .extend(others.extract_if(.., |other| other.streams.input_views.contains(&writer.id)));
         for stream in writer.outputs() {
             if new.reads(stream) && writer.id != new.id && !may_read(buffer, &writer.name) {
                 return Err(invalid("the query would read its own output through other queries"));
@@ -450,7 +524,7 @@ impl Command for DropDefinition {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, all) = (&self.name, load_all(buffer)?);
+        let (name, all) = (&self.name, load_all(buffer, Table::Definition)?);
         let old = match find(&all, name) {
             Some(old) if old.kind == self.kind => old,
             Some(old) => {
@@ -461,59 +535,19 @@ impl Command for DropDefinition {
             None if self.if_exists => return changed(false),
             None => return Err(not_found(self.kind(), name).into()),
         };
-        let user = all.iter().find(|other| other.uses.contains(name));
-        plant!(UsedDefinitionDropped => let user = None);
-        if let Some(user) = user {
-            return Err(in_use(buffer, name, user).into());
-        }
-        if old.kind() == ObjectKind::Query {
+        let unused = check_unused(buffer, &all, name, |_| true);
+        plant!(UsedDefinitionDropped => let unused = unused.or(Ok::<(), Error>(())));
+        unused?;
+        if is_query(old) {
             let mut roster = Roster::load(buffer)?;
-            if let Some(at) = roster.queries.iter().position(|query| query.id == old.id) {
-                let query = roster.queries.remove(at);
-                inputs::index(buffer, &roster, &query)?;
+            if let Some(waiting) = buffer.load::<Definition>(&replacement_key(name))? {
+                versions::remove(buffer, &mut roster, waiting.id)?;
+                buffer.delete(replacement_key(name));
             }
+            versions::remove(buffer, &mut roster, old.id)?;
             roster.save(buffer)?;
-            commit::remove(buffer, old.id)?;
         }
         buffer.delete(key(name));
         changed(true)
-    }
-}
-
-impl View {
-    /// The source, view or persistent query with this name.
-    pub fn definition(&self, name: &str) -> Result<Option<Definition>, StoreError> {
-        check_name(name)
-            .map_or(Ok(None), |()| write_buffer::load(self.reader().as_ref(), &key(name)))
-    }
-
-    /// `sql.v1.SqlService/ListDefinitions`.
-    ///
-    /// # Errors
-    /// If the store cannot be read, or the refusal of a malformed request.
-    pub fn definitions(
-        &self,
-        request: &ListDefinitionsRequest,
-    ) -> Result<ListDefinitionsResponse, Error> {
-        check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX)?;
-        let range = key("").prefix();
-        let start = page_start(range.start, &key(&request.page_token));
-        let (mut page, mut bytes) = (ListDefinitionsResponse::default(), 0);
-        for row in
-            self.scan_visible(Kind::Sql, key(""), quorate_types::KeyRange { start, end: range.end })
-        {
-            let definition: Definition = write_buffer::decode(row?.1)?;
-            if request.kind != 0 && request.kind != definition.kind {
-                continue;
-            }
-            if page.definitions.len() == page_size(request.page_size) || bytes >= PAGE_BYTES_MAX {
-                let last = page.definitions.last().map(|last| last.name.clone());
-                page.next_page_token = last.unwrap_or_default();
-                break;
-            }
-            bytes += definition.encoded_len();
-            page.definitions.push(definition);
-        }
-        Ok(page)
     }
 }

@@ -1,12 +1,18 @@
-//! Records which input of persistent queries was removed.
+//! Records which input of persistent queries was removed, and which input materialized views lack.
 //!
 //! Every append to a full stream trims it, so an index finds the stream's readers: with one lookup
 //! for its name, and one for each length that prefixes have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::roster::{Assignment, Roster};
-use crate::core::{Key, Table, View, WriteBuffer, rows::write_buffer::read_number};
+use super::{
+    roster::{Assignment, Roster},
+    view_rows::ViewRow,
+};
+use crate::core::{
+    Key, Table, View, WriteBuffer,
+    rows::write_buffer::{load, read_number},
+};
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;
 
@@ -64,12 +70,44 @@ pub(crate) fn trimmed(
     let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
         return Ok(());
     };
-    let name = stream.as_bytes();
+    for query in readers(buffer, &lengths, stream)? {
+        let last = load_trimmed(buffer, query)?.max(position.value());
+        buffer.put(trimmed_key(query), last.to_be_bytes().to_vec());
+    }
+    Ok(())
+}
+
+/// The queries that read a stream.
+fn readers(reader: &dyn Reader, lengths: &Numbers, stream: &str) -> Result<Vec<u64>, StoreError> {
+    let (name, mut ids) = (stream.as_bytes(), Vec::new());
     let prefixes = lengths.all.iter().map_while(|&length| name.get(..length as usize));
     for key in prefixes.map(|prefix| input_key(true, prefix)).chain([input_key(false, name)]) {
-        for query in buffer.load::<Numbers>(&key)?.unwrap_or_default().all {
-            let last = load_trimmed(buffer, query)?.max(position.value());
-            buffer.put(trimmed_key(query), last.to_be_bytes().to_vec());
+        ids.extend(load::<Numbers>(reader, &key)?.unwrap_or_default().all);
+    }
+    Ok(ids)
+}
+
+/// Records the events of an entry for the materialized views that read them. So a view that lacks no
+/// input is current without a commit. The entry's blocks are those of the run from `first_block` on.
+pub(crate) fn appended(buffer: &mut WriteBuffer<'_>, first_block: usize) -> Result<(), StoreError> {
+    let blocks = buffer.applied.events.get(first_block..).unwrap_or_default();
+    if blocks.is_empty() || !buffer.has_level(2) {
+        return Ok(());
+    }
+    let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
+        return Ok(());
+    };
+    let mut new = BTreeMap::new();
+    for run in blocks.chunk_by(|one, next| one.stream() == next.stream()) {
+        let (first, last) = (*run[0].positions().start(), *run[run.len() - 1].positions().end());
+        for query in readers(buffer, &lengths, run[0].stream())? {
+            new.entry(query).or_insert((first, last)).1 = last;
+        }
+    }
+    for (id, (first, last)) in new {
+        if let Some(mut view) = ViewRow::find(buffer, id)? {
+            view.add_input(first, last);
+            view.save(buffer, id);
         }
     }
     Ok(())

@@ -4,7 +4,7 @@
 //! query that cannot continue causes no entries. Nothing is lost: it reads on from its last commit.
 
 use super::{
-    commit::{QueryRow, query_key},
+    query_row::{QueryRow, query_key},
     roster::Roster,
 };
 use crate::core::{
@@ -31,7 +31,7 @@ pub(super) fn wait(
     let Some(mut namespace) = NamespaceRow::load(buffer, name.as_bytes())? else { return Ok(()) };
     let mut row = QueryRow::load(buffer, id)?;
     // The next owner sends the earlier parts of the commit again, so their deletion is no reason to resume.
-    let needed = needed + row.discard_staged(buffer, id);
+    let needed = needed + row.discard_staged(buffer, id)?;
     row.awaits.clone_from(name);
     row.reason.push_str(RESUMES);
     buffer.save(query_key(id), &row);

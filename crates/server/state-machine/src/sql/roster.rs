@@ -69,6 +69,12 @@ impl Assignment {
         (Actor { user_id: self.user, credential_id: 0 }, self.jwt.as_ref())
     }
 
+    /// Whether the query is a materialized view.
+    #[must_use]
+    pub const fn is_view(&self) -> bool {
+        self.streams.output.is_empty()
+    }
+
     /// Lets the query run as the caller of the current command.
     pub(super) fn adopt(&mut self, buffer: &WriteBuffer<'_>) {
         let jwt = buffer.rights.as_ref().and_then(|rights| rights.carried_jwt().cloned());
@@ -100,7 +106,7 @@ impl Assignment {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Roster {
-    /// The queries, in the order of their names.
+    /// The queries, in the order of their names. The replacement of a view follows that view.
     #[prost(message, repeated, tag = "1")]
     pub(super) queries: Vec<Assignment>,
     /// The session of each node that has offered itself.
@@ -246,9 +252,22 @@ impl View {
     }
 }
 
+/// What a query needs of its user, with all queries, which have the names of the views that it reads.
+pub(crate) struct Needs<'a>(pub(crate) &'a Assignment, pub(crate) &'a [Assignment]);
+
+impl Requires for Needs<'_> {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let Self(query, all) = self;
+        query.streams.requires(require);
+        let views = all.iter().filter(|view| query.streams.input_views.contains(&view.id));
+        views.for_each(|view| require(Requirement::read(GrantKind::Sql, &view.name)));
+    }
+}
+
 impl Requires for QueryStreams {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
-        let Self { inputs, input_prefixes, output, late } = self;
+        // Grants name views, so `Needs` and `Definition::uses` cover those.
+        let Self { inputs, input_prefixes, output, late, input_views: _ } = self;
         inputs.iter().for_each(|stream| require(Requirement::read(GrantKind::Stream, stream)));
         input_prefixes.iter().for_each(|prefix| {
             require(Requirement::over(Access::Read, GrantKind::Stream, Names::prefix(prefix)))

@@ -2,23 +2,25 @@
 //!
 //! A query that lacks memory on its node only waits: it gets a new owner, which resumes it when it has the
 //! memory. A client's pause ends that wait, so only a client resumes the query afterwards.
+//! A client's command acts on a materialized view and on its replacement.
 
 use super::{
     catalog::{check_name, not_found},
-    commit::{QueryRow, query_key},
     inputs::trimmed_key,
+    query_row::{QueryRow, query_key},
     quota,
     roster::{self, Assignment, Roster},
+    view_state::hide_quotes,
 };
 use crate::core::{
-    Command, Disk, Error, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-    RequiredAccess, Requirement, Retry, View, WriteBuffer, done,
+    Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement, Retry,
+    View, WriteBuffer, done,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::page::page_size,
     tenant::subject::rights_of_caller,
 };
 use quorate_proto::{
-    auth::v1::{Access, Kind},
+    auth::v1::Kind,
     command::v1::{
         CatalogChanged, CommitQuery, Done, Origin, Outcome, PauseQuery, Reason, Refusal,
         ResumeQuery, outcome::Result as Answer,
@@ -60,18 +62,31 @@ impl Command for PauseQuery {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let Some(query) = roster::find(buffer, |query| query.name == self.name)? else {
-            return Err(not_found(ObjectKind::Query, &self.name).into());
-        };
-        let changed = !query.paused && (self.epoch == 0 || self.epoch == query.epoch);
-        if changed {
-            let waits = self.memory_bytes > 0 && self.epoch != 0 && buffer.has_level(2);
-            let how = if waits { Pause::ForMemory(self.memory_bytes) } else { Pause::Draining };
-            pause(buffer, query.id, &self.reason, how)?;
+        let mut changed = false;
+        for query in versions(buffer, &self.name, self.query_id)? {
+            if !query.paused && (self.epoch == 0 || self.epoch == query.epoch) {
+                let waits = self.memory_bytes > 0 && self.epoch != 0 && buffer.has_level(2);
+                let how = if waits { Pause::ForMemory(self.memory_bytes) } else { Pause::Draining };
+                let is_silent = self.reason.is_empty() && query.is_view();
+                pause(buffer, query.id, if is_silent { "paused" } else { &self.reason }, how)?;
+                changed = true;
+            } else if self.epoch == 0 {
+                changed |= quota::stop_waiting(buffer, query.id)?;
+            }
         }
-        let changed = changed || self.epoch == 0 && quota::stop_waiting(buffer, query.id)?;
         done(CatalogChanged { changed, replaced: false })
     }
+}
+
+/// The queries with a name; only the one with `id`, unless that is 0.
+fn versions(buffer: &WriteBuffer<'_>, name: &str, id: u64) -> Result<Vec<Assignment>, Error> {
+    let mut queries = roster::all(buffer)?;
+    queries.retain(|query| query.name == name);
+    if queries.is_empty() {
+        return Err(not_found(ObjectKind::Query, name).into());
+    }
+    queries.retain(|query| id == 0 || query.id == id);
+    Ok(queries)
 }
 
 /// How a query is paused.
@@ -171,49 +186,62 @@ impl Command for ResumeQuery {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let mut roster = Roster::load(buffer)?;
-        let Some(query) = roster.queries.iter_mut().find(|query| query.name == self.name) else {
-            return Err(not_found(ObjectKind::Query, &self.name).into());
-        };
-        let mut row = QueryRow::load(buffer, query.id)?;
-        if self.epoch != 0 && buffer.has_level(2) {
-            // The owner has reserved the memory, so the query stays with it.
-            let changed = query.epoch == self.epoch && query.awaited_bytes > 0;
-            if changed {
-                row.reason.clear();
-                buffer.save(query_key(query.id), &row);
-                query.awaited_bytes = 0;
-                roster.save(buffer)?;
-            }
-            return done(CatalogChanged { changed, replaced: false });
-        }
-        let (old, new) = (row.options, self.options.unwrap_or_default());
-        row.options = QueryOptions {
-            max_state_bytes: new.max_state_bytes.or(old.max_state_bytes),
-            max_memory_bytes: new.max_memory_bytes.or(old.max_memory_bytes),
-            skip_trimmed: new.skip_trimmed.or(old.skip_trimmed),
-            skip_position: new.skip_position.or(old.skip_position),
-            skip_invalid: new.skip_invalid.or(old.skip_invalid),
-        };
-        // A query without a user runs as the one that resumes it.
-        let adopts = buffer.requester().user != 0
-            && !rights_of_caller(buffer, &buffer.head, query.caller())?.is_known();
-        if adopts {
-            query.adopt(buffer);
-        }
-        let changed = query.is_stopped() || adopts || row.options != old;
-        if changed {
-            plant!(ResumeSkipsBacklog => row.progress.position = buffer.head.position.value());
-            row.awaits.clear();
-            row.reason.clear();
-            buffer.save(query_key(query.id), &row);
-            (query.paused, query.draining, query.awaited_bytes) = (false, false, 0);
-            // An owner reads the options once, so they need a new epoch.
-            query.disown();
-            roster.save(buffer)?;
+        let mut changed = false;
+        for query in versions(buffer, &self.name, self.query_id)? {
+            changed |= resume(buffer, self, query.id)?;
         }
         done(CatalogChanged { changed, replaced: false })
     }
+}
+
+/// Returns whether anything has changed.
+fn resume(
+    buffer: &mut WriteBuffer<'_>,
+    request: &ResumeQuery,
+    id: u64,
+) -> Result<bool, StoreError> {
+    let mut roster = Roster::load(buffer)?;
+    let Some(query) = roster.queries.iter_mut().find(|query| query.id == id) else {
+        return Ok(false);
+    };
+    let mut row = QueryRow::load(buffer, query.id)?;
+    if request.epoch != 0 && buffer.has_level(2) {
+        // The owner has reserved the memory, so the query stays with it.
+        let changed = query.epoch == request.epoch && query.awaited_bytes > 0;
+        if changed {
+            row.reason.clear();
+            buffer.save(query_key(query.id), &row);
+            query.awaited_bytes = 0;
+            roster.save(buffer)?;
+        }
+        return Ok(changed);
+    }
+    let (old, new) = (row.options, request.options.unwrap_or_default());
+    row.options = QueryOptions {
+        max_state_bytes: new.max_state_bytes.or(old.max_state_bytes),
+        max_memory_bytes: new.max_memory_bytes.or(old.max_memory_bytes),
+        skip_trimmed: new.skip_trimmed.or(old.skip_trimmed),
+        skip_position: new.skip_position.or(old.skip_position),
+        skip_invalid: new.skip_invalid.or(old.skip_invalid),
+    };
+    // A query without a user runs as the one that resumes it.
+    let adopts = buffer.requester().user != 0
+        && !rights_of_caller(buffer, &buffer.head, query.caller())?.is_known();
+    if adopts {
+        query.adopt(buffer);
+    }
+    let changed = query.is_stopped() || adopts || row.options != old;
+    if changed {
+        plant!(ResumeSkipsBacklog => row.progress.position = buffer.head.position.value());
+        row.awaits.clear();
+        row.reason.clear();
+        buffer.save(query_key(query.id), &row);
+        (query.paused, query.draining, query.awaited_bytes) = (false, false, 0);
+        // An owner reads the options once, so they need a new epoch.
+        query.disown();
+        roster.save(buffer)?;
+    }
+    Ok(changed)
 }
 
 impl View {
@@ -241,30 +269,21 @@ impl View {
         let last_position = self.head()?.position.value();
         let mut page = ListQueriesResponse { last_position, ..ListQueriesResponse::default() };
         let viewer = self.viewer().filter(|rights| rights.is_restricted());
-        roster
-            .queries
-            .retain(|query| viewer.is_none_or(|rights| rights.may_read(Kind::Sql, &query.name)));
-        for query in roster.queries.into_iter().filter(|query| query.name > request.page_token) {
-            if page.queries.len() == page_size(request.page_size) {
-                let last = page.queries.last().map(|last| last.name.clone());
-                page.next_page_token = last.unwrap_or_default();
+        let is_visible = |name| viewer.is_none_or(|rights| rights.may_read(Kind::Sql, name));
+        for query in &roster.queries {
+            if query.name <= request.page_token || !is_visible(&query.name) {
+                continue;
+            }
+            // A view and its replacement share a page, because the token is their name.
+            let last = page.queries.last().map(|last| &last.name);
+            let is_replacement = last == Some(&query.name);
+            if page.queries.len() >= page_size(request.page_size) && !is_replacement {
+                page.next_page_token = last.cloned().unwrap_or_default();
                 break;
             }
             let mut row = QueryRow::load(reader, query.id)?;
-            let exact = query.streams.inputs.iter().map(Names::exact);
-            let mut inputs = exact.chain(query.streams.input_prefixes.iter().map(Names::prefix));
-            let denial = inputs.find_map(|names| {
-                viewer?.require(&RequiredAccess::new(Access::Read, Kind::Stream, names)).err()
-            });
-            // These two fields may quote events.
-            if let Some(denial) = denial {
-                for text in [&mut row.reason, &mut row.progress.last_skipped] {
-                    if !text.is_empty() {
-                        *text = format!("hidden, because {}", denial.message);
-                    }
-                }
-            }
-            drop(inputs);
+            hide_quotes(viewer, (query, &roster.queries), &mut row);
+            let view = self.view_status(query.id, is_replacement)?;
             let state = match query.node {
                 _ if query.is_stopped() => QueryState::Paused,
                 0 => QueryState::Starting,
@@ -273,16 +292,17 @@ impl View {
             let mut progress = row.progress.clone();
             progress.caught_up &= state == QueryState::Running && !row.has_pending_output();
             page.queries.push(QueryStatus {
-                name: query.name,
+                name: query.name.clone(),
                 state: state.into(),
                 reason: row.reason,
                 node_id: query.node,
-                stream: query.streams.output,
-                late_stream: query.streams.late,
+                stream: query.streams.output.clone(),
+                late_stream: query.streams.late.clone(),
                 options: Some(row.options),
                 progress: Some(progress),
                 checkpoint_bytes: row.chain_bytes,
                 commit_time: row.commit_time,
+                view,
             });
         }
         Ok(page)

@@ -41,6 +41,7 @@ impl View {
         lock::recount(&recount)?;
         crate::discovery::recount(&recount)?;
         transaction::recount(&recount)?;
+        crate::sql::recount(&recount)?;
         crate::erasure::recount(&recount)?;
         overhead::compare_sizes(&recount)?;
         counting::recount(&recount, counters.format >= 2)

@@ -74,7 +74,7 @@ pub enum Requirement<'a> {
     },
     /// `read` on the streams that this consumer group reads.
     GroupInput(&'a str),
-    /// `read` on the inputs of this persistent query, and `write` on its outputs.
+    /// `read` on the streams and views that this persistent query reads, and `write` on its outputs.
     QueryStreams(&'a str),
     /// `write` on the service of this shard set.
     ShardService(&'a str),

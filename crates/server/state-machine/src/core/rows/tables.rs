@@ -298,8 +298,8 @@ declare! {
     Role = 0x93: Cluster, Overhead(Size::Rows(1)), Name("role"), Kept, [];
     /// `name(role), user` of the users of a role.
     RoleMember = 0x94: Cluster, With(Table::User), Free, Kept, [];
-    /// `name` -> a namespace with its usage.
-    Namespace = 0x95: Cluster, Exempt, Name, Changed, [];
+    /// `name` -> a namespace with its usage, and the key of the row at which its count continues.
+    Namespace = 0x95: Cluster, Exempt, Both, Changed, [];
     /// `name` of the namespaces whose older data is being counted (`core/tenant/usage.rs`).
     NamespaceCount = 0x96: Cluster, Exempt, Free, Kept, [];
     /// `table, id` -> the namespace of a group, a query or an ended session (`core/tenant/payers.rs`).
@@ -316,7 +316,7 @@ declare! {
     QueryRoster = 0xa1: Internal, With(Table::Definition), Name("query"), Changed, [];
     /// `query` -> the last position that was removed from its input (`sql/inputs.rs`).
     QueryTrimmed = 0xa2: Internal, With(Table::Definition), Free, Kept, [];
-    /// `query` -> what it has committed (`sql/commit.rs`).
+    /// `query` -> what it has committed (`sql/query_row.rs`).
     Query = 0xa3: Internal, With(Table::Definition), Both("query"), Kept, [];
     /// `query, sequence` -> a part of a checkpoint.
     QueryState = 0xa4: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
@@ -326,6 +326,16 @@ declare! {
     QueryInput = 0xa6: Internal, With(Table::Definition), Name("query"), Kept, [];
     /// One row while there are queries: the lengths of the prefixes that they read.
     QueryPrefixes = 0xa7: Internal, Exempt, Free, Kept, [];
+    /// `view` -> the totals of a materialized view, and the input that it lacks (`sql/view_rows.rs`).
+    View = 0xa8: Internal, With(Table::Definition), Both("query"), Kept, [];
+    /// `view, encoded key` -> a row as JSON.
+    ViewData = 0xa9: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
+    /// The same for a commit of several parts, until it is folded; an empty row is a deletion.
+    ViewOverlay = 0xaa: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
+    /// `view, number of the last change` -> a chunk of its changelog (`sql/view_log.rs`).
+    ViewLog = 0xab: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
+    /// `name` -> the definition that is to replace a materialized view (`sql/versions.rs`).
+    Replacement = 0xac: Listed(Sql), Overhead(Size::AtLeast(1_024)), Name("query"), Kept, [];
     /// `cluster, session, number` -> the decision of a transaction (`transaction/rows.rs`).
     Decision = 0xb0: Internal, Share, Name, Kept, [];
     /// `number` -> a finished decision, in the order of dropping (`transaction/retention.rs`).

@@ -12,7 +12,12 @@ use crate::core::rows::{
 use quorate_store::{Reader, StoreError};
 
 fn key(table: Table, id: u64) -> Key {
-    let table = if table == Table::QueryOutput { Table::QueryState } else { table };
+    let table = match table {
+        Table::QueryOutput | Table::ViewData | Table::ViewOverlay | Table::ViewLog => {
+            Table::QueryState
+        }
+        _ => table,
+    };
     Key::of(Table::Payer).u8(table as u8).u64(id)
 }
 

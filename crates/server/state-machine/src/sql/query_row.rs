@@ -1,0 +1,208 @@
+//! What a persistent query has committed, and the deletion of what it no longer needs.
+//!
+//! Timers delete replaced checkpoints, abandoned commits and dropped queries, a bounded part each.
+
+use core::ops::Range;
+
+use super::{
+    inputs::trimmed_key,
+    view_rows::{self, ViewRow},
+};
+use crate::core::{
+    Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::write_buffer, tenant::payers,
+};
+use crate::event::sweep::is_spent;
+use quorate_proto::{
+    command::v1::ViewCursor,
+    sql::v1::{Progress, QueryOptions},
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{Duration, LogTime};
+
+/// For how many sequence numbers one timer deletes the chunks.
+const SWEPT_PER_TIMER: u64 = 64;
+/// The pause between two such timers, in log time.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
+/// The approximate size of a chunk's row without its data, in bytes.
+pub(super) const CHUNK_OVERHEAD_BYTES: u64 = 32;
+
+/// What a persistent query has committed.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct QueryRow {
+    /// The sequence number of the next command.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// How far the query has read.
+    #[prost(message, required, tag = "2")]
+    pub progress: Progress,
+    /// The query's options.
+    #[prost(message, required, tag = "3")]
+    pub options: QueryOptions,
+    /// The size of the checkpoints that a new owner loads, in bytes.
+    #[prost(uint64, tag = "4")]
+    pub chain_bytes: u64,
+    /// The sequence number at which these checkpoints start.
+    #[prost(uint64, tag = "5")]
+    pub(super) chain_from: u64,
+    /// The chunks of committed output that are not appended yet are in `output_from..output_to`.
+    #[prost(uint64, tag = "6")]
+    pub(super) output_from: u64,
+    #[prost(uint64, tag = "7")]
+    pub(super) output_to: u64,
+    #[prost(message, optional, tag = "8")]
+    pub(super) staged: Option<Staged>,
+    /// Why the query is paused. That of a paused materialized view is never empty.
+    #[prost(string, tag = "9")]
+    pub(super) reason: String,
+    #[prost(message, optional, tag = "10")]
+    pub(super) commit_time: Option<prost_types::Timestamp>,
+    /// Whether the query has ever committed or paused. From then on, removed input is missing
+    /// input.
+    #[prost(bool, tag = "11")]
+    pub has_started: bool,
+    /// The last position of the log when the query was created.
+    #[prost(uint64, tag = "12")]
+    pub created_after: u64,
+    /// The namespace whose quota has paused the query, until that has free bytes (`quota.rs`).
+    #[prost(string, tag = "20")]
+    pub(super) awaits: String,
+    /// How far it has read each materialized view of its input.
+    #[prost(message, repeated, tag = "21")]
+    pub cursors: Vec<ViewCursor>,
+    /// Whether it is a materialized view whose last commit is not folded into its rows yet.
+    #[prost(bool, tag = "22")]
+    pub(super) is_folding: bool,
+}
+
+/// A commit whose last part is missing.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Staged {
+    #[prost(uint64, tag = "1")]
+    pub(super) epoch: u64,
+    /// The sequence number of the commit's first part.
+    #[prost(uint64, tag = "2")]
+    pub(super) from: u64,
+    /// The size of the commit's checkpoint so far.
+    #[prost(uint64, tag = "3")]
+    pub(super) bytes: u64,
+    /// The sequence number after the commit's last part with output; 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub(super) output_to: u64,
+    /// The size of that output with its rows, from level 2 on.
+    #[prost(uint64, tag = "5")]
+    pub(super) output_bytes: u64,
+}
+
+impl QueryRow {
+    /// Whether committed output has to be appended, or changes have to be folded, before the next commit.
+    #[must_use]
+    pub const fn has_pending_output(&self) -> bool {
+        self.output_from < self.output_to || self.is_folding
+    }
+
+    pub(super) fn new(options: QueryOptions, start_after: u64, created_after: u64) -> Self {
+        let progress = Progress { position: start_after, ..Progress::default() };
+        Self { progress, options, created_after, ..Self::default() }
+    }
+
+    /// Drops the parts of an unfinished commit. Returns at least the bytes that they have counted.
+    pub(super) fn discard_staged(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        id: u64,
+    ) -> Result<u64, StoreError> {
+        let Some(staged) = self.staged.take() else { return Ok(0) };
+        discard(buffer, id, staged.from..self.sequence);
+        let mut bytes = staged.bytes + staged.output_bytes;
+        if let Some(mut view) = ViewRow::find(buffer, id)? {
+            bytes += view.abandon(buffer, id);
+            view.save(buffer, id);
+        }
+        Ok(bytes + (self.sequence - staged.from) * CHUNK_OVERHEAD_BYTES)
+    }
+
+    /// The row of a query that is in the roster.
+    pub(super) fn load(reader: &dyn Reader, id: u64) -> Result<Self, StoreError> {
+        write_buffer::load(reader, &query_key(id))?.ok_or_else(|| miscounted("queries"))
+    }
+}
+
+pub(super) fn query_key(id: u64) -> Key {
+    Key::of(Table::Query).u64(id)
+}
+
+pub(super) fn state_key(id: u64, sequence: u64) -> Key {
+    Key::of(Table::QueryState).u64(id).u64(sequence)
+}
+
+pub(super) fn output_key(id: u64, sequence: u64) -> Key {
+    Key::of(Table::QueryOutput).u64(id).u64(sequence)
+}
+
+/// Deletes the rows of a dropped query.
+pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
+    let row = QueryRow::load(buffer, id)?;
+    discard(buffer, id, row.chain_from..row.sequence);
+    buffer.delete(query_key(id));
+    buffer.delete(trimmed_key(id));
+    if view_rows::exists(buffer, id)? {
+        view_rows::remove(buffer, id);
+    }
+    forget_payer(buffer, id)
+}
+
+/// Forgets the namespace of a dropped query after its last chunk and row.
+fn forget_payer(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
+    if buffer.get(&query_key(id))?.is_some() || view_rows::exists(buffer, id)? {
+        return Ok(());
+    }
+    let first = buffer.scan_prefix(Key::of(Table::QueryState).u64(id)).next().transpose()?;
+    if first.is_some() { Ok(()) } else { payers::forget(buffer, Table::QueryState, id) }
+}
+
+/// Schedules the deletion of the chunks with these sequence numbers.
+pub(super) fn discard(buffer: &mut WriteBuffer<'_>, id: u64, chunks: Range<u64>) {
+    if !chunks.is_empty() {
+        let key = [id, chunks.start, chunks.end].map(u64::to_be_bytes);
+        buffer.set_timer(
+            buffer.now.after(SWEEP_INTERVAL),
+            TimerKind::QuerySweep,
+            key.as_flattened(),
+        );
+    }
+}
+
+/// Handles the timer of [`discard`].
+pub(crate) fn sweep(
+    buffer: &mut WriteBuffer<'_>,
+    key: &[u8],
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, TimerKind::QuerySweep, key);
+    let mut fields = Fields::of_value(key);
+    let (id, from, to) = (fields.u64()?, fields.u64()?, fields.u64()?);
+    let mut rest = from;
+    while rest < to.min(from.saturating_add(SWEPT_PER_TIMER)) {
+        // The count of a namespace's usage reads each chunk that is deleted.
+        if rest > from && buffer.counts_overhead() && is_spent(buffer) {
+            break;
+        }
+        buffer.delete(state_key(id, rest));
+        buffer.delete(output_key(id, rest));
+        rest += 1;
+    }
+    discard(buffer, id, rest..to);
+    forget_payer(buffer, id)
+}
+
+/// Handles the timer of a materialized view that was dropped, or whose commit was abandoned.
+pub(crate) fn sweep_view(
+    buffer: &mut WriteBuffer<'_>,
+    key: &[u8],
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, TimerKind::ViewSweep, key);
+    let id = Fields::of_value(key).u64()?;
+    view_rows::continue_sweep(buffer, id)?;
+    forget_payer(buffer, id)
+}

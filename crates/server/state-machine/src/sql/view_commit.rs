@@ -1,0 +1,138 @@
+//! The part of a commit that concerns materialized views: its own changes, and its cursors in others.
+//!
+//! Each commit with changes trims the changelog. That keeps the commit itself and a little more for live
+//! readers, and much more for stored queries that have yet to read it.
+
+use super::{
+    query_row::QueryRow,
+    roster::{Assignment, Roster},
+    view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewRow},
+};
+use crate::core::{
+    Error, WriteBuffer, invalid,
+    limits::{check_size, too_many},
+    tenant::rows::NamespaceRow,
+};
+use quorate_proto::command::v1::{CommitQuery, Refusal};
+use quorate_store::StoreError;
+
+/// How much of its changelog a view keeps, in bytes, and at most which part of its namespace's quota.
+const VIEW_LOG_KEPT: (u64, u64) = (4 << 20, 32);
+/// The same while a stored query has not read it.
+const VIEW_LOG_HELD: (u64, u64) = (256 << 20, 4);
+
+/// Checks what does not depend on the state.
+pub(super) fn check_form(part: &CommitQuery) -> Result<(), Refusal> {
+    if part.changes.len() > VIEW_CHANGES_MAX {
+        return Err(too_many("`changes`", part.changes.len(), VIEW_CHANGES_MAX));
+    }
+    for change in &part.changes {
+        check_size("the key of a change", change.key.len(), VIEW_KEY_BYTES_MAX)?;
+        if (change.before.is_empty() && change.after.is_empty())
+            || core::str::from_utf8(&change.after).is_err()
+        {
+            return Err(invalid("a change needs an old or a new row, as UTF-8"));
+        }
+    }
+    let mut keys = part.cursors.iter().filter_map(|cursor| cursor.backfill_from.as_ref());
+    // The key after the longest one has a further zero.
+    keys.try_for_each(|key| check_size("`backfill_from`", key.len(), VIEW_KEY_BYTES_MAX + 1))
+}
+
+/// Checks a part against its query.
+fn check(buffer: &WriteBuffer<'_>, query: &Assignment, part: &CommitQuery) -> Result<(), Error> {
+    for (at, cursor) in part.cursors.iter().enumerate() {
+        let id = cursor.view_id;
+        let is_input = query.streams.input_views.contains(&id)
+            && part.cursors[..at].iter().all(|earlier| earlier.view_id != id);
+        let view = if is_input { ViewRow::find(buffer, id)? } else { None };
+        if view.is_none_or(|view| cursor.next_change > view.totals.next_change) {
+            let message = format!("the cursor of view {id} is repeated, or not within an input");
+            return Err(invalid(message).into());
+        }
+    }
+    let position = part.progress.as_ref().map_or(0, |progress| progress.position);
+    let fault = match query.is_view() {
+        false if !part.changes.is_empty() => "only a materialized view has `changes`",
+        true if part.events.iter().any(|event| event.stream.is_empty()) => {
+            "the events of a materialized view must name their stream"
+        }
+        true if position > buffer.head.position.value() => "`position` is after the last event",
+        _ => return Ok(()),
+    };
+    Err(invalid(fault).into())
+}
+
+/// Stores the changes in a part. Returns `false` if the part has to be repeated, because changes of a
+/// former owner are left; some of those are deleted instead.
+pub(super) fn store(
+    buffer: &mut WriteBuffer<'_>,
+    (roster, query): (&Roster, &Assignment),
+    row: &mut QueryRow,
+    part: &CommitQuery,
+) -> Result<bool, Error> {
+    check(buffer, query, part)?;
+    if !query.is_view() {
+        return Ok(true);
+    }
+    if row.staged.is_some_and(|staged| staged.epoch != part.epoch) {
+        row.discard_staged(buffer, query.id)?;
+    }
+    let mut view = ViewRow::load(buffer, query.id)?;
+    let is_clear = view.sweep(buffer, query.id)?;
+    if is_clear {
+        let first = view.totals.next_change;
+        view.write(buffer, query.id, &part.changes, part.progress.is_some())?;
+        if let Some(progress) = &part.progress {
+            view.pass_input(progress.position);
+            let has_cursor = |id: &u64| part.cursors.iter().any(|cursor| cursor.view_id == *id);
+            view.lacks_cursor = !query.streams.input_views.iter().all(has_cursor);
+            (view.is_whole, row.is_folding) = (!part.partial, view.is_folding);
+        }
+        if view.totals.next_change > first {
+            trim(buffer, (roster, query), &mut view, first)?;
+        }
+    }
+    view.save(buffer, query.id);
+    Ok(is_clear)
+}
+
+/// Trims the changes before the number `before`.
+fn trim(
+    buffer: &mut WriteBuffer<'_>,
+    (roster, query): (&Roster, &Assignment),
+    view: &mut ViewRow,
+    before: u64,
+) -> Result<(), StoreError> {
+    let namespace = NamespaceRow::containing(buffer, &query.name)?;
+    let quota = namespace.map(|(_, row)| row.share_bytes()).filter(|bytes| *bytes > 0);
+    let [kept, held] = [VIEW_LOG_KEPT, VIEW_LOG_HELD]
+        .map(|(bytes, parts)| bytes.min(quota.unwrap_or(u64::MAX) / parts));
+    if view.totals.log_bytes <= kept {
+        return Ok(());
+    }
+    let mut read = before;
+    for reader in
+        roster.queries.iter().filter(|other| other.streams.input_views.contains(&query.id))
+    {
+        let cursors = QueryRow::load(buffer, reader.id)?.cursors;
+        // A query without a cursor may have begun anywhere.
+        let cursor = cursors.iter().find(|cursor| cursor.view_id == query.id);
+        read = read.min(cursor.map_or(0, |cursor| cursor.next_change));
+    }
+    view.trim(buffer, query.id, read, kept)?;
+    view.trim(buffer, query.id, before, held)
+}
+
+/// Folds a part of the last commit into the rows of a view.
+pub(super) fn fold(
+    buffer: &mut WriteBuffer<'_>,
+    row: &mut QueryRow,
+    id: u64,
+) -> Result<(), StoreError> {
+    let mut view = ViewRow::load(buffer, id)?;
+    view.fold(buffer, id)?;
+    row.is_folding = view.is_folding;
+    view.save(buffer, id);
+    Ok(())
+}

@@ -1,0 +1,447 @@
+//! The rows of a materialized view, which change from the result of one position to that of another.
+//!
+//! A commit of one part changes the rows at once. The parts of a larger one write to an *overlay*. With
+//! the last part, readers begin to merge it over the rows, and further commands *fold* it into them. So
+//! no reader sees half of a commit, and no entry does more than a bounded part of the work.
+
+use bytes::Bytes;
+
+use super::view_log::{self, chunk_key, counted_bytes};
+use crate::{
+    core::{
+        Error, Key, Table, TimerKind, WriteBuffer, decode,
+        limits::COMMAND_BYTES_MAX,
+        miscounted,
+        rows::{tables::last_number, write_buffer},
+    },
+    event::sweep::{is_spent, resume_time, spend, work_of},
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal, ViewChange},
+    refusal,
+};
+use quorate_store::{Reader, Row, StoreError};
+use quorate_types::{KeyRange, plant};
+
+/// The longest encoded key of a row of a materialized view, in bytes.
+pub const VIEW_KEY_BYTES_MAX: usize = 4_096;
+/// The maximum number of changes in one part of a commit.
+pub const VIEW_CHANGES_MAX: usize = 10_000;
+
+/// The length of a table's byte with a view's id.
+const VIEW_PREFIX_BYTES: usize = 9;
+
+/// A page of the rows of a materialized view.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewPage {
+    /// The encoded keys, ascending, each with its row as JSON.
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// The key with which the next page starts; `None` if this one is the last.
+    pub next: Option<Bytes>,
+}
+
+/// The counts of a view's rows and changes.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(super) struct Totals {
+    #[prost(uint64, tag = "1")]
+    pub(super) rows: u64,
+    /// The size of their keys and their JSON.
+    #[prost(uint64, tag = "2")]
+    pub(super) bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) next_change: u64,
+    /// What the retained changes count against a quota.
+    #[prost(uint64, tag = "4")]
+    pub(super) log_bytes: u64,
+}
+
+/// What a materialized view has besides the row of its query. It stays until a dropped view is swept.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ViewRow {
+    /// As of the last commit.
+    #[prost(message, required, tag = "1")]
+    pub(super) totals: Totals,
+    /// The totals with the changes of an unfinished commit, if that has any.
+    #[prost(message, optional, tag = "2")]
+    staged: Option<Totals>,
+    /// The number of the oldest retained change.
+    #[prost(uint64, tag = "3")]
+    pub(super) first_change: u64,
+    /// Whether the overlay is committed.
+    #[prost(bool, tag = "4")]
+    pub(super) is_folding: bool,
+    /// Whether the overlay and the last chunks are those of a commit that will never be finished.
+    #[prost(bool, tag = "5")]
+    is_abandoned: bool,
+    /// The log time at which the view was dropped, in milliseconds.
+    #[prost(uint64, optional, tag = "6")]
+    dropped_ms: Option<u64>,
+    /// The key of the state at which the fold or the sweep continues, so that it passes no deleted rows.
+    #[prost(bytes = "bytes", tag = "7")]
+    resume_from: Bytes,
+    /// Whether there was a commit, and the last one was the result of one position.
+    #[prost(bool, tag = "8")]
+    pub(super) is_whole: bool,
+    /// The view has read all events of its streams but those from this position through `last_input`.
+    /// 0 if it lacks none.
+    #[prost(uint64, tag = "9")]
+    pub(super) first_input: u64,
+    #[prost(uint64, tag = "10")]
+    last_input: u64,
+    /// Whether its last commit had read nothing of a view of its input.
+    #[prost(bool, tag = "11")]
+    pub(super) lacks_cursor: bool,
+}
+
+fn view_key(id: u64) -> Key {
+    Key::of(Table::View).u64(id)
+}
+
+fn row_key(id: u64, key: &[u8]) -> Key {
+    Key::of(Table::ViewData).u64(id).raw(key)
+}
+
+fn overlay_key(id: u64, key: &[u8]) -> Key {
+    Key::of(Table::ViewOverlay).u64(id).raw(key)
+}
+
+impl ViewRow {
+    /// `None` if no view has the id, or if it was dropped.
+    pub(super) fn find(reader: &dyn Reader, id: u64) -> Result<Option<Self>, StoreError> {
+        let row: Option<Self> = write_buffer::load(reader, &view_key(id))?;
+        Ok(row.filter(|row| row.dropped_ms.is_none()))
+    }
+
+    /// The row of a view that is in the roster.
+    pub(super) fn load(reader: &dyn Reader, id: u64) -> Result<Self, StoreError> {
+        Self::find(reader, id)?.ok_or_else(|| miscounted("views"))
+    }
+
+    pub(super) fn save(&self, buffer: &mut WriteBuffer<'_>, id: u64) {
+        buffer.save(view_key(id), self);
+    }
+
+    /// Records that its streams have new events between these positions, inclusive.
+    pub(super) const fn add_input(&mut self, first: u64, last: u64) {
+        if first <= last {
+            if self.first_input == 0 {
+                self.first_input = first;
+            }
+            self.last_input = last;
+        }
+    }
+
+    /// Records that it has read its streams through a position.
+    pub(super) fn pass_input(&mut self, position: u64) {
+        if position >= self.last_input {
+            (self.first_input, self.last_input) = (0, 0);
+        } else {
+            self.first_input = self.first_input.max(position + 1);
+        }
+    }
+
+    /// Stores the changes of a part. Those of all parts take effect with the last.
+    pub(super) fn write(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        id: u64,
+        changes: &[ViewChange],
+        is_last: bool,
+    ) -> Result<(), Error> {
+        let is_staged = self.staged.is_some() || !(is_last || changes.is_empty());
+        let mut totals = self.staged.unwrap_or(self.totals);
+        let (mut logged, mut read_bytes) = (Vec::with_capacity(changes.len()), 0);
+        for change in changes {
+            let before = get(buffer, id, &change.key, is_staged)?.unwrap_or_default();
+            // The command has each old row too, so this bound holds unless those are wrong.
+            read_bytes += before.len();
+            if before.is_empty() != change.before.is_empty() || read_bytes > COMMAND_BYTES_MAX {
+                return Err(mismatch(change).into());
+            }
+            let size = |row: &[u8]| match row.len() {
+                0 => (0, 0),
+                bytes => (1, (change.key.len() + bytes) as u64),
+            };
+            let (old, new) = (size(&before), size(&change.after));
+            let rest = totals.rows.checked_sub(old.0).zip(totals.bytes.checked_sub(old.1));
+            let (rows, bytes) = rest.ok_or_else(|| miscounted("changes of a view"))?;
+            (totals.rows, totals.bytes) = (rows + new.0, bytes + new.1);
+            if is_staged {
+                buffer.put_copy(overlay_key(id, &change.key), &change.after);
+            } else {
+                set(buffer, id, &change.key, &change.after);
+            }
+            logged.push(ViewChange { before, ..change.clone() });
+        }
+        totals.log_bytes += view_log::append(buffer, id, totals.next_change, logged);
+        totals.next_change += changes.len() as u64;
+        if is_last {
+            (self.totals, self.staged, self.is_folding) = (totals, None, is_staged);
+        } else if is_staged {
+            self.staged = Some(totals);
+        }
+        Ok(())
+    }
+
+    /// Moves the first rows of the committed overlay to the view's rows.
+    pub(super) fn fold(&mut self, buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
+        let fold = |buffer: &mut WriteBuffer<'_>, (key, row): &Row| {
+            set(buffer, id, &key[VIEW_PREFIX_BYTES..], row);
+        };
+        if self.drain(buffer, overlay_key(id, b"").prefix(), fold)? {
+            (self.is_folding, self.resume_from) = (false, Bytes::new());
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest changes before a number, while the changelog has more than so many bytes.
+    pub(super) fn trim(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        id: u64,
+        before: u64,
+        kept_bytes: u64,
+    ) -> Result<(), StoreError> {
+        while self.totals.log_bytes > kept_bytes && self.first_change < before {
+            let (key, chunk) = view_log::chunk_with(buffer, id, self.first_change)?;
+            let (next, bytes) = (last_number(&key)? + 1, counted_bytes(&key, &chunk));
+            if next > before {
+                break;
+            }
+            self.first_change = next;
+            self.totals.log_bytes = self.totals.log_bytes.saturating_sub(bytes);
+            buffer.delete(key);
+            spend(buffer, chunk.len());
+            if is_spent(buffer) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the changes of an unfinished commit. Returns at least the bytes that they have counted.
+    pub(super) fn abandon(&mut self, buffer: &mut WriteBuffer<'_>, id: u64) -> u64 {
+        let Some(staged) = self.staged.take() else { return 0 };
+        self.is_abandoned = true;
+        schedule_sweep(buffer, id);
+        // Each row of the overlay is also in the changelog, but there without a key of the state.
+        let keys = (staged.next_change - self.totals.next_change)
+            * counted_bytes(&overlay_key(id, b""), b"");
+        2 * staged.log_bytes.saturating_sub(self.totals.log_bytes) + keys
+    }
+
+    /// Deletes some rows of a dropped view, or of an abandoned commit. Returns whether none are left.
+    pub(super) fn sweep(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        id: u64,
+    ) -> Result<bool, StoreError> {
+        let ranges = if self.dropped_ms.is_some() {
+            vec![row_key(id, b"").prefix(), overlay_key(id, b"").prefix(), chunks_from(id, 0)]
+        } else if self.is_abandoned {
+            vec![overlay_key(id, b"").prefix(), chunks_from(id, self.totals.next_change)]
+        } else {
+            return Ok(true);
+        };
+        for range in ranges {
+            if !self.drain(buffer, range, |_, _| {})? {
+                return Ok(false);
+            }
+        }
+        (self.is_abandoned, self.resume_from) = (false, Bytes::new());
+        Ok(true)
+    }
+
+    /// Deletes as many rows of a range as the entry may, but at least one, and passes each to `handle`.
+    /// Returns whether none are left.
+    fn drain(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        range: KeyRange,
+        handle: impl Fn(&mut WriteBuffer<'_>, &Row),
+    ) -> Result<bool, StoreError> {
+        let range = KeyRange { start: range.start.max(self.resume_from.clone()), end: range.end };
+        if range.is_empty() {
+            return Ok(true);
+        }
+        let (mut rows, mut work, mut next) = (Vec::new(), buffer.removal_work, None);
+        for row in buffer.scan(&range.start, range.end.as_deref()) {
+            let row = row?;
+            if work >= buffer.config.limits.keys && !rows.is_empty() {
+                next = Some(row.0);
+                break;
+            }
+            work += work_of(row.0.len() + row.1.len());
+            rows.push(row);
+        }
+        for (at, row) in rows.into_iter().enumerate() {
+            // The count of a namespace's usage also reads the rows that are replaced.
+            if at > 0 && is_spent(buffer) {
+                next = Some(row.0);
+                break;
+            }
+            handle(buffer, &row);
+            spend(buffer, row.0.len() + row.1.len());
+            buffer.delete(row.0);
+        }
+        Ok(next.map(|key| self.resume_from = key).is_none())
+    }
+
+    fn shows_overlay(&self) -> bool {
+        plant!(ViewOverlayVisibleEarly if self.staged.is_some() => return true);
+        self.is_folding
+    }
+
+    /// The committed row with a key.
+    pub(super) fn row(
+        &self,
+        reader: &dyn Reader,
+        id: u64,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, StoreError> {
+        get(reader, id, key, self.shows_overlay())
+    }
+
+    /// The first committed rows from `start` until before `end`. The keys that the overlay deletes
+    /// count as bytes too, so a page may be empty although it is not the last.
+    pub(super) fn page(
+        &self,
+        reader: &dyn Reader,
+        id: u64,
+        (start, end): (&[u8], Option<&[u8]>),
+        (rows_max, bytes_max): (usize, usize),
+    ) -> Result<ViewPage, StoreError> {
+        let scan = |key: fn(u64, &[u8]) -> Key, floor: &Bytes| {
+            let end = end.map(|end| key(id, end).bytes()).or_else(|| key(id, b"").prefix().end);
+            let range = KeyRange { start: key(id, start).bytes().max(floor.clone()), end };
+            let rows = (!range.is_empty()).then(|| reader.scan(&range.start, range.end.as_deref()));
+            let rows = rows.into_iter().flatten();
+            rows.map(|row| row.map(|(key, row)| (key.slice(VIEW_PREFIX_BYTES..), row)))
+        };
+        let mut rows = scan(row_key, &Bytes::new());
+        let overlay = self.shows_overlay().then(|| scan(overlay_key, &self.resume_from));
+        let mut overlay = overlay.into_iter().flatten();
+        let (mut old, mut new) = (rows.next().transpose()?, overlay.next().transpose()?);
+        let (mut page, mut bytes) = (ViewPage::default(), 0);
+        loop {
+            let old_key = old.as_ref().map(|(key, _)| key);
+            let first = new.take_if(|(key, _)| old_key.is_none_or(|old| *key <= *old));
+            let is_new = first.is_some();
+            let Some((key, row)) = first.or_else(|| old.clone()) else { return Ok(page) };
+            if bytes > 0 && (page.rows.len() >= rows_max || bytes >= bytes_max) {
+                return Ok(ViewPage { next: Some(key), ..page });
+            }
+            if is_new {
+                new = overlay.next().transpose()?;
+            }
+            if old_key == Some(&key) {
+                old = rows.next().transpose()?;
+            }
+            bytes += (key.len() + row.len()).max(1);
+            if !row.is_empty() {
+                page.rows.push((key, row));
+            }
+        }
+    }
+}
+
+fn chunks_from(id: u64, number: u64) -> KeyRange {
+    KeyRange { start: chunk_key(id, number).bytes(), end: Some(chunk_key(id, u64::MAX).bytes()) }
+}
+
+/// An empty row of the overlay is a deletion.
+fn get(
+    reader: &dyn Reader,
+    id: u64,
+    key: &[u8],
+    has_overlay: bool,
+) -> Result<Option<Bytes>, StoreError> {
+    if has_overlay && let Some(row) = reader.get(&overlay_key(id, key))? {
+        return Ok(Some(row).filter(|row| !row.is_empty()));
+    }
+    reader.get(&row_key(id, key))
+}
+
+fn set(buffer: &mut WriteBuffer<'_>, id: u64, key: &[u8], row: &[u8]) {
+    if row.is_empty() {
+        buffer.delete(row_key(id, key))
+    } else {
+        buffer.put_copy(row_key(id, key), row)
+    }
+}
+
+/// The refusal for a change that does not fit the stored rows. It is logged, so it quotes none.
+fn mismatch(change: &ViewChange) -> Refusal {
+    let fault = if change.before.is_empty() {
+        "adds a second row with the same key: replace the view by one whose key is unique"
+    } else {
+        "changes a row that the view does not have: replace the view, which builds it again"
+    };
+    refusal(Reason::QueryFailed, format!("the event at position {} {fault}", change.position))
+}
+
+fn schedule_sweep(buffer: &mut WriteBuffer<'_>, id: u64) {
+    buffer.set_timer(resume_time(buffer), TimerKind::ViewSweep, &id.to_be_bytes());
+}
+
+/// Hides a view from readers, and schedules the deletion of its rows.
+pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) {
+    ViewRow { dropped_ms: Some(buffer.now.as_millis()), ..ViewRow::default() }.save(buffer, id);
+    schedule_sweep(buffer, id);
+}
+
+/// Does one step of a scheduled sweep, and schedules the next.
+pub(super) fn continue_sweep(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
+    let Some(mut view) = buffer.load::<ViewRow>(&view_key(id))? else { return Ok(()) };
+    if !view.sweep(buffer, id)? {
+        schedule_sweep(buffer, id);
+    } else if view.dropped_ms.is_some() {
+        buffer.delete(view_key(id));
+        return Ok(());
+    }
+    view.save(buffer, id);
+    Ok(())
+}
+
+/// Whether a view has this id, also a dropped one that still has rows.
+pub(super) fn exists(reader: &dyn Reader, id: u64) -> Result<bool, StoreError> {
+    Ok(reader.get(&view_key(id))?.is_some())
+}
+
+/// Whether a view still has rows although it was dropped by this log time, in milliseconds.
+pub(crate) fn has_dropped_rows(buffer: &WriteBuffer<'_>, by_ms: u64) -> Result<bool, StoreError> {
+    for row in buffer.scan_prefix(Key::of(Table::View)) {
+        if decode::<ViewRow>(row?.1)?.dropped_ms.is_some_and(|dropped_ms| dropped_ms <= by_ms) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Compares the totals of each view with its rows and changes.
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
+    let reader = recount.reader;
+    for table in [Table::ViewData, Table::ViewOverlay, Table::ViewLog] {
+        for (key, _) in recount.rows(Key::of(table))? {
+            let has_view = exists(reader, last_number(&key[..VIEW_PREFIX_BYTES])?)?;
+            recount.equal(&format!("the views of {key:?}"), has_view.into(), 1)?;
+        }
+    }
+    for (key, _) in recount.rows(Key::of(Table::View))? {
+        let id = last_number(&key)?;
+        let Some(view) = ViewRow::find(reader, id)? else { continue };
+        let Totals { rows, bytes, next_change, log_bytes } = view.totals;
+        let all = view.page(reader, id, (&[], None), (usize::MAX, usize::MAX))?.rows;
+        recount.equal("a view's rows", rows, all.len() as u64)?;
+        let sizes = all.iter().map(|(key, row)| (key.len() + row.len()) as u64);
+        recount.equal("a view's bytes", bytes, sizes.sum())?;
+        let changes = view_log::read(reader, id, 0..next_change, usize::MAX)?.len() as u64;
+        recount.equal("a view's changes", next_change - view.first_change, changes)?;
+        let chunks = recount.rows(Key::of(Table::ViewLog).u64(id))?;
+        let chunks = chunks.iter().filter(|(key, _)| key[..] < *chunk_key(id, next_change));
+        let counted = chunks.map(|(key, chunk)| counted_bytes(key, chunk)).sum();
+        recount.equal("the bytes of a view's changes", log_bytes, counted)?;
+    }
+    Ok(())
+}

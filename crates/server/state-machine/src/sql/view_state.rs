@@ -1,0 +1,185 @@
+//! Reads of materialized views: their rows, their changes, and the position that they include.
+//!
+//! A view *includes* each position before the first input that it lacks, also through other views. So
+//! the events of other streams need no commit. No read here checks the grant on the view itself.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{
+    query_row::QueryRow,
+    roster::{self, Assignment, Needs},
+    view_log,
+    view_rows::{ViewPage, ViewRow},
+};
+use crate::core::{Requirement, Requires as _, Rights, View, rows::block::Block};
+use quorate_proto::{auth::v1::Access, command::v1::ViewChange, sql::v1::ViewStatus};
+use quorate_store::StoreError;
+use quorate_types::Duration;
+
+/// How far a materialized view is, and how large.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewState {
+    /// Its rows are the result of the events up to and including this position.
+    pub position: u64,
+    /// The log time of its last commit, in milliseconds since 1970; 0 before the first.
+    pub log_time_ms: u64,
+    /// Whether it has caught up with the events from before its creation.
+    pub is_ready: bool,
+    /// Why it is paused, as far as the viewer may know that.
+    pub paused: Option<String>,
+    /// The number of its oldest retained change.
+    pub first_change: u64,
+    /// The number of its next change.
+    pub next_change: u64,
+    /// The number of its rows.
+    pub rows: u64,
+    /// The size of their keys and their JSON, in bytes.
+    pub bytes: u64,
+}
+
+/// Hides the texts that may quote the input of a query from a viewer that may not read all of it.
+pub(super) fn hide_quotes(
+    viewer: Option<&Rights>,
+    (query, all): (&Assignment, &[Assignment]),
+    row: &mut QueryRow,
+) {
+    let Some(viewer) = viewer else { return };
+    let mut denial = None;
+    Needs(query, all).requires(&mut |requirement| match requirement {
+        Requirement::Grant(wanted) if wanted.access == Access::Read && denial.is_none() => {
+            denial = viewer.require(&wanted).err();
+        }
+        _ => {}
+    });
+    let Some(denial) = denial else { return };
+    for text in [&mut row.reason, &mut row.progress.last_skipped] {
+        if !text.is_empty() {
+            *text = format!("hidden, because {}", denial.message);
+        }
+    }
+    if query.is_view() && !row.awaits.is_empty() {
+        row.reason = "its namespace has reached a quota; it resumes once bytes are free".to_owned();
+    }
+}
+
+impl View {
+    /// The state of a materialized view; `None` if it was dropped or replaced.
+    pub fn view_state(&self, id: u64) -> Result<Option<ViewState>, StoreError> {
+        let reader = self.reader().as_ref();
+        let Some(view) = ViewRow::find(reader, id)? else { return Ok(None) };
+        let mut row = QueryRow::load(reader, id)?;
+        let last = self.head()?.position.value();
+        let position = self.included((&view, &row), last, &mut BTreeMap::new())?;
+        let viewer = self.viewer().filter(|rights| rights.is_restricted());
+        if viewer.is_some() && !row.reason.is_empty() {
+            let all = roster::all(reader)?;
+            let query = all.iter().find(|query| query.id == id);
+            query.into_iter().for_each(|query| hide_quotes(viewer, (query, &all), &mut row));
+        }
+        let time = row.progress.log_time.or(row.commit_time).unwrap_or_default();
+        let millis =
+            time.seconds.saturating_mul(1_000).saturating_add((time.nanos / 1_000_000).into());
+        Ok(Some(ViewState {
+            position,
+            log_time_ms: millis.try_into().unwrap_or(0),
+            is_ready: view.is_whole && position >= row.created_after,
+            paused: Some(row.reason).filter(|reason| !reason.is_empty()),
+            first_change: view.first_change,
+            next_change: view.totals.next_change,
+            rows: view.totals.rows,
+            bytes: view.totals.bytes,
+        }))
+    }
+
+    /// The position that a view includes, at most `last`. `known` has those of the views that were
+    /// visited, since many ways may lead to one.
+    fn included(
+        &self,
+        (view, row): (&ViewRow, &QueryRow),
+        last: u64,
+        known: &mut BTreeMap<u64, u64>,
+    ) -> Result<u64, StoreError> {
+        let (reader, committed) = (self.reader().as_ref(), row.progress.position);
+        if !view.is_whole || committed >= last || view.lacks_cursor {
+            return Ok(committed);
+        }
+        let mut included = view.first_input.checked_sub(1).unwrap_or(last);
+        for cursor in &row.cursors {
+            let id = cursor.view_id;
+            let Some(input) = ViewRow::find(reader, id)? else { return Ok(committed) };
+            let through = if cursor.next_change < input.totals.next_change {
+                let unread = self.view_changes(id, cursor.next_change, 0)?;
+                unread.first().map_or(0, |change| change.position.saturating_sub(1))
+            } else if let Some(&through) = known.get(&id) {
+                through
+            } else {
+                let through = self.included((&input, &QueryRow::load(reader, id)?), last, known)?;
+                *known.entry(id).or_insert(through)
+            };
+            included = included.min(through);
+        }
+        Ok(included.max(committed))
+    }
+
+    /// The age of the first event after the position that a view includes; zero if there is none.
+    pub fn view_lag(&self, id: u64) -> Result<Duration, StoreError> {
+        let Some(state) = self.view_state(id)? else { return Ok(Duration::ZERO) };
+        let now_ms = self.head()?.time_of_day().as_millis();
+        let next = Block::first_in(self.reader().as_ref(), state.position + 1..u64::MAX)?;
+        let age_ms = next.map_or(0, |next| now_ms.saturating_sub(next.record_time().as_millis()));
+        Ok(Duration::from_millis(age_ms))
+    }
+
+    pub(super) fn view_status(
+        &self,
+        id: u64,
+        replacement: bool,
+    ) -> Result<Option<ViewStatus>, StoreError> {
+        let Some(ViewState { rows, bytes, position, is_ready: ready, .. }) = self.view_state(id)?
+        else {
+            return Ok(None);
+        };
+        let lag = self.view_lag(id)?.try_into().ok();
+        Ok(Some(ViewStatus { rows, bytes, position, lag, ready, replacement }))
+    }
+
+    /// The first rows of a view whose encoded keys are from `start` until before `end`, up to `rows_max`
+    /// and about `bytes_max`. A page may be empty although it is not the last.
+    pub fn view_rows(
+        &self,
+        id: u64,
+        start: &[u8],
+        end: Option<&[u8]>,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<ViewPage, StoreError> {
+        let reader = self.reader().as_ref();
+        let Some(view) = ViewRow::find(reader, id)? else { return Ok(ViewPage::default()) };
+        view.page(reader, id, (start, end), (rows_max, bytes_max))
+    }
+
+    /// The row of a view with this encoded key, as JSON.
+    pub fn view_row(&self, id: u64, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let reader = self.reader().as_ref();
+        ViewRow::find(reader, id)?.map_or(Ok(None), |view| view.row(reader, id, key))
+    }
+
+    /// The committed changes of a view from a number on, up to about `bytes_max`, but at least one.
+    /// There are none if that number was trimmed: see [`ViewState::first_change`].
+    pub fn view_changes(
+        &self,
+        id: u64,
+        from: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<ViewChange>, StoreError> {
+        let reader = self.reader().as_ref();
+        match ViewRow::find(reader, id)? {
+            Some(view) if (view.first_change..view.totals.next_change).contains(&from) => {
+                view_log::read(reader, id, from..view.totals.next_change, bytes_max)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+}
