@@ -14,6 +14,7 @@ use crate::{
     restores::{self, Holds},
     subjects,
     tables::{Coverage, check_entry},
+    views,
 };
 use quorate_proto::{
     command::v1::{command::Op, outcome},
@@ -157,6 +158,7 @@ impl Checker {
         self.require("bindings-name-what-exists", |checker| {
             subjects::check(&checker.leader.view())
         })?;
+        self.require("state-is-readable", |checker| views::check(&checker.leader.view()))?;
         self.require("counters-equal-rows", |checker| Ok(checker.leader.view().recount()?))?;
         let restored = self.require("tables-as-declared", |checker| {
             let restored = checker.leader.restored()?;

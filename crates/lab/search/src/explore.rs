@@ -20,6 +20,7 @@ use crate::{
     },
     subjects,
     tables::Coverage,
+    views,
 };
 use quorate_proto::{
     ELECTION_PREFIX,
@@ -212,7 +213,17 @@ impl Explorer {
         if chance(&mut self.rng.stream("query"), 20) {
             self.erase_output_of_query()?;
         }
+        let mut view_rng = self.rng.stream("views");
+        let view_percent = pick(&mut view_rng, &[0, 0, 5, 30]);
         for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
+            if self.checker.leader.machine.feature_level() >= 2
+                && chance(&mut view_rng, view_percent)
+            {
+                let op = self.checker.require("state-is-readable", |checker| {
+                    views::next(&checker.leader.view(), &self.offers, &mut view_rng)
+                })?;
+                self.propose_own(op)?;
+            }
             let step = self.next_step();
             match self.rng.below(1_000) {
                 0 => self.restore(step)?,

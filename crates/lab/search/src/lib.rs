@@ -20,6 +20,7 @@ mod shrink;
 mod store;
 mod subjects;
 mod tables;
+mod views;
 
 pub use check::check;
 pub use explore::{Counts, Exploration, Options, explore};

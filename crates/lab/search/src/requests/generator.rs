@@ -257,6 +257,8 @@ fn presence(message: &Message, field: &Field, fact: Option<&Fact>, depth: u32) -
         },
         _ if is_simple => 1,
         _ if is_condition || matches!(&*field.name, "checks" | "condition" | "refusal") => 15,
+        // These seldom fit the state, so `views.rs` sets them.
+        _ if matches!(&*field.name, "changes" | "cursors" | "input_views" | "start_after") => 8,
         Kind::Number if is_known && !message.name.contains(".kv.") => 85,
         Kind::Number if field.role.ends_with("_id") => 30,
         Kind::Number | Kind::Text => 40,

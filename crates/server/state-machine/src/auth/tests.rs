@@ -12,6 +12,7 @@ mod shares;
 mod subjects;
 mod tenants;
 mod transactions;
+mod views;
 
 use bytes::Bytes;
 use uuid::Uuid;

@@ -1,5 +1,7 @@
 //! Tests of the catalog, the roster and commits. Those with a real owner are in `quorate-persistent-query`.
 
+mod views;
+
 use prost::Message as _;
 
 use super::roster::{Assignment, Roster};

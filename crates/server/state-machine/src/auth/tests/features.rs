@@ -55,6 +55,7 @@ pub(super) const FEATURES: &[(&str, Step, Step)] = &[
     ("lost", Shop::lose_services, Shop::forget_services),
     ("users", Shop::create_user_and_role, Shop::delete_user_and_role),
     ("checkpoints", Shop::stage_checkpoint, Shop::drop_query),
+    ("views", Shop::stage_view, Shop::drop_view),
     ("resources", Shop::report, Shop::delete_resource),
     ("shards", Shop::join_shards, Shop::delete_shards),
     ("kafka", Shop::commit_offsets, Shop::delete_kafka_group),
@@ -406,6 +407,53 @@ impl Shop {
             name: name.into(),
             kind: ObjectKind::Query.into()
         })));
+    }
+
+    /// A view of `shop/in`, or else of another view, with an owner. Replaces one with the name.
+    pub(super) fn create_view(&mut self, name: &str, input: Option<&str>) {
+        let used = input.and_then(|name| self.h.view().definition(name).unwrap());
+        let (uses, used_ids): (_, Vec<_>) =
+            used.map(|used| (used.name, used.id)).into_iter().unzip();
+        let inputs = Vec::from_iter(input.is_none().then(|| "shop/in".into()));
+        let streams = Some(with!(command::QueryStreams { inputs, input_views: used_ids.clone() }));
+        let (kind, sql) = (ObjectKind::MaterializedView.into(), self.h.index().to_string());
+        let definition = Some(with!(Definition { name: name.into(), kind, sql, uses }));
+        self.run(
+            with!(command::CreateDefinition { definition, streams, used_ids, or_replace: true })
+                .into(),
+        );
+        self.as_node(Op::AssignQueries(with!(command::AssignQueries { node_id: 1 })));
+    }
+
+    /// The next command of the view's owner, if it has one: a row of so many bytes for a key.
+    pub(super) fn set_row(&mut self, name: &str, (key, bytes): (&str, usize), is_last: bool) {
+        let query = roster::find(self.h.store.as_ref(), |query| query.name == name).unwrap();
+        let Some(query) = query.filter(|query| query.epoch != 0) else { return };
+        let (view, query_id, epoch) = (self.h.view(), query.id, query.epoch);
+        let row = view.owned_query(query_id, epoch).unwrap().unwrap();
+        let mut commit = with!(command::CommitQuery { query_id, epoch, sequence: row.sequence });
+        if !row.has_pending_output() {
+            let before = view.view_row(query_id, key.as_bytes()).unwrap().unwrap_or_default();
+            let (key, after) = (key.to_owned().into(), "x".repeat(bytes).into());
+            commit.changes = vec![with!(command::ViewChange { key, before, after })];
+            (commit.progress, commit.full) = (is_last.then(Progress::default), true);
+        }
+        self.as_node(Op::CommitQuery(commit));
+    }
+
+    fn stage_view(&mut self, name: &str) {
+        if self.h.machine.feature_level() < 2 {
+            return;
+        }
+        self.create_view(name, None);
+        self.create_view(name, None);
+        self.set_row(name, ("a", 2_000), true);
+        self.set_row(name, ("b", 2_000), false);
+    }
+
+    fn drop_view(&mut self, name: &str) {
+        let kind = ObjectKind::MaterializedView.into();
+        self.free(Op::DropDefinition(with!(command::DropDefinition { name: name.into(), kind })));
     }
 
     fn report(&mut self, name: &str) {
