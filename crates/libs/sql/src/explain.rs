@@ -20,10 +20,22 @@ impl Query {
             text.extend(table.limit.map(|limit| format!(" limit={limit}")));
             text.extend((table.offset > 0).then(|| format!(" offset={}", table.offset)));
         }
+        if let Some(key) = self.key().filter(|_| self.is_materialized) {
+            let names: Vec<_> = key.iter().map(|n| self.columns[*n].name.as_str()).collect();
+            let proof = if self.key_is_declared { " declared" } else { "" };
+            text += &format!(" key=[{}]{proof}", names.join(", "));
+        }
+        let views = self.views();
         let mut shown = Vec::new();
         let mut open = vec![(&self.plan, 1)];
         while let Some((plan, depth)) = open.pop() {
             text.extend(["\n", &"  ".repeat(depth), &line(plan)]);
+            if let Step::View(view) = &plan.step
+                && let Some(input) = views.iter().find(|input| input.id == view.id)
+                && input.ranges != [(Vec::new(), None)]
+            {
+                text += &format!(" lookup ranges={}", input.ranges.len());
+            }
             if shown.contains(&plan) {
                 text += " (shared)";
             } else {
@@ -90,6 +102,8 @@ fn line(plan: &Plan) -> String {
         |label, columns: &[usize]| list(label, columns.iter().map(|n| input[*n].name.clone()));
     match &plan.step {
         Step::Scan { source, used } => scan(source, input, used),
+        Step::Upsert { key, .. } => format!("Upsert{}", names("key=", key)),
+        Step::View(view) => format!("View {}", view.name) + &names("key=", &view.key),
         Step::Values(rows) => format!("Values rows={}", rows.len()),
         Step::Filter(condition) => format!("Filter [{}]", condition.label(input)),
         Step::Project(exprs) => {
@@ -98,6 +112,14 @@ fn line(plan: &Plan) -> String {
                 if text == *name { text } else { format!("{text} AS {name}") }
             });
             format!("Project{}", list("", items))
+        }
+        Step::Slide(times, edges) => {
+            let items = times.iter().zip(edges).map(|(time, edge)| {
+                let sign = if edge.shift < 0 { '-' } else { '+' };
+                let shift = duration(edge.shift.abs());
+                format!("{} {} NOW() {sign} {shift}", time.label(input), edge.operator)
+            });
+            format!("Slide{}", list("", items))
         }
         Step::Union => "Union".into(),
         Step::LogTime => "LogTime".into(),

@@ -9,6 +9,9 @@ use crate::expr::Expr;
 use crate::source::{Selection, Source};
 use crate::value::{Column, Row, Type, Value};
 
+/// The latest version of the semantics. A stored query keeps the plan and the results of its version.
+pub const SEMANTICS: u32 = 2;
+
 /// A checked query, which an engine can run.
 #[derive(Clone, Debug)]
 pub struct Query {
@@ -24,6 +27,13 @@ pub struct Query {
     /// Whether it has a subquery in an expression, or LATERAL. Its plan shows them only as joins.
     pub(crate) has_subquery: bool,
     pub(crate) notes: Vec<String>,
+    pub(crate) began: Option<i64>,
+    pub(crate) since: Option<i64>,
+    pub(crate) semantics: u32,
+    pub(crate) key: Option<Vec<usize>>,
+    pub(crate) key_is_declared: bool,
+    /// Whether it is the query of a materialized view.
+    pub(crate) is_materialized: bool,
 }
 
 /// How the final result of a query is presented.
@@ -35,6 +45,22 @@ pub(crate) struct Table {
 }
 
 impl Query {
+    /// The version of the semantics with which it was planned, from 1.
+    pub const fn semantics(&self) -> u32 {
+        self.semantics
+    }
+
+    /// The columns that identify a row of a continuous query's result, if they are known. With none,
+    /// the result has at most one row. In version 1 of the semantics, only a materialized view has them.
+    pub fn key(&self) -> Option<&[usize]> {
+        self.key.as_deref()
+    }
+
+    /// Whether the key was declared, and does not follow from the query, so that two rows may have it.
+    pub const fn key_is_declared(&self) -> bool {
+        self.key_is_declared
+    }
+
     /// The columns of the result.
     pub fn columns(&self) -> &[Column] {
         &self.columns
@@ -64,6 +90,17 @@ impl Query {
         let mut steps = self.plan.operators().map(|plan| &plan.step);
         self.is_continuous()
             && steps.all(|step| matches!(step, Scan { .. } | Filter(_) | Project(_) | Union))
+    }
+
+    /// The present time of its catalog. No filter on the current time uses an earlier one.
+    pub const fn began(&self) -> Option<i64> {
+        self.began
+    }
+
+    /// The time after SINCE, in milliseconds since 1970. The caller leaves out the events that were
+    /// recorded earlier.
+    pub const fn since(&self) -> Option<i64> {
+        self.since
     }
 
     /// What the author of the statement should know, although it is no error.
@@ -119,8 +156,21 @@ pub(crate) enum Step {
         source: Arc<Source>,
         used: Vec<bool>,
     },
+    /// The current rows of a source with a `Format`. Its scan gives requests, not exact changes: an
+    /// UPDATE_AFTER replaces the row with its `key`, and a DELETE, which has only the key, removes it.
+    /// An INSERT adds a row, and an UPDATE_BEFORE removes one with equal `content`. Unless it
+    /// `is_primary`, the key is that of the events, and these two ignore it.
+    Upsert {
+        key: Vec<usize>,
+        is_primary: bool,
+        content: Vec<usize>,
+    },
+    /// The rows of a materialized view.
+    View(Arc<View>),
     Values(Vec<Row>),
     Filter(Expr),
+    /// Has each row while all of these times of it compare with the current time as their edges demand.
+    Slide(Vec<Expr>, Vec<Edge>),
     Project(Vec<Expr>),
     /// UNION ALL of any number of inputs.
     Union,
@@ -212,6 +262,21 @@ pub(crate) enum Step {
         limit: u64,
         window_end: Option<usize>,
     },
+}
+
+/// The rest of `time operator NOW() + shift`. The operator is `<`, `<=`, `>` or `>=`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Edge {
+    pub(crate) operator: &'static str,
+    pub(crate) shift: i64,
+}
+
+/// A materialized view as an input.
+#[derive(Debug, PartialEq)]
+pub(crate) struct View {
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    pub(crate) key: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -96,11 +96,32 @@ pub(crate) struct Field {
     pub(crate) not_null: bool,
 }
 
+/// What an event means for the rows of a source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// It adds a row.
+    #[default]
+    Json,
+    Upsert,
+    Debezium,
+    /// It is a result of a persistent query.
+    Changes,
+}
+
+/// The values of the option 'format'.
+pub(crate) const FORMATS: [(&str, Format); 4] = [
+    ("json", Format::Json),
+    ("upsert", Format::Upsert),
+    ("debezium-json", Format::Debezium),
+    ("changes", Format::Changes),
+];
+
 /// What CREATE SOURCE declares. Its rows have the fields, then the computed columns.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) selection: Selection,
+    pub(crate) format: Format,
     pub(crate) fields: Vec<Field>,
     /// Expressions over the fields.
     pub(crate) computed: Vec<crate::expr::Expr>,

@@ -4,21 +4,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sqlparser::ast::{Ident, OrderByExpr};
+use sqlparser::ast::{self, Ident, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
 use super::pattern::recognize;
 use super::relation::{Budget, Name, Relation, unknown};
 use super::scope::{Outer, Subplan};
 use super::select::{Nesting, Selected, limited, select};
-use super::{correlation, from, source};
+use super::{correlation, from, now, source};
 use crate::error::{Result, SqlError, fail};
 use crate::expr::{Expr, position};
+use crate::lookup::StoredView;
 use crate::pace::Pace;
 use crate::parse::query::{Alias, Item, Join, Query, Select, SetOperator, Subquery, Table, Term};
 use crate::parse::statement::{Definition, Syntax, parse};
 use crate::parse::{MAX_TOKENS, hints};
 use crate::plan::{self, Step};
+use crate::rewrite::order::reorder;
 use crate::rewrite::roles::UNLIMITED;
 
 /// Queries, views and joins in parentheses inside each other.
@@ -29,13 +31,14 @@ const MAX_NOTED_HINTS: usize = 8;
 
 pub(super) struct Binder<'a> {
     definitions: &'a BTreeMap<String, String>,
+    pub(super) views: Option<&'a BTreeMap<String, StoredView>>,
     /// The sources that have implicit times.
     timed: &'a [String],
     /// The definitions that were used, each after those that it uses.
     used: Vec<(String, Relation)>,
     /// The visible names of WITH, the innermost last.
     with: Vec<(String, Relation)>,
-    budget: Budget,
+    pub(super) budget: Budget,
     depth: usize,
     tokens: usize,
     has_subquery: bool,
@@ -55,6 +58,7 @@ impl<'a> Binder<'a> {
         let budget = Budget::new(pace.clone(), held_bytes, now);
         Self {
             definitions,
+            views: None,
             timed,
             used: Vec::new(),
             with: Vec::new(),
@@ -102,7 +106,11 @@ impl<'a> Binder<'a> {
         };
         let columns = relation.columns();
         let titles = relation.names.into_iter().map(|name| name.title).collect();
-        let plan = relation.plan.complete();
+        let mut plan = relation.plan;
+        if self.budget.semantics >= 2 {
+            reorder(&mut plan);
+        }
+        let plan = plan.complete();
         self.budget.charge(&plan, query.span)?;
         let is_unlimited =
             |step: &_| matches!(step, Step::TopN { limit: UNLIMITED, window_end: None, .. });
@@ -112,15 +120,22 @@ impl<'a> Binder<'a> {
             return fail(self.rank.unwrap_or(query.span), message);
         }
         let definitions: Vec<_> =
-            self.used.iter().map(|(name, _)| self.definitions[name].clone()).collect();
+            self.used.iter().filter_map(|(name, _)| self.definitions.get(name).cloned()).collect();
         let hints: BTreeSet<_> =
             definitions.iter().map(String::as_str).chain([text]).flat_map(hints).collect();
         let notes = hints
             .iter()
             .take(MAX_NOTED_HINTS)
             .map(|hint| format!("the hint {hint} has no effect"))
+            .chain(now::note(&plan, &self.budget))
             .collect();
+        let since = query.since.as_deref().map(|time| now::since(time, &mut self.budget));
         Ok(plan::Query {
+            key: (continuous && self.budget.semantics > 1).then(|| plan.key()).flatten(),
+            key_is_declared: false,
+            is_materialized: false,
+            began: self.budget.now,
+            since: since.transpose()?,
             plan,
             columns,
             titles,
@@ -129,6 +144,7 @@ impl<'a> Binder<'a> {
             uses: self.uses(),
             has_subquery: self.has_subquery,
             notes,
+            semantics: self.budget.semantics,
         })
     }
 
@@ -165,7 +181,11 @@ impl<'a> Binder<'a> {
             return Ok(relation.clone());
         }
         let Some(text) = self.definitions.get(&name.value) else {
+            if let Some(view) = self.views.and_then(|views| views.get(&name.value)) {
+                return self.stored(name, view);
+            }
             let names = self.with.iter().map(|(name, _)| name).chain(self.definitions.keys());
+            let names = names.chain(self.views.into_iter().flat_map(BTreeMap::keys));
             let missing = Some(name.value.as_str().into());
             return unknown("source or view", name, names.map(String::as_str))
                 .map_err(|error| SqlError { missing, ..error });
@@ -189,6 +209,15 @@ impl<'a> Binder<'a> {
         })?;
         self.rank = self.rank.map(|_| name.span).or(rank);
         self.with = with;
+        self.used.push((name.value.clone(), relation.clone()));
+        Ok(relation)
+    }
+
+    fn stored(&mut self, name: &Ident, view: &StoredView) -> Result<Relation> {
+        let plan = view.plan(&name.value, self.budget.ends).or_else(|why| fail(name.span, why))?;
+        let names = plan.columns.iter().map(|column| Name::new(&column.name)).collect();
+        let mut relation = Relation { plan, names };
+        relation.rename(&Alias { name: name.clone(), columns: Vec::new() })?;
         self.used.push((name.value.clone(), relation.clone()));
         Ok(relation)
     }
@@ -296,26 +325,35 @@ impl<'a> Binder<'a> {
         outer: Option<&Outer<'_>>,
         span: Span,
     ) -> Result<Selected> {
-        let input = self.joins(&syntax.from).map_err(|error| out_of_reach(error, outer))?;
-        let subplans = syntax.subqueries.iter().map(|query| self.subplan(query, &input, outer));
-        let nesting = Nesting { outer, subplans: &subplans.collect::<Result<Vec<_>>>()? };
+        let filter = syntax.filter.as_deref();
+        let input = self.joins(&syntax.from, filter).map_err(|error| out_of_reach(error, outer))?;
+        let subplans = &self.subplans(syntax, &input, outer)?;
+        let nesting = Nesting { outer, subplans };
         let selected = select(input, (syntax, order), nesting, &mut self.budget, &mut self.rank);
         let selected = selected.map_err(|error| error.or_at(span))?;
         self.budget.charge(&selected.relation.plan, span).map(|()| selected)
     }
 
-    fn subplan(
+    fn subplans(
         &mut self,
-        subquery: &Subquery,
+        syntax: &Select,
         input: &Relation,
         parent: Option<&Outer<'_>>,
-    ) -> Result<Subplan> {
-        let outer = Outer { input, parent, keyed: subquery.is_scalar };
-        let (relation, on, is_single) = self.correlated(&subquery.query, Some(&outer))?;
-        correlation::subplan(subquery, relation, on, is_single)
+    ) -> Result<Vec<Subplan>> {
+        if syntax.subqueries.is_empty() {
+            return Ok(Vec::new());
+        }
+        let rows = &correlation::filtered(input, syntax.filter.as_deref(), false, &mut self.budget);
+        let subplan = |subquery: &Subquery| {
+            let outer = Outer { input, rows, parent, keyed: subquery.is_scalar };
+            let (relation, on, is_single) = self.correlated(&subquery.query, Some(&outer))?;
+            correlation::subplan(subquery, relation, on, is_single)
+        };
+        syntax.subqueries.iter().map(subplan).collect()
     }
 
-    fn joins(&mut self, joins: &[Join]) -> Result<Relation> {
+    /// `filter` is the WHERE that follows.
+    fn joins(&mut self, joins: &[Join], filter: Option<&ast::Expr>) -> Result<Relation> {
         let mut all = Relation::unit();
         for (index, join) in joins.iter().enumerate() {
             let (mut next, lateral) = match &join.table {
@@ -325,7 +363,11 @@ impl<'a> Binder<'a> {
                     continue;
                 }
                 Table::Lateral(query) if index > 0 => {
-                    let outer = Outer { input: &all, parent: None, keyed: false };
+                    // A later join could replace a missing row by NULLs, which the filter accepts.
+                    let filter =
+                        filter.filter(|_| !joins[index..].iter().any(|of| of.kind.pads(0)));
+                    let rows = &correlation::filtered(&all, filter, true, &mut self.budget);
+                    let outer = Outer { input: &all, rows, parent: None, keyed: false };
                     self.correlated(query, Some(&outer)).map(|(next, on, _)| (next, on))?
                 }
                 table => (self.table(table, join.span)?, Vec::new()),
@@ -350,7 +392,7 @@ impl<'a> Binder<'a> {
             Table::Named(name) => self.named(name),
             Table::Query(query) | Table::Lateral(query) => self.query(query),
             Table::Unnest(..) => fail(span, "UNNEST is not supported here; use it in a subquery"),
-            Table::Joins(joins) => self.nested(span, |binder| binder.joins(joins)),
+            Table::Joins(joins) => self.nested(span, |binder| binder.joins(joins, None)),
             Table::Recognize(input, clause) => {
                 recognize(&self.table(input, span)?, clause, &mut self.budget)
             }

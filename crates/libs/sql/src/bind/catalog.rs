@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlparser::ast::Ident;
 
 use super::binder::Binder;
+use super::materialized::{materialize, remark};
 use crate::error::{START, SqlError, fail};
-use crate::expr::{AGGREGATES, WINDOW_FUNCTIONS, function_names};
+use crate::expr::{AGGREGATES, Argument, Parameters, WINDOW_FUNCTIONS, function_names};
+use crate::lookup::StoredView;
 use crate::pace::Pace;
-use crate::parse::statement::{Insert, Object, Options, Syntax, covered, parse};
-use crate::parse::{KEYWORDS, RESERVED};
-use crate::plan::Query;
+use crate::parse::statement::{Insert, Materialized, Object, Options, Syntax, covered, parse_with};
+use crate::parse::{KEYWORDS, RESERVED, query as syntax};
+use crate::plan::{Query, SEMANTICS};
 use crate::source::Selection;
 use crate::value::Column;
 
@@ -51,12 +53,27 @@ pub enum Statement {
         /// The sources and views that it reads, directly or not.
         uses: Vec<String>,
     },
+    /// `CREATE MATERIALIZED VIEW name [(column, .., PRIMARY KEY (..))] [WITH (..)] AS SELECT ..`.
+    CreateMaterialized {
+        /// Its name.
+        name: String,
+        /// Whether it is no error that the name exists.
+        if_not_exists: bool,
+        /// Whether it replaces a materialized view with its name.
+        or_replace: bool,
+        /// Distinct keys with their values, which are not checked.
+        options: Vec<(String, String)>,
+        /// The query, which is continuous and has a key.
+        query: Query,
+        /// The sources and views that it reads, directly or through views that are not materialized.
+        uses: Vec<String>,
+    },
     /// A statement set: the name of each persistent query, and its INSERT or CREATE QUERY. Their plans
     /// are not kept, so that a set needs no more memory than one statement.
     Set(Vec<(String, String)>),
     /// A query, with or without EMIT CHANGES.
     Select(Query),
-    /// EXPLAIN of a query or of an INSERT.
+    /// EXPLAIN of a query, an INSERT or a CREATE MATERIALIZED VIEW.
     Explain(Query),
     /// DROP SOURCE, VIEW or QUERY.
     Drop {
@@ -79,9 +96,9 @@ pub enum Statement {
     Describe(String),
     /// DESCRIBE STREAM, with the name of the stream.
     DescribeStream(String),
-    /// PAUSE QUERY, with the name.
+    /// PAUSE QUERY or MATERIALIZED VIEW, with the name.
     Pause(String),
-    /// `RESUME QUERY name [WITH (..)]`.
+    /// `RESUME {QUERY | MATERIALIZED VIEW} name [WITH (..)]`.
     Resume {
         /// The name of the persistent query.
         name: String,
@@ -97,9 +114,12 @@ pub enum Statement {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     definitions: BTreeMap<String, String>,
+    views: BTreeMap<String, StoredView>,
     timed: Vec<String>,
     pace: Pace,
     now: Option<i64>,
+    semantics: Option<u32>,
+    parameters: Parameters,
 }
 
 impl Catalog {
@@ -108,9 +128,20 @@ impl Catalog {
         self.pace = pace;
     }
 
-    /// Sets the present time for queries that end, in milliseconds since 1970.
+    /// Sets the time at which queries begin, in milliseconds since 1970.
     pub const fn set_now(&mut self, millis: i64) {
         self.now = Some(millis);
+    }
+
+    /// Plans with an earlier version of the semantics than [`SEMANTICS`]. 0 means 1.
+    pub fn set_semantics(&mut self, version: u32) {
+        self.semantics = Some(version.max(1));
+    }
+
+    /// Sets the values of the next statements' placeholders: of `:name`, or with an empty name, of the
+    /// next `?` or number. A statement must use them all. The caller bounds their number and size.
+    pub fn set_parameters(&mut self, values: Vec<(String, Argument)>) {
+        self.parameters = Parameters::new(values);
     }
 
     /// Gives these inferred sources the columns `event_time` and `record_time`, which `*` omits.
@@ -120,7 +151,11 @@ impl Catalog {
     }
 
     fn binder(&self) -> Binder<'_> {
-        Binder::new(&self.definitions, &self.timed, &self.pace, self.now)
+        let mut binder = Binder::new(&self.definitions, &self.timed, &self.pace, self.now);
+        binder.budget.parameters = self.parameters.clone();
+        binder.views = Some(&self.views);
+        binder.budget.semantics = self.semantics.unwrap_or(SEMANTICS);
+        binder
     }
 
     /// Checks a CREATE SOURCE or CREATE VIEW and adds it. An existing name is an error, unless the
@@ -142,10 +177,15 @@ impl Catalog {
         self.definitions.insert(name.into(), sql.into());
     }
 
+    /// Adds a materialized view. A definition with its name hides it.
+    pub fn insert_view(&mut self, name: &str, view: StoredView) {
+        self.views.insert(name.into(), view);
+    }
+
     /// Checks one statement, and changes nothing.
     pub fn statement(&self, sql: &str) -> Result<Statement, SqlError> {
         let mut binder = self.binder();
-        let (syntax, size) = parse(sql)?;
+        let (syntax, size) = parse_with(sql, Some(&self.parameters))?;
         Ok(match syntax {
             Syntax::Create { alias, if_not_exists, or_replace, temporary, definition } => {
                 let relation = binder.create(&alias, &definition, size)?;
@@ -173,6 +213,20 @@ impl Catalog {
                     if_not_exists,
                     stream: stream.value,
                     options: texts(options),
+                    uses: query.uses().to_vec(),
+                    query,
+                }
+            }
+            Syntax::Materialize { view, explain: true } => {
+                Statement::Explain(self.materialized(&view, sql)?)
+            }
+            Syntax::Materialize { view, .. } => {
+                let query = self.materialized(&view, sql)?;
+                Statement::CreateMaterialized {
+                    name: view.name.value,
+                    if_not_exists: view.if_not_exists,
+                    or_replace: view.or_replace,
+                    options: texts(view.options),
                     uses: query.uses().to_vec(),
                     query,
                 }
@@ -214,7 +268,8 @@ impl Catalog {
 
     /// Flink would write to the table of that name, by the positions of its columns.
     fn check_target(&self, Insert { stream, is_bare, .. }: &Insert) -> Result<(), SqlError> {
-        if !is_bare || !self.definitions.contains_key(&stream.value) {
+        let name = &stream.value;
+        if !is_bare || !self.definitions.contains_key(name) && !self.views.contains_key(name) {
             return Ok(());
         }
         let message = format!(
@@ -225,8 +280,17 @@ impl Catalog {
         fail(stream.span, message)
     }
 
-    fn persistent(&self, insert: &Insert, sql: &str) -> Result<Query, SqlError> {
-        let Insert { columns: names, query, .. } = insert;
+    fn materialized(&self, view: &Materialized, sql: &str) -> Result<Query, SqlError> {
+        materialize(self.renamed(&view.query, &view.columns, sql)?, view)
+    }
+
+    /// A continuous query, with other names for its columns unless there are none.
+    fn renamed(
+        &self,
+        query: &syntax::Query,
+        names: &[Ident],
+        sql: &str,
+    ) -> Result<Query, SqlError> {
         let mut query = self.binder().outermost(query, true, sql)?;
         let (given, needed) = (names.len(), query.columns.len());
         for (at, name) in names.iter().enumerate() {
@@ -241,7 +305,12 @@ impl Catalog {
             query.columns[at].name.clone_from(&name.value);
             query.titles[at] = None;
         }
-        if query.selections().is_empty() {
+        Ok(query)
+    }
+
+    fn persistent(&self, insert: &Insert, sql: &str) -> Result<Query, SqlError> {
+        let mut query = self.renamed(&insert.query, &insert.columns, sql)?;
+        if query.selections().is_empty() && query.views().is_empty() {
             let note = "the query reads no source, but stays until DROP QUERY; to add events to a \
                 stream, use `quorate events append`";
             query.notes.push(note.into());
@@ -251,12 +320,13 @@ impl Catalog {
 
     /// The query of a SELECT, or of a persistent query's statement.
     pub fn query(&self, sql: &str) -> Result<Query, SqlError> {
-        match parse(sql)?.0 {
+        match parse_with(sql, Some(&self.parameters))?.0 {
             Syntax::Select { query, continuous, explain: false } => {
                 self.binder().outermost(&query, continuous, sql)
             }
             // A later definition with the name of its stream must not stop a persistent query.
             Syntax::Insert(insert) => self.persistent(&insert, sql),
+            Syntax::Materialize { view, explain: false } => self.materialized(&view, sql),
             _ => fail(START, "expected SELECT or INSERT"),
         }
     }
@@ -264,6 +334,10 @@ impl Catalog {
     /// The columns of a source or view, each with a remark such as its watermark.
     pub fn describe(&self, name: &str) -> Result<Vec<(Column, String)>, SqlError> {
         let relation = self.binder().named(&Ident::with_span(START, name))?;
+        if let Some(view) = self.views.get(name).filter(|_| !self.definitions.contains_key(name)) {
+            let remarks = view.columns.iter().map(|(column, _)| remark(&view.key, column));
+            return Ok(relation.columns().into_iter().zip(remarks).collect());
+        }
         Ok(relation.columns().into_iter().zip(super::source::remarks(&relation.plan)).collect())
     }
 

@@ -6,16 +6,19 @@
 
 use std::collections::BTreeSet;
 
+use sqlparser::ast::{self, BinaryOperator};
+
 use super::relation::{Budget, Relation, check_width};
 use super::scope::{
-    Attached, DEFERRED, Deferred, Found, INNER, OUTER, Outer, Places, Subplan, relocate,
+    Attached, DEFERRED, Deferred, Found, INNER, Level, OUTER, Outer, Places, Scope, Subplan,
+    relocate,
 };
 use crate::error::{Result, fail};
 use crate::expr::Expr;
 use crate::parse::query::Subquery;
 use crate::plan::{Aggregation, Call, JoinKind, Plan, Step};
 use crate::rewrite::build::intern;
-use crate::rewrite::scalar::{call, column, integer};
+use crate::rewrite::scalar::{all_of, call, column, integer};
 use crate::value::Type;
 
 /// Which rows of a subquery belong to a row of the enclosing query.
@@ -38,13 +41,43 @@ fn outer_columns<'a>(exprs: impl IntoIterator<Item = &'a Expr>) -> Vec<usize> {
     columns.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
+/// The rows of `input` that pass the parts of WHERE which need only its columns. If it `is_part` of FROM,
+/// the name of an implicit column or of a ROW may still get another meaning.
+pub(super) fn filtered(
+    input: &Relation,
+    filter: Option<&ast::Expr>,
+    is_part: bool,
+    budget: &mut Budget,
+) -> Plan {
+    let mut open = Vec::from_iter(filter.filter(|_| budget.semantics >= 2));
+    let mut conditions = Vec::new();
+    let is_certain = |n: usize| {
+        !is_part || !input.names[n].implicit && !matches!(input.plan.columns[n].ty, Type::Row(_))
+    };
+    while let Some(next) = open.pop() {
+        match next {
+            ast::Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                open.extend([&**right, left]);
+            }
+            ast::Expr::Nested(inner) => open.push(inner),
+            // A real error is reported when the whole clause is bound.
+            _ => {
+                let bound = Scope::new(input, budget).condition(Some(next), Level::Columns);
+                let bound = bound.ok().flatten().map(|bound| bound.expr);
+                conditions.extend(bound.filter(|expr| expr.reads().all(is_certain)));
+            }
+        }
+    }
+    input.plan.clone().filter(all_of(conditions))
+}
+
 /// The distinct values of ascending outer columns.
 fn domain(outer: &Outer<'_>, columns: &[usize]) -> Plan {
     let levels = std::iter::successors(Some(outer), |level| level.parent).zip(1..);
     let parts = levels.filter_map(|(level, depth)| {
         let own: Vec<_> =
             columns.iter().filter(|n| *n / OUTER == depth).map(|n| n % OUTER).collect();
-        (!own.is_empty()).then(|| level.input.plan.clone().pick(own).distinct())
+        (!own.is_empty()).then(|| level.rows.clone().pick(own).distinct())
     });
     parts.reduce(|a, b| a.join(b, JoinKind::Inner, Vec::new())).unwrap_or(Relation::unit().plan)
 }

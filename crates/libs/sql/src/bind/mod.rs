@@ -11,6 +11,8 @@ mod catalog;
 mod correlation;
 mod from;
 mod group;
+mod materialized;
+mod now;
 mod over;
 mod pattern;
 mod relation;

@@ -76,7 +76,7 @@ impl Scope<'_> {
         let offset = arguments.get(1).map_or(Ok(1), |ast| self.rows(ast, MAX_OFFSET))?;
         let mut default = Value::Null;
         if let Some(ast) = arguments.get(2) {
-            let expr = self.bind(ast, Level::Columns)?;
+            let expr = self.located_as(ast, Level::Columns, &value.expr.ty)?.expr;
             let Some(ty) = common_type(&value.expr.ty, &expr.ty) else {
                 return fail(
                     position(ast),
@@ -95,7 +95,7 @@ impl Scope<'_> {
     }
 
     fn rows(&mut self, ast: &ast::Expr, most: i64) -> Result<u64> {
-        let expr = self.bind(ast, Level::Columns)?;
+        let expr = self.located_as(ast, Level::Columns, &Type::BigInt)?.expr;
         match (expr.as_integer(), expr.ty) {
             (Some(rows @ 0..), Type::Int | Type::BigInt) if rows <= most => Ok(rows.unsigned_abs()),
             _ => {
@@ -285,7 +285,17 @@ pub(super) fn overs(
         }
     }
     operators.sort_by_key(|shared| shared.stage);
-    for Shared { over, stage, span, calls } in operators {
+    let mut arrival = None;
+    let mut restores = needs_arrival(&operators, &roles, budget).into_iter().peekable();
+    for (at, Shared { over, stage, span, calls }) in operators.into_iter().enumerate() {
+        if stage == Stage::Whole && arrival.is_none() && restores.peek().is_some() {
+            arrival = Some(plan.columns.len());
+            let all = Over { partition: Vec::new(), order: Vec::new(), extent: over.extent };
+            plan = analytic(plan, all, vec![OverCall::RowNumber], span, budget)?;
+        } else if let Some(column) = arrival.filter(|_| restores.next_if_eq(&at).is_some()) {
+            let order = vec![SortKey { column, descending: false, nulls_first: true }];
+            plan = numbered(plan, Vec::new(), order, UNLIMITED);
+        }
         let (indexes, calls): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
         places.extend(indexes.into_iter().zip(plan.columns.len()..));
         let streams = stage < Stage::Whole && plan.leading_time(&over.order).is_some();
@@ -302,6 +312,28 @@ pub(super) fn overs(
     Ok((plan, places))
 }
 
+/// The operators over whole partitions that depend on the order of arrival, but follow one that sorts.
+fn needs_arrival(operators: &[Shared], roles: &[Role], budget: &Budget) -> Vec<usize> {
+    let has_window = operators.iter().any(|of| window_end(roles, &of.over.partition).is_some());
+    if budget.semantics < 2 || !budget.ends || has_window {
+        return Vec::new();
+    }
+    let (mut found, mut is_sorted) = (Vec::new(), false);
+    for (at, Shared { over, calls, .. }) in
+        operators.iter().enumerate().filter(|(_, of)| of.stage == Stage::Whole)
+    {
+        let depends = calls.iter().any(|(_, call)| match call {
+            OverCall::Aggregate(call) => {
+                call.function.is_ordered() || over.extent.unit == Unit::Rows
+            }
+            other => !other.is_rank(),
+        });
+        found.extend((is_sorted && depends).then_some(at));
+        is_sorted = is_sorted && !depends || !over.partition.is_empty() || !over.order.is_empty();
+    }
+    found
+}
+
 /// A continuous query gets this operator only if there is no cheaper way to write it: a forgotten
 /// WATERMARK must not make it keep all rows.
 fn analytic(
@@ -311,12 +343,9 @@ fn analytic(
     span: Span,
     budget: &Budget,
 ) -> Result<Plan> {
-    use OverCall::{CumeDist, DenseRank, Ntile, PercentRank, Rank};
     let Over { partition, order, extent } = over;
     let window_end = window_end(&plan.roles(), &partition);
-    let ranks = calls
-        .iter()
-        .all(|call| matches!(call, Rank | DenseRank | Ntile(_) | PercentRank | CumeDist));
+    let ranks = calls.iter().all(OverCall::is_rank);
     if !(budget.ends || window_end.is_some() || ranks) {
         if let Some(first) = order.first().filter(|key| !key.descending) {
             check_time(&plan, first.column, "in a continuous query, ORDER BY in OVER", span)?;

@@ -193,7 +193,7 @@ impl<'a> Navigator<'a> {
         for (name, ast) in &syntax.definitions {
             let variable = find(&self.variables[..self.universal], name)?;
             self.defining = Some(variable);
-            let condition = expr::bind(ast, self)?;
+            let condition = expr::bind_as(ast, self, &Type::Boolean)?;
             self.defining = None;
             if !matches!(condition.ty, Type::Boolean | Type::Null) {
                 let message = format!("expected a BOOLEAN condition, found {}", condition.ty);
@@ -311,7 +311,7 @@ impl<'a> Navigator<'a> {
     fn offset<'f>(&mut self, call: &'f Function, default: usize) -> Result<(&'f ast::Expr, usize)> {
         match arguments(call)?[..] {
             [Some(operand)] => Ok((operand, default)),
-            [Some(operand), Some(ast)] => match expr::bind(ast, self)? {
+            [Some(operand), Some(ast)] => match expr::bind_as(ast, self, &Type::Int)? {
                 Expr {
                     ty: Type::Int,
                     kind: ExprKind::Literal(Value::Int(rows @ 0..=MAX_OFFSET)),
@@ -453,8 +453,12 @@ impl<'a> Navigator<'a> {
 }
 
 impl expr::Scope for Navigator<'_> {
+    fn parameters(&self) -> &expr::Parameters {
+        &self.budget.parameters
+    }
+
     fn resolve(&mut self, ast: &ast::Expr) -> Result<Option<Expr>> {
-        self.budget.spend(expr::cost(ast), Span::empty())?;
+        self.budget.spend(expr::cost(ast, &self.budget.parameters), Span::empty())?;
         match ast {
             ast::Expr::Identifier(name) => self.name(std::slice::from_ref(name)).map(Some),
             ast::Expr::CompoundIdentifier(path) => self.name(path).map(Some),

@@ -7,10 +7,10 @@ use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 
 use crate::error::{Result, fail, suggest};
-use crate::expr::{Expr, ExprKind, FROM_NUMBER, Input};
+use crate::expr::{Expr, ExprKind, FROM_NUMBER, Input, Parameters};
 use crate::pace::Pace;
 use crate::parse::query::Alias;
-use crate::plan::{Plan, Step};
+use crate::plan::{Plan, SEMANTICS, Step};
 use crate::rewrite::scalar::call;
 use crate::source::METADATA;
 use crate::value::{Column, Type, Value};
@@ -30,8 +30,11 @@ const WORK_STEPS: u64 = 16;
 pub(super) struct Budget {
     /// Whether the query ends. It may then wait for the end of its input.
     pub(super) ends: bool,
-    /// When a query that ends begins, if that is known.
+    /// When the query begins, if that is known.
     pub(super) now: Option<i64>,
+    /// The version of the semantics, from 1.
+    pub(super) semantics: u32,
+    pub(super) parameters: Parameters,
     spent: usize,
     pace: Pace,
     /// The memory of the catalog.
@@ -40,7 +43,15 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) const fn new(pace: Pace, held_bytes: usize, now: Option<i64>) -> Self {
-        Self { ends: true, now, spent: 0, pace, held_bytes }
+        Self {
+            ends: true,
+            now,
+            semantics: SEMANTICS,
+            parameters: Parameters::none(),
+            spent: 0,
+            pace,
+            held_bytes,
+        }
     }
 
     /// Counts the nodes of an expression and the fields in their types.
@@ -66,7 +77,7 @@ impl Budget {
                 return fail(span, format!("the query has more than {MAX_OPERATORS} operators"));
             }
             let (exprs, rows) = match &operator.step {
-                Step::Project(exprs) => (&exprs[..], 1),
+                Step::Project(exprs) | Step::Slide(exprs, _) => (&exprs[..], 1),
                 Step::Scan { source, .. } => (&source.computed[..], 1),
                 Step::Filter(expr) | Step::Join { condition: Some(expr), .. } => {
                     (std::slice::from_ref(expr), 1)
@@ -312,6 +323,13 @@ pub(super) fn windowed(
 
 /// Checks that a column can serve as the time of `operator`.
 pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -> Result<()> {
+    if plan.slides() && !plan.roles()[time].is_time() {
+        let message = format!(
+            "{operator} needs a time attribute, which a filter on the current time does not keep; \
+             filter afterwards, or compare with a column of the source that is PROCTIME()"
+        );
+        return fail(span, message);
+    }
     if plan.updating {
         return fail(
             span,

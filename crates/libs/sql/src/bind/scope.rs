@@ -34,6 +34,8 @@ pub(super) fn relocate(expr: &mut Expr, places: &Places) {
 #[derive(Clone, Copy)]
 pub(super) struct Outer<'a> {
     pub(super) input: &'a Relation,
+    /// The rows of the input that need the subquery, or more.
+    pub(super) rows: &'a Plan,
     pub(super) parent: Option<&'a Self>,
     /// Whether the result will be grouped or limited for each outer row.
     pub(super) keyed: bool,
@@ -170,9 +172,19 @@ impl<'a> Scope<'a> {
     }
 
     pub(super) fn located(&mut self, ast: &ast::Expr, level: Level) -> Result<Located> {
+        self.located_as(ast, level, &Type::Null)
+    }
+
+    /// A parameter without a type gets one that fits `context`.
+    pub(super) fn located_as(
+        &mut self,
+        ast: &ast::Expr,
+        level: Level,
+        context: &Type,
+    ) -> Result<Located> {
         let outer_level = std::mem::replace(&mut self.level, level);
         let outer_mentions = std::mem::take(&mut self.mentions);
-        let expr = expr::bind(ast, self)?;
+        let expr = expr::bind_as(ast, self, context)?;
         self.level = outer_level;
         self.budget.spend(expr.weight(), Span::empty())?;
         Ok(Located { expr, mentions: std::mem::replace(&mut self.mentions, outer_mentions) })
@@ -188,7 +200,7 @@ impl<'a> Scope<'a> {
         level: Level,
     ) -> Result<Option<Located>> {
         let Some(ast) = ast else { return Ok(None) };
-        let mut condition = self.located(ast, level)?;
+        let mut condition = self.located_as(ast, level, &Type::Boolean)?;
         let ty = std::mem::replace(&mut condition.expr.ty, Type::Boolean);
         if !matches!(ty, Type::Boolean | Type::Null) {
             return fail(position(ast), format!("expected a BOOLEAN condition, found {ty}"));
@@ -198,7 +210,7 @@ impl<'a> Scope<'a> {
 
     /// A constant interval in milliseconds, of at least `least`.
     pub(super) fn interval(&mut self, ast: &ast::Expr, least: i64) -> Result<i64> {
-        let expr = self.bind(ast, Level::Columns)?;
+        let expr = self.located_as(ast, Level::Columns, &Type::Interval)?.expr;
         match expr.as_integer().filter(|_| expr.ty == Type::Interval) {
             None => {
                 fail(position(ast), "expected a constant interval, such as INTERVAL '10' SECOND")
@@ -285,8 +297,12 @@ impl<'a> Scope<'a> {
 }
 
 impl expr::Scope for Scope<'_> {
+    fn parameters(&self) -> &expr::Parameters {
+        &self.budget.parameters
+    }
+
     fn resolve(&mut self, ast: &ast::Expr) -> Result<Option<Expr>> {
-        self.budget.spend(expr::cost(ast), Span::empty())?;
+        self.budget.spend(expr::cost(ast, &self.budget.parameters), Span::empty())?;
         match ast {
             ast::Expr::Identifier(name) => self.name(std::slice::from_ref(name)).map(Some),
             ast::Expr::CompoundIdentifier(path) => self.name(path).map(Some),

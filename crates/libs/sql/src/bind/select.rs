@@ -8,6 +8,7 @@ use sqlparser::tokenizer::Span;
 
 use super::correlation::{Link, attach, decorrelate};
 use super::group::{aggregate, ordinal};
+use super::now::slide;
 use super::over::{numbered, overs};
 use super::relation::{Budget, Name, Relation, check_width, unknown};
 use super::scope::{Deferred, Level, Located, Outer, Scope, Subplan, place, relocate, sort_key};
@@ -54,14 +55,17 @@ pub(super) fn select(
     [&select.filter, &select.having].into_iter().flatten().for_each(|clause| scope.require(clause));
     scope.group_by(select)?;
     let (names, mut outputs) = items(&mut scope, &select.items)?;
-    let filter = scope.condition(select.filter.as_deref(), Level::Clock)?;
+    let (filter, mut filter_times) =
+        scope.sliding_condition(select.filter.as_deref(), Level::Clock)?;
     scope.aliases = names
         .iter()
         .map(|name| name.column.clone())
         .zip(outputs.iter().map(|output| output.expr.clone()))
         .collect();
-    let mut having = scope.condition(select.having.as_deref(), Level::Aggregates)?;
-    let mut qualify = scope.condition(select.qualify.as_deref(), Level::Over)?;
+    let (mut having, mut having_times) =
+        scope.sliding_condition(select.having.as_deref(), Level::Aggregates)?;
+    let (mut qualify, mut qualify_times) =
+        scope.sliding_condition(select.qualify.as_deref(), Level::Over)?;
     let order = order.iter().map(|key| order_key(&mut scope, key, &mut outputs, select.distinct));
     let order = order.collect::<Result<_>>()?;
     let mut found = scope.found;
@@ -83,17 +87,23 @@ pub(super) fn select(
     let keyed = groups || select.distinct || has(|deferred| matches!(deferred, Deferred::Over(..)));
     let keyed = keyed || outer.is_some_and(|outer| outer.keyed);
     let mut later: Vec<_> = outputs.iter_mut().chain(&mut having).chain(&mut qualify).collect();
+    later.extend(having_times.iter_mut().chain(&mut qualify_times).map(|(time, _)| time));
     let mut conditions = filter.map(|bound| bound.expr.conjuncts()).unwrap_or_default();
     let mut plan = if found.clock.is_some() { input.plan.then(Step::LogTime) } else { input.plan };
 
     let others = later.iter_mut().map(|bound| &mut bound.expr).chain(found.exprs());
+    let others = others.chain(filter_times.iter_mut().map(|(time, _)| &mut time.expr));
     let (mut link, mut places);
     (plan, link, places) =
         decorrelate(plan, &mut conditions, &others.collect::<Vec<_>>(), outer, keyed);
     plan = attach(plan, (&found, true), subplans, &mut places, budget)?;
     let exprs = later.iter_mut().map(|bound| &mut bound.expr).chain(found.exprs());
     exprs.chain(&mut conditions).chain(&mut link.inner).for_each(|expr| relocate(expr, &places));
-    plan = plan.filter(all_of(conditions));
+    let placed = |Located { mut expr, .. }, places: &_| {
+        relocate(&mut expr, places);
+        expr
+    };
+    plan = slide(plan.filter(all_of(conditions)), filter_times, |time| placed(time, &places));
     if groups {
         plan = aggregate(plan, &mut found, (later, &mut link), &input.names, budget)?;
         if let Some(outer) = outer.filter(|_| is_single) {
@@ -102,18 +112,16 @@ pub(super) fn select(
     }
     plan = attach(plan, (&found, false), subplans, &mut places, budget)?;
     found.exprs().for_each(|expr| relocate(expr, &places));
-    let placed = |Located { mut expr, .. }, places: &_| {
-        relocate(&mut expr, places);
-        expr
-    };
     plan = plan.filter(having.map(|bound| placed(bound, &places)));
+    plan = slide(plan, having_times, |time| placed(time, &places));
     let (plan, over_places) = overs(plan, found, &link.inner, budget, rank)?;
     places.extend(over_places);
 
     let mut outputs: Vec<_> = outputs.into_iter().map(|bound| placed(bound, &places)).collect();
     let width = outputs.len();
     outputs.append(&mut link.inner);
-    let plan = plan.filter(qualify.map(|bound| placed(bound, &places))).project(outputs);
+    let plan = plan.filter(qualify.map(|bound| placed(bound, &places)));
+    let plan = slide(plan, qualify_times, |time| placed(time, &places)).project(outputs);
     let plan = if select.distinct { plan.distinct() } else { plan };
     link.inner = plan.identity().split_off(width);
     let relation = Relation { plan, names };

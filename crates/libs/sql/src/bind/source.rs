@@ -13,7 +13,9 @@ use crate::expr::{Expr, position};
 use crate::parse::statement::{Content, Schema};
 use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::{MAX_DURATION, column};
-use crate::source::{Field, IMPLICIT, METADATA, Origin, Selection, Source, WatermarkRule};
+use crate::source::{
+    Binary, FORMATS, Field, Format, IMPLICIT, METADATA, Origin, Selection, Source, WatermarkRule,
+};
 use crate::value::{Column, Type};
 
 /// `has_times` adds the [`IMPLICIT`] columns.
@@ -65,6 +67,14 @@ pub(super) fn source(
         }
     }
     let implicit = first_implicit..fields.len();
+    let format = format(schema, budget)?;
+    let (is_primary, event_key) = (!schema.primary_key.is_empty(), fields.len());
+    if format == Format::Changes && !is_primary {
+        let column = Column { name: "EVENT_KEY()".into(), ty: Type::String };
+        row.plan.columns.push(column.clone());
+        row.names.push(Name { hidden: true, ..Name::new(&column.name) });
+        fields.push(Field { column, origin: Origin::Key(Binary::Utf8), not_null: false });
+    }
     let mut scope = Scope::new(&row, budget);
     scope.now = Some(column(fields.len(), &Type::Timestamp));
     let computed = formulas.iter().map(|(name, ast)| {
@@ -87,6 +97,7 @@ pub(super) fn source(
     let mut source = Source {
         name: name.value.clone(),
         selection: selection.clone(),
+        format,
         fields,
         computed,
         watermark: rule.transpose()?,
@@ -104,8 +115,44 @@ pub(super) fn source(
     let declared = schema.columns.iter().map(|(name, _)| row.find(None, name));
     let declared = declared.chain(implicit.map(Ok)).collect::<Result<Vec<_>>>()?;
     let names = declared.iter().map(|index| row.names[*index].clone()).collect();
+    let is_content =
+        |at: &usize| format == Format::Changes && source.fields[*at].origin == Origin::Data;
+    let content = (0..source.fields.len()).filter(is_content).collect();
+    let key = if is_primary { source.primary_key.clone() } else { vec![event_key] };
     row.plan.step = Step::Scan { source: Arc::new(source), used: vec![true; row.names.len()] };
+    if format != Format::Json {
+        row.plan = row.plan.then(Step::Upsert { key, is_primary, content });
+    }
     Ok(Relation { plan: row.plan.pick(declared), names })
+}
+
+fn format(schema: &Schema, budget: &Budget) -> Result<Format> {
+    let Some((key, value)) = schema.options.iter().find(|(key, _)| key.value == "format") else {
+        return Ok(Format::Json);
+    };
+    let Some((name, format)) = FORMATS.into_iter().find(|(name, _)| *name == value.value) else {
+        return unknown("format", value, FORMATS.map(|(name, _)| name));
+    };
+    let is_computed = |key: &&Ident| {
+        let mut columns = schema.columns.iter();
+        columns.any(|(name, of)| name.value == key.value && matches!(of, Content::Computed(_)))
+    };
+    match (format, schema.primary_key.iter().find(is_computed)) {
+        _ if budget.semantics < 2 => {
+            fail(key.span, "the option 'format' needs feature level 2; finish the upgrade first")
+        }
+        (Format::Upsert | Format::Debezium, _) if schema.primary_key.is_empty() => fail(
+            value.span,
+            format!(
+                "the format '{name}' replaces rows by their key; add PRIMARY KEY (column, ...)"
+            ),
+        ),
+        (Format::Json, _) | (_, None) => Ok(format),
+        (_, Some(Ident { value: column, span, .. })) => fail(
+            *span,
+            format!("a deletion cannot compute the key `{column}`; use columns with a type"),
+        ),
+    }
 }
 
 fn origin(key: &Ident, declared: &Type) -> Result<Origin> {
@@ -158,6 +205,7 @@ fn set(source: &mut Source, key: &Ident, value: &Ident) -> Result<()> {
                 return fail(value.span, "expected event types with commas between them");
             }
         }
+        ("format", _) => {}
         ("on-error", _) => match value.value.as_str() {
             choice @ ("skip" | "fail") => source.skip_invalid = choice == "skip",
             _ => return unknown("value", value, ["skip", "fail"]),
@@ -173,7 +221,7 @@ fn set(source: &mut Source, key: &Ident, value: &Ident) -> Result<()> {
             return unknown(
                 "option",
                 key,
-                ["types", "on-error", "allowed-lateness", "idle-timeout"],
+                ["types", "format", "on-error", "allowed-lateness", "idle-timeout"],
             );
         }
     }
@@ -203,6 +251,7 @@ pub(super) fn remarks(plan: &Plan) -> Vec<String> {
         Step::Project(exprs) => (&plan.inputs[0], exprs.clone()),
         _ => (plan, plan.identity()),
     };
+    let scan = if matches!(scan.step, Step::Upsert { .. }) { &scan.inputs[0] } else { scan };
     (exprs.iter().zip(plan.roles()))
         .map(|(expr, role)| match (&scan.step, expr.as_column()) {
             _ if role.is_clock() => "PROCTIME()".into(),

@@ -114,7 +114,11 @@ impl Scope<'_> {
         let span = position(subquery);
         let index = self.subplan(subquery)?;
         let subplan = &self.subplans[index];
-        let left = self.bind(left, self.operand_level())?;
+        let context = match &subplan.plan.columns[..subplan.width] {
+            [only] => only.ty.clone(),
+            all => Type::Row(all.into()),
+        };
+        let left = self.located_as(left, self.operand_level(), &context)?.expr;
         let selected = |n: usize| column(INNER + n, &subplan.plan.columns[n].ty);
         // A constructor is compared field by field, also with one column that is a ROW.
         let is_constructor =

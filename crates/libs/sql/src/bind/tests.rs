@@ -4,8 +4,11 @@
 //! statement above them. A failure prints the actual outcome in the same form.
 
 mod limits;
+mod parameters;
 mod results;
+mod semantics;
 mod statements;
+mod views;
 
 use crate::{Catalog, Object, Statement, split};
 

@@ -13,11 +13,13 @@ use serde::de::{
 };
 use serde_json::value::RawValue;
 
+pub(crate) use self::changes::{ChangeDecoder, Changes};
 use self::plain::{Scalar, Scanner};
 use crate::expr::{fit_integer, hex, json_text, map, parse_value, parse_whole};
 use crate::source::{Binary, Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
+mod changes;
 mod plain;
 #[cfg(test)]
 mod tests;
@@ -52,6 +54,8 @@ pub struct Event<'a> {
     pub headers: &'a [(&'a str, Option<&'a [u8]>)],
     /// A JSON object; empty counts as `{}`.
     pub data: &'a [u8],
+    /// Whether it has a key and was appended without data. A redacted event is no tombstone.
+    pub is_tombstone: bool,
 }
 
 /// Reads the fields of a source from events.
@@ -484,7 +488,7 @@ impl<'de> DeserializeSeed<'de> for Slot<'_> {
     #[inline]
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
         let is_whole = match self.shape.ty {
-            Type::Int | Type::BigInt | Type::Timestamp => true,
+            Type::Int | Type::BigInt | Type::Timestamp | Type::Interval => true,
             Type::TinyInt | Type::SmallInt | Type::TimestampOf(_) => true,
             Type::String | Type::Float | Type::Double | Type::Decimal(..) => false,
             _ => return json.deserialize_any(self),

@@ -1,5 +1,7 @@
 //! Turns the tree of a plan into a graph of running operators. Equal subtrees become one.
 
+use std::sync::Arc;
+
 use quorate_dataflow::{Time, Weigh};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -8,12 +10,15 @@ use super::group::{self, Grouping};
 use super::join::join;
 use super::over::Over;
 use super::pattern::Recognizer;
-use super::rows::{SetOperation, Settle, Stamping, Unnest};
+use super::rows::{SetOperation, Settle, Stamping, Unnest, Upsert};
 use super::scan::{Reads, Scan};
+use super::slide::Slide;
 use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
+use crate::decode::Decoder;
 use crate::expr::{Expr, ExprKind};
-use crate::plan::{Call, OverCall, Plan, Query, SortKey, Step, Timing};
+use crate::plan::{Call, OverCall, Plan, Query, SortKey, Step, Timing, View};
+use crate::source::{Field, Origin};
 use crate::value::{MapKind, Row, Type};
 
 /// The version of what operators store in checkpoints.
@@ -27,7 +32,8 @@ pub(super) enum Projected {
 }
 
 pub(super) enum Work {
-    Scan(Scan),
+    Scan(Box<Scan>),
+    View(Arc<View>, Decoder),
     Values(Vec<Row>),
     Filter(Expr),
     Project(Vec<Projected>),
@@ -57,7 +63,8 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
         _ => false,
     };
     let deferred = query.table.is_some() && !query.plan.operators().any(needs_changes);
-    let mut builder = Builder { nodes: Vec::new(), built: Vec::new(), deferred };
+    let mut builder =
+        Builder { nodes: Vec::new(), built: Vec::new(), deferred, semantics: query.semantics };
     let root = builder.add(&query.plan);
     if let Some(table) = &query.table
         && (query.plan.updating || !table.order.is_empty())
@@ -81,6 +88,7 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
             scan.narrow(reads);
         }
     }
+    builder.serve_totals_first();
     let mut layout = String::new();
     for (plan, inputs) in &builder.built {
         layout.extend(plan.columns.iter().map(|column| format!("{} {},", column.name, column.ty)));
@@ -95,6 +103,7 @@ struct Builder<'a> {
     built: Vec<(&'a Plan, Vec<usize>)>,
     /// Whether only the final result is needed, so that updating operators can wait for the end.
     deferred: bool,
+    semantics: u32,
 }
 
 impl<'a> Builder<'a> {
@@ -173,15 +182,57 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// As [`Ranking::retracts`]. It holds even if the input is deferred, so that ties are broken as with
+    /// EMIT CHANGES, unless the query cannot be continuous.
+    fn ties_by_content(&self, plan: &Plan) -> bool {
+        let must_end = |plan: &Plan| {
+            matches!(&plan.step, Step::Analytic { calls, window_end: None, .. }
+                if !calls.iter().all(OverCall::is_rank))
+        };
+        let by_arrival = self.semantics >= 2 && plan.operators().any(must_end);
+        if by_arrival { self.retracts(&plan.inputs[0]) } else { plan.inputs[0].updating }
+    }
+
+    /// Passes each row first towards the aggregates without keys. Otherwise the first row would meet a
+    /// total that lacks it, and its share would be a division by zero.
+    fn serve_totals_first(&mut self) {
+        let joins_by_arrival = self.built.iter().any(|(plan, _)| {
+            matches!(plan.step, Step::Join { timing: Timing::Latest | Timing::Recorded, .. })
+        });
+        if self.semantics < 2 || self.deferred || joins_by_arrival {
+            return;
+        }
+        // The most such aggregates on a path from each node to the result.
+        let mut totals = vec![0; self.nodes.len()];
+        for (index, (plan, _)) in self.built.iter().enumerate().rev() {
+            let readers = &mut self.nodes[index].readers;
+            readers.sort_by_key(|(reader, _)| std::cmp::Reverse(totals[*reader]));
+            let is_total = matches!(&plan.step, Step::Aggregate { keys, .. } if keys.is_empty());
+            totals[index] =
+                usize::from(is_total) + readers.first().map_or(0, |(reader, _)| totals[*reader]);
+        }
+    }
+
     fn work(&self, plan: &Plan) -> Work {
         let deferred = self.deferred && plan.updating;
         Work::Stage(match &plan.step {
-            Step::Scan { source, .. } => return Work::Scan(Scan::new(source.clone())),
+            Step::Scan { source, .. } => return Work::Scan(Scan::new(source.clone()).into()),
+            Step::View(view) => {
+                let field = |column| Field { column, origin: Origin::Data, not_null: false };
+                let fields: Vec<_> = plan.columns.iter().cloned().map(field).collect();
+                return Work::View(view.clone(), Decoder::new(&fields, &vec![true; fields.len()]));
+            }
             Step::Values(rows) => return Work::Values(rows.clone()),
             Step::Filter(condition) => return Work::Filter(condition.clone()),
             Step::Project(exprs) => return Work::Project(projection(exprs, &plan.inputs[0])),
+            Step::Slide(times, edges) => {
+                Box::new(Slide::new(times, edges, self.retracts(&plan.inputs[0])))
+            }
             Step::Union => return Work::Union,
             Step::LogTime => return Work::LogTime,
+            Step::Upsert { key, is_primary, content } => {
+                Box::new(Upsert::new(key, *is_primary, content))
+            }
             Step::Stamp(stamp) => Box::new(Stamping::new(*stamp, self.retracts(&plan.inputs[0]))),
             Step::Settle { .. } => Box::new(Settle::new(self.retracts(&plan.inputs[0]))),
             Step::SetOperation { except, all } => {
@@ -201,7 +252,7 @@ impl<'a> Builder<'a> {
                     limit: *limit,
                     numbered: false,
                     emit: window_end.map_or(otherwise, Emit::AtWindowEnd),
-                    retracts: plan.inputs[0].updating,
+                    retracts: self.ties_by_content(plan),
                 };
                 Box::new(Analytic::new(ranking, *extent, calls))
             }
@@ -210,7 +261,8 @@ impl<'a> Builder<'a> {
                 group::window_aggregate(*time, *window, *lateness, keys, calls)
             }
             Step::Aggregate { keys, calls } => {
-                Box::new(Grouping::new(keys, calls, self.retracts(&plan.inputs[0]), deferred))
+                let grouping = Grouping::new(keys, calls, self.retracts(&plan.inputs[0]), deferred);
+                Box::new(grouping.always_with_row(self.semantics >= 2 && !self.deferred))
             }
             Step::TopN { partition, order, latest_first, limit, numbered, window_end } => {
                 let otherwise = if deferred { Emit::AtEnd } else { Emit::Changes };
@@ -221,8 +273,7 @@ impl<'a> Builder<'a> {
                     limit: *limit,
                     numbered: *numbered,
                     emit: window_end.map_or(otherwise, Emit::AtWindowEnd),
-                    // Even if the input is deferred, so that ties are broken as with EMIT CHANGES.
-                    retracts: plan.inputs[0].updating,
+                    retracts: self.ties_by_content(plan),
                 }))
             }
             Step::Join { kind, keys, condition, timing } => {
@@ -287,7 +338,7 @@ pub(super) fn plan_bytes(plan: &Plan) -> usize {
     /// The automata of a regular expression, with their caches.
     const PATTERN_BYTES: usize = 512 << 10;
     let (exprs, values) = match &plan.step {
-        Step::Project(exprs) => (&exprs[..], 0),
+        Step::Project(exprs) | Step::Slide(exprs, _) => (&exprs[..], 0),
         Step::Filter(expr) => (std::slice::from_ref(expr), 0),
         Step::Join { condition, .. } => (condition.as_slice(), 0),
         Step::Scan { source, .. } => (&source.computed[..], 0),

@@ -27,8 +27,14 @@ pub(super) struct Grouping {
     deferred: bool,
     /// Without keys: the result if the input is empty at its end.
     empty: Option<Row>,
+    /// Set if that row is also the result before the end: which row the readers have.
+    emitted: Option<u64>,
     writer: KeyWriter,
 }
+
+const NO_ROW: u64 = 0;
+const EMPTY_ROW: u64 = 1;
+const ACTUAL_ROW: u64 = 2;
 
 impl Grouping {
     pub(super) fn new(keys: &[usize], calls: &[Call], retracts: bool, deferred: bool) -> Self {
@@ -43,16 +49,38 @@ impl Grouping {
             operator: KeyedAggregate::new(function),
             deferred,
             empty: keys.is_empty().then(|| calls.iter().map(nothing).collect()),
+            emitted: None,
             writer: KeyWriter::default(),
         }
+    }
+
+    /// Without keys, it then has a row at all times.
+    pub(super) fn always_with_row(self, enabled: bool) -> Self {
+        Self { emitted: (enabled && self.keys.is_empty()).then_some(NO_ROW), ..self }
     }
 }
 
 impl Stage for Grouping {
+    fn missing_row(&self) -> Option<Row> {
+        self.emitted.filter(|emitted| *emitted == NO_ROW).and_then(|_| self.empty.clone())
+    }
+
+    fn mark_row_emitted(&mut self) {
+        self.emitted = Some(EMPTY_ROW);
+    }
+
     fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let key = self.writer.of(&change.row, &self.keys).key();
         let emit = |Change { kind, row }: Change<Result<Row, EvalError>>| {
-            if self.deferred { Ok(()) } else { out.push(Change { kind, row: row? }) }
+            if self.deferred {
+                return Ok(());
+            }
+            let now = if kind.adds() { ACTUAL_ROW } else { NO_ROW };
+            match self.emitted.as_mut().map(|emitted| std::mem::replace(emitted, now)) {
+                Some(EMPTY_ROW) => Change::between(self.empty.clone(), Some(row?))
+                    .try_for_each(|change| out.push(change)),
+                _ => out.push(Change { kind, row: row? }),
+            }
         };
         if change.kind.adds() {
             self.operator.add(key, &change.row).try_for_each(emit)?;
@@ -66,6 +94,7 @@ impl Stage for Grouping {
         if time == END {
             self.operator.function().muted = false;
             if let Some(row) = self.empty.take()
+                && self.emitted != Some(EMPTY_ROW)
                 && self.operator.get(&Key::default()).is_none()
             {
                 out.push(Change::insert(row))?;
@@ -85,6 +114,9 @@ impl Stage for Grouping {
 impl Stateful for Grouping {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
         self.operator.parts(visit);
+        if let Some(emitted) = &mut self.emitted {
+            visit(emitted);
+        }
     }
 }
 

@@ -245,7 +245,7 @@ impl Stateful for Bounded {
 
 type Found = Record<Key, (Row, Option<Row>)>;
 
-/// FOR SYSTEM_TIME AS OF.
+/// FOR SYSTEM_TIME AS OF. The version of a deleted row is empty.
 struct Lookup<O> {
     pairing: Pairing,
     times: Option<[usize; 2]>,
@@ -262,6 +262,7 @@ impl<O> Lookup<O> {
 
     fn emit(&mut self, out: &mut Out) -> Result<(), Stop> {
         for Record { value: (left, right), .. } in self.found.drain(..) {
+            let right = right.filter(|right| !right.is_empty());
             match right.map_or(Ok(None), |right| self.pairing.pair(0, &left, &right, out))? {
                 Some(pair) => out.push(Change::insert(pair))?,
                 None => self.pairing.alone(0, ChangeKind::Insert, &left, out)?,
@@ -278,9 +279,10 @@ where
     fn change(
         &mut self,
         port: Port,
-        Change { row, .. }: Change<Row>,
+        Change { kind, row }: Change<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {
+        let version_of = |row| if kind.adds() { row } else { Row::new() };
         let time = self.times.map_or(Ok(END), |times| time_of(&row, times[port.side]))?;
         let key = self.pairing.key(port.side, &row).key();
         let event = match port.side {
@@ -291,13 +293,13 @@ where
             0 => Side::Left(Record::new(key, time, row)),
             _ if self.pairing.has_null_key(1, &row) => return Ok(()),
             _ if self.times.is_none() => {
-                let version = Record::new(key, time, row);
+                let version = Record::new(key, time, version_of(row));
                 out.bytes += version.weight();
                 out.unsettled = true;
                 self.versions.push(version);
                 return Ok(());
             }
-            _ => Side::Right(Record::new(key, time, row)),
+            _ => Side::Right(Record::new(key, time, version_of(row))),
         };
         out.late |= self.operator.event(event, &mut self.found).is_err();
         self.emit(out)

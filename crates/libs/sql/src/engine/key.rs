@@ -2,7 +2,7 @@
 //!
 //! The encoding of a value is never a prefix of another of the same type, so keys can be concatenated,
 //! and inverting the bytes reverses the order. Checkpoints contain both forms; a change needs a new
-//! `FORMAT`.
+//! `FORMAT`. The rows of materialized views are stored by such keys, permanently.
 
 use std::{borrow::Cow, cmp::Ordering, ops::Range};
 
@@ -135,6 +135,17 @@ impl KeyWriter {
     pub(super) fn range(&mut self) -> Range<Key> {
         self.key()..self.end()
     }
+}
+
+/// The columns `key` of a row as bytes that sort like the values, with NULL first. The bytes of the
+/// first columns are a prefix of those of all, and a further column never begins with 255.
+pub fn encode_key(key: &[usize], row: &[Value]) -> Vec<u8> {
+    std::mem::take(&mut KeyWriter::default().of(row, key).0)
+}
+
+/// As [`encode_key`], for the values alone.
+pub(crate) fn encode_values(values: &[Value]) -> Vec<u8> {
+    std::mem::take(&mut KeyWriter::default().values(values).0)
 }
 
 /// The order of two values of one type, which is that of their keys.

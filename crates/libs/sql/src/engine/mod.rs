@@ -19,10 +19,13 @@ mod rows;
 mod run;
 mod scan;
 mod semijoin;
+mod slide;
 mod stage;
 #[cfg(test)]
 mod tests;
 mod top;
 
 pub use interface::{Counts, Limits, Pushed, RunError};
+pub use key::encode_key;
+pub(crate) use key::encode_values;
 pub use run::Engine;

@@ -1,5 +1,5 @@
-//! Small operators that treat each row as a whole: UNNEST, INTERSECT and EXCEPT, the current time, and
-//! the wait for the end of the input.
+//! Small operators that treat each row as a whole: UNNEST, INTERSECT and EXCEPT, upserts, the current
+//! time, and the wait for the end of the input.
 
 use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time, Weigh};
 
@@ -134,6 +134,63 @@ impl Bag {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
         visit(&mut self.arrivals);
         visit(&mut self.rows);
+    }
+}
+
+/// As `Step::Upsert`. It retracts only rows that it has emitted, so history may be missing or repeated.
+#[derive(Default)]
+pub(super) struct Upsert {
+    key: Vec<usize>,
+    is_primary: bool,
+    content: Vec<usize>,
+    /// Each row with its copies: a query may add the new row of a key before it retracts an equal one.
+    keyed: State<Key, (Row, i64)>,
+    unkeyed: Bag,
+    writer: KeyWriter,
+}
+
+impl Upsert {
+    pub(super) fn new(key: &[usize], is_primary: bool, content: &[usize]) -> Self {
+        Self { key: key.to_vec(), is_primary, content: content.to_vec(), ..Self::default() }
+    }
+}
+
+impl Stage for Upsert {
+    fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let Change { kind, row } = change;
+        if !self.is_primary && matches!(kind, ChangeKind::Insert | ChangeKind::UpdateBefore) {
+            let content: Row = self.content.iter().map(|&at| row[at].clone()).collect();
+            if kind.adds() {
+                self.unkeyed.add(&content, row.clone());
+                return out.push(Change::insert(row));
+            }
+            let removed = self.unkeyed.remove(&content);
+            return removed
+                .map_or(Ok(()), |row| out.push(Change { kind: ChangeKind::Delete, row }));
+        }
+        let key = self.writer.of(&row, &self.key).key();
+        let old = self.keyed.remove(&key);
+        let equal =
+            old.as_ref().filter(|(old, _)| self.content.iter().all(|&at| old[at] == row[at]));
+        let new = match (kind, equal) {
+            (ChangeKind::Delete, _) | (ChangeKind::UpdateBefore, Some((_, 1))) => None,
+            (ChangeKind::UpdateBefore, Some((kept, copies))) => Some((kept.clone(), copies - 1)),
+            (ChangeKind::UpdateBefore, None) => old.clone(),
+            (ChangeKind::Insert, Some((_, copies))) => Some((row, copies + 1)),
+            (ChangeKind::Insert | ChangeKind::UpdateAfter, _) => Some((row, 1)),
+        };
+        if let Some(new) = &new {
+            self.keyed.insert(key, new.clone());
+        }
+        Change::between(old.map(|(row, _)| row), new.map(|(row, _)| row))
+            .try_for_each(|change| out.push(change))
+    }
+}
+
+impl Stateful for Upsert {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.keyed);
+        self.unkeyed.parts(visit);
     }
 }
 

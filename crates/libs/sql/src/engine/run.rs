@@ -17,6 +17,10 @@ use crate::plan::{Plan, Query, Step};
 use crate::value::{Row, Value};
 use crate::zone::Zones;
 
+mod timers;
+mod totals;
+mod views;
+
 /// During the work on one event, the state is measured again after so many steps.
 const MEASURE_STEPS: u64 = 64;
 
@@ -36,7 +40,8 @@ const IDLE_SLOTS: usize = 1_024;
 /// let query = catalog.query("SELECT SUM(amount) FROM orders EMIT CHANGES")?;
 /// let mut engine = Engine::new(&query, Limits::default());
 /// engine.push(&Event { stream: "orders", data: br#"{"amount": 7}"#, ..Event::default() })?;
-/// assert_eq!(engine.pop().map(|change| change.row), Some(vec![Value::Int(7)]));
+/// let last = std::iter::from_fn(|| engine.pop()).last();
+/// assert_eq!(last.map(|change| change.row), Some(vec![Value::Int(7)]));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Engine {
@@ -144,7 +149,8 @@ impl Engine {
                     scan.source.watermark.is_some_and(|rule| rule.idle_timeout.is_some())
                 }
                 work => matches!(work, Work::LogTime),
-            }) && nodes.iter().any(|node| matches!(node.work, Work::Stage(_))),
+            }) && nodes.iter().any(|node| matches!(node.work, Work::Stage(_)))
+                || query.plan.slides(),
             started: false,
             width: query.columns.len(),
             rows_max: table
@@ -153,6 +159,7 @@ impl Engine {
             out: Out {
                 bytes_max: limits.memory_bytes,
                 work_max: (limits.memory_bytes as u64 / 8).max(1 << 20),
+                began: query.began.unwrap_or_default(),
                 ..Out::default()
             },
             output: VecDeque::new(),
@@ -215,9 +222,11 @@ impl Engine {
             }
             let skips = self.skip_invalid.unwrap_or(scan.source.skip_invalid);
             match scan.read(event, self.saved.log_time, &mut self.out) {
-                Ok(row) => {
+                Ok(changes) => {
                     advanced |= scan.last.0 > node.watermark;
-                    self.emit(index, Change::insert(row)).map_err(|stop| self.error(stop))?;
+                    for change in changes.into_iter().flatten() {
+                        self.emit(index, change).map_err(|stop| self.error(stop))?;
+                    }
                 }
                 Err(Unread::Stopped(stop)) => return Err(self.error(stop)),
                 Err(Unread::Invalid(reason)) if skips => pushed = Pushed::Skipped(reason),
@@ -231,7 +240,7 @@ impl Engine {
             return Ok(pushed);
         }
         let late = self.out.late;
-        self.settle();
+        self.settle().map_err(|stop| self.error(stop))?;
         if advanced { self.propagate(false) } else { self.measure() }
             .map_err(|stop| self.error(stop))?;
         let counts = &mut self.saved.counts;
@@ -241,7 +250,8 @@ impl Engine {
         Ok(if late { Pushed::Late } else { pushed })
     }
 
-    /// Whether results can follow from log time alone, because of PROCTIME() or an idle timeout.
+    /// Whether results can follow from log time alone, because of PROCTIME(), an idle timeout, or a
+    /// filter on the current time.
     pub const fn follows_log_time(&self) -> bool {
         self.follows_log_time
     }
@@ -253,6 +263,7 @@ impl Engine {
     /// # Errors
     /// If an expression fails, or a limit is exceeded.
     pub fn advance(&mut self, log_time: i64) -> Result<(), RunError> {
+        while self.slide(log_time)? {}
         (self.out.work, self.measured) = (0, 0);
         let due = !self.started || self.follows_log_time && log_time > self.saved.log_time;
         self.started = true;
@@ -373,7 +384,8 @@ impl Engine {
         }
     }
 
-    fn settle(&mut self) {
+    fn settle(&mut self) -> Result<(), Stop> {
+        self.emit_empty_totals()?;
         if take(&mut self.out.unsettled) {
             for &index in &self.stages {
                 if let Work::Stage(stage) = &mut self.saved.nodes[index].work {
@@ -381,6 +393,7 @@ impl Engine {
                 }
             }
         }
+        Ok(())
     }
 
     fn measure(&mut self) -> Result<(), Stop> {
@@ -445,7 +458,7 @@ impl Engine {
                 stage.change(port, change, &mut self.out)?;
                 return self.forward(index, base);
             }
-            Work::Scan(_) | Work::Values(_) | Work::Filter(_) | Work::Union => {}
+            Work::Scan(_) | Work::View(..) | Work::Values(_) | Work::Filter(_) | Work::Union => {}
         }
         self.emit(index, change)
     }
@@ -486,6 +499,7 @@ impl Engine {
             let nodes = &mut self.saved.nodes;
             let time = match &nodes[index].work {
                 _ if ended => END,
+                Work::View(..) => Time::MIN,
                 Work::Scan(scan) => scan
                     .idle_watermark(self.saved.log_time)
                     .map_or(scan.last.0, |own| own.max(pace(nodes, self.saved.log_time))),
@@ -510,7 +524,7 @@ impl Engine {
             };
         }
         self.propagating = false;
-        self.settle();
+        self.settle()?;
         self.measure()
     }
 }

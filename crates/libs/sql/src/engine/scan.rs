@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quorate_dataflow::{Time, Weigh};
+use quorate_dataflow::{Change, Time, Weigh};
 
 use super::stage::{Out, Stop};
-use crate::decode::{Decoder, Event};
+use crate::decode::{ChangeDecoder, Changes, Decoder, Event};
 use crate::source::Source;
 use crate::value::{Row, Value};
 
@@ -13,6 +13,8 @@ pub(super) struct Scan {
     pub(super) source: Arc<Source>,
     used: Vec<bool>,
     decoder: Decoder,
+    /// Replaces `decoder` if the source has a format.
+    changes: Option<ChangeDecoder>,
     /// The watermark that the times of the events give, and the log time of the last event, or else
     /// of the first event of the query.
     pub(super) last: (Time, Time),
@@ -38,13 +40,16 @@ impl Scan {
             .computed
             .iter()
             .for_each(|expr| expr.read_fields(&mut |field, _| used[field] = true));
-        Self { decoder: Decoder::new(&source.fields, &used), source, used, last: (Time::MIN, 0) }
+        let (decoder, changes) =
+            (Decoder::new(&source.fields, &used), ChangeDecoder::new(&source, &used));
+        Self { decoder, changes, source, used, last: (Time::MIN, 0) }
     }
 
     /// Adds the columns of another reader, so that an event is decoded once for all.
     pub(super) fn also_read(&mut self, used: &[bool]) {
         self.used.iter_mut().zip(used).for_each(|(mine, theirs)| *mine |= theirs);
         self.decoder = Decoder::new(&self.source.fields, &self.used);
+        self.changes = ChangeDecoder::new(&self.source, &self.used);
     }
 
     /// Builds only those fields of ROW columns that are read.
@@ -62,14 +67,44 @@ impl Scan {
         event: &Event<'_>,
         log_time: Time,
         out: &mut Out,
-    ) -> Result<Row, Unread> {
-        let mut row = Vec::with_capacity(self.source.fields.len() + self.source.computed.len());
+    ) -> Result<Changes, Unread> {
+        let width = self.source.fields.len() + self.source.computed.len();
         // Decoding counts no steps, but can take milliseconds.
         out.report().map_err(Unread::Stopped)?;
-        self.decoder.decode(event, &mut row).map_err(Unread::Invalid)?;
+        let Some(decoder) = &self.changes else {
+            let mut row = Vec::with_capacity(width);
+            self.decoder.decode(event, &mut row).map_err(Unread::Invalid)?;
+            self.complete(&mut row, log_time, out)?;
+            return Ok([Some(Change::insert(row)), None]);
+        };
+        let mut changes = decoder.decode(event).map_err(Unread::Invalid)?;
+        // A new row comes last, and gives its time to the deletion before it.
+        for Change { kind, row } in changes.iter_mut().rev().flatten() {
+            if kind.adds() {
+                self.complete(row, log_time, out)?;
+                continue;
+            }
+            row.resize(width, Value::Null);
+            let Some(rule) = self.source.watermark else { continue };
+            // A deletion without a time of its own follows all versions so far.
+            match row[rule.column] {
+                Value::Int(time) => self.observe(time.saturating_sub(rule.delay), log_time),
+                _ => row[rule.column] = Value::Int(self.last.0.saturating_add(rule.delay)),
+            }
+        }
+        Ok(changes)
+    }
+
+    fn observe(&mut self, watermark: Time, log_time: Time) {
+        self.last = (self.last.0.max(watermark), log_time);
+    }
+
+    /// Adds the computed columns to a new row, and advances the watermark.
+    #[inline]
+    fn complete(&mut self, row: &mut Row, log_time: Time, out: &mut Out) -> Result<(), Unread> {
         let mut bytes = out.bytes;
         for expr in &self.source.computed {
-            let value = out.eval(expr, &row).map_err(|stop| match stop {
+            let value = out.eval(expr, row).map_err(|stop| match stop {
                 Stop::Evaluation(error) => Unread::Invalid(format!("a computed column: {error}")),
                 stop => Unread::Stopped(stop),
             })?;
@@ -88,9 +123,9 @@ impl Scan {
                     None => "the computed time column is NULL".to_owned(),
                 }));
             };
-            self.last = (self.last.0.max(time.saturating_sub(rule.delay)), log_time);
+            self.observe(time.saturating_sub(rule.delay), log_time);
         }
-        Ok(row)
+        Ok(())
     }
 
     /// If the source is idle: its last watermark, continued by log time. Between two events this only

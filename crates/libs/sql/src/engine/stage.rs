@@ -45,6 +45,8 @@ pub(super) struct Out {
     /// The bytes of the plan, and of the state when it was measured.
     pub(super) held_bytes: usize,
     pub(super) log_time: Time,
+    /// The least current time of a filter, so that it keeps no history that is too old already.
+    pub(super) began: Time,
     /// Whether a stage has dropped a row of the current event as late.
     pub(super) late: bool,
     /// Whether a stage waits for [`Stage::settle`].
@@ -148,6 +150,24 @@ pub(super) trait Stage: Stateful + Send {
     fn watermark(&mut self, time: Time, _out: &mut Out) -> Result<Option<Time>, Stop> {
         Ok(Some(time))
     }
+
+    /// The log time at which the next row enters (true) or leaves a filter on the current time.
+    fn next_timer(&self) -> Option<(Time, bool)> {
+        None
+    }
+
+    /// Emits that change.
+    fn fire(&mut self, _out: &mut Out) -> Result<(), Stop> {
+        Ok(())
+    }
+
+    /// The row of an aggregate over no rows, if it is due.
+    fn missing_row(&self) -> Option<Row> {
+        None
+    }
+
+    /// The engine emits that row.
+    fn mark_row_emitted(&mut self) {}
 
     /// All rows of an event have arrived. It must not emit.
     fn settle(&mut self, _out: &mut Out) {}

@@ -1,7 +1,9 @@
 //! What other engines cannot confirm: limits, the size of the state, log time, and old checkpoints.
 //! `tests/engines/` compares the results themselves.
 
+mod formats;
 mod patterns;
+mod sliding;
 mod zones;
 
 use std::sync::Arc;

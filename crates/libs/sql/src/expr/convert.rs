@@ -1,6 +1,7 @@
 //! CAST, and values as text.
 
 use std::fmt;
+use std::sync::Arc;
 
 use base64::Engine;
 
@@ -9,7 +10,7 @@ use super::scalar::{
     Argument, BASE64, Outcome, bytes, excerpt, failure, finite, fit_decimal, fit_float,
     fit_instant, fit_integer, hex, map, overflow, string, utf8,
 };
-use super::tree::{Expr, constant, fold, literal, prepared};
+use super::tree::{Expr, ExprKind, constant, constant_text, fold, literal, prepared, readings};
 use super::types::common_type;
 use crate::decimal::{Decimal, Unreadable};
 use crate::value::{Type, Value};
@@ -44,8 +45,41 @@ pub(super) fn cast(expr: Expr, to: &Type, lenient: bool) -> Result<Expr, String>
     Ok(fold(if lenient { "TRY_CAST" } else { "CAST" }, code, vec![expr]))
 }
 
+/// Gives a text without a type, also in the constructor of a ROW, one that fits `context`.
+pub(super) fn adopt(expr: &mut Expr, context: &Type) -> Result<(), String> {
+    if let Some(all) = readings(expr) {
+        let fitting = all.iter().find(|reading| common_type(&reading.ty, context).is_some());
+        let invalid = || format!("{} is not a valid {context}", excerpt(constant_text(&all[0])));
+        *expr = fitting.ok_or_else(invalid)?.clone();
+    } else if let (ExprKind::Call(function, fields), Type::Row(own), Type::Row(others)) =
+        (&mut expr.kind, &mut expr.ty, context)
+        && function.name() == "ROW"
+    {
+        for ((field, own), other) in fields.iter_mut().zip(Arc::make_mut(own)).zip(others.iter()) {
+            adopt(field, &other.ty)?;
+            own.ty = field.ty.clone();
+        }
+    }
+    Ok(())
+}
+
+/// Each text without a type gets that of the first expression that has one.
+pub(super) fn adopt_all(exprs: &mut [&mut Expr]) -> Result<(), String> {
+    fn is_open(expr: &Expr) -> bool {
+        readings(expr).is_some()
+            || matches!(&expr.kind, ExprKind::Call(function, fields)
+                if function.name() == "ROW" && fields.iter().any(is_open))
+    }
+    let typed = exprs.iter().find(|expr| expr.ty != Type::Null && !is_open(expr));
+    let context = typed.map_or(Type::Null, |expr| expr.ty.clone());
+    exprs.iter_mut().filter(|expr| is_open(expr)).try_for_each(|expr| adopt(expr, &context))
+}
+
 /// An implicit cast. A constant that does not convert is an error of the query.
 pub(super) fn coerce(expr: &mut Expr, to: &Type) -> Result<(), String> {
+    if readings(expr).is_some() {
+        adopt(expr, to)?;
+    }
     if let Some(value) = constant(expr).filter(|_| castable(&expr.ty, to)) {
         convert(value, &expr.ty, to).map_err(|error| error.to_string())?;
     }
@@ -55,7 +89,8 @@ pub(super) fn coerce(expr: &mut Expr, to: &Type) -> Result<(), String> {
 
 /// Casts expressions to their common type.
 pub(super) fn unify<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>) -> Result<Type, String> {
-    let exprs: Vec<_> = exprs.into_iter().collect();
+    let mut exprs: Vec<_> = exprs.into_iter().collect();
+    adopt_all(&mut exprs)?;
     let ty = exprs.iter().try_fold(Type::Null, |ty, expr| {
         common_type(&ty, &expr.ty)
             .ok_or_else(|| format!("{ty} and {} have no common type; use CAST", expr.ty))
@@ -84,7 +119,7 @@ fn castable(from: &Type, to: &Type) -> bool {
     }
 }
 
-fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
+pub(super) fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
     let whole = |number: i128| fit_integer(number.try_into().map_err(|_| overflow(to))?, to);
     match (value, from, to) {
         _ if value.null() || from == to => Ok(value.clone()),
@@ -158,7 +193,9 @@ pub(crate) fn parse_value(text: &str, ty: &Type) -> Outcome {
         Type::Time(_) => {
             fit_integer(calendar::parse(&format!("1970-01-01 {text}")).ok_or_else(invalid)?, ty)
         }
-        _ if ty.is_integer() => fit_integer(text.parse().map_err(|_| invalid())?, ty),
+        _ if ty.is_integer() || *ty == Type::Interval => {
+            fit_integer(text.parse().map_err(|_| invalid())?, ty)
+        }
         Type::Bytes => bytes(BASE64.decode(text).map_err(|_| invalid())?),
         Type::Float => text
             .parse::<f32>()

@@ -12,10 +12,10 @@ use super::calendar::{SECOND, midnight};
 use super::collections::{arrays, maps, rows};
 use super::convert::{coerce, unify};
 use super::input::Input;
-use super::scalar::{Argument, Outcome, compare, count, finite, string};
+use super::scalar::{Argument, Outcome, compare, count, excerpt, finite, string};
 use super::text::{encodings, printf, urls};
 use super::tree::Code::{self, Binary, Lazy, Strict};
-use super::tree::{Expr, Resolved, constant, constant_text, fold, prepared};
+use super::tree::{Expr, Resolved, constant, constant_text, fold, prepared, readings};
 use super::{formats, json, logic, numbers, patterns, strings, times};
 use crate::decimal::Rounding::{HalfAwayFromZero, ToZero};
 use crate::error::suggest;
@@ -315,8 +315,15 @@ pub(super) fn signatures() -> impl Iterator<Item = (&'static str, &'static str)>
 
 /// The type as which a kind of parameter takes an argument, if it does.
 fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
+    if let Some(all) = readings(argument).filter(|_| !matches!(kind, "any" | "clause")) {
+        // Many texts are also Base64, and every one is a STRING.
+        let mut others = all.iter().rev().filter(|reading| reading.ty != Type::Bytes);
+        return others.find_map(|reading| accepts(kind, reading));
+    }
     let ty = &argument.ty;
     match (kind, ty) {
+        // The other arguments decide.
+        _ if readings(argument).is_some() => Some(Type::Null),
         ("unit" | "constant STRING", _) => {
             matches!(constant(argument), Some(Value::String(_))).then_some(Type::String)
         }
@@ -366,7 +373,8 @@ impl Expr {
                 Some((name, rule, accept_all(parameters, &arguments)?))
             })
             .ok_or_else(|| refusal(name, &arguments))?;
-        arguments.iter_mut().zip(&types).try_for_each(|(argument, ty)| coerce(argument, ty))?;
+        let mut typed = arguments.iter_mut().zip(&types).filter(|(_, ty)| **ty != Type::Null);
+        typed.try_for_each(|(argument, ty)| coerce(argument, ty))?;
         let resolved = match rule {
             Fixed(ty, code) => (ty.clone(), code.clone()),
             Text(code) => (Type::String, Strict(*code)),
@@ -467,8 +475,11 @@ fn refusal(name: &str, arguments: &[Expr]) -> String {
             format!("unknown function `{name}`{hint}")
         }
         _ => {
-            let found: Vec<_> =
-                arguments.iter().take(8).map(|argument| argument.ty.to_string()).collect();
+            let show = |argument: &Expr| match readings(argument) {
+                Some(all) => excerpt(constant_text(&all[0])),
+                None => argument.ty.to_string(),
+            };
+            let found: Vec<_> = arguments.iter().take(8).map(show).collect();
             format!("{name} expects {}, found ({})", forms.join(" or "), found.join(", "))
         }
     }

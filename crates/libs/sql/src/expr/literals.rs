@@ -28,9 +28,6 @@ pub(super) fn value(value: &ast::Value) -> Result<Expr, String> {
             .ok_or_else(|| {
                 format!("expected pairs of hexadecimal digits, found {}", excerpt(text))
             }),
-        ast::Value::Placeholder(name) if name.starts_with(['?', '$', ':']) => {
-            Err(format!("the parameter {name} is not supported; write its value in the statement"))
-        }
         other => Err(format!("expected a number, a 'string' or a `name`, found {other}")),
     }
 }
@@ -64,17 +61,22 @@ fn parsed(text: &str, ty: Type) -> Result<Expr, String> {
     parse_value(text, &ty).map(|value| literal(ty, value)).map_err(|error| error.to_string())
 }
 
-/// The precision of a time is that of its text, but at least that of its type.
+const TYPED: &str = "expected DATE '..', TIME '..' or TIMESTAMP '..'; use CAST for other types";
+
 pub(super) fn typed(typed: &ast::TypedString) -> Result<Expr, String> {
-    let expected = "expected DATE '..', TIME '..' or TIMESTAMP '..'; use CAST for other types";
     let ast::Value::SingleQuotedString(text) = &typed.value.value else {
-        return Err(expected.into());
+        return Err(TYPED.into());
     };
+    time(text, data_type(&typed.data_type)?.0)
+}
+
+/// The precision of a time is that of its text, but at least that of its type.
+pub(super) fn time(text: &str, ty: Type) -> Result<Expr, String> {
     let fraction = text.split_once('.').unwrap_or_default().1;
     let places = fraction.bytes().take_while(u8::is_ascii_digit).count();
     let needed = fraction[..places].trim_end_matches('0').len();
     let finer = |ty| Err(format!("{} has more digits than {ty}; use CAST", excerpt(text)));
-    match data_type(&typed.data_type)?.0 {
+    match ty {
         Type::Date if text.contains(':') => finer(Type::Date),
         Type::Date => parsed(text, Type::Date),
         Type::Time(_) if needed > 3 => finer(Type::Time(3)),
@@ -82,7 +84,7 @@ pub(super) fn typed(typed: &ast::TypedString) -> Result<Expr, String> {
         ty => match ty.places() {
             Some(_) if needed > 9 => finer(Type::timestamp(9)),
             Some(least) => parsed(text, Type::timestamp(least.max(places.min(9) as u8))),
-            None => Err(expected.into()),
+            None => Err(TYPED.into()),
         },
     }
 }
@@ -97,13 +99,14 @@ pub(super) fn data_type(ty: &DataType) -> Result<(Type, Option<Length>), String>
     if parser.peek_token_ref().token == Token::EOF { Ok(sized) } else { Err(unsupported()) }
 }
 
-/// The length of an interval.
-pub(super) fn interval(interval: &ast::Interval) -> Result<Unit, String> {
+/// The length of an interval. `given` is the text of its parameter, if it has one.
+pub(super) fn interval(interval: &ast::Interval, given: Option<String>) -> Result<Unit, String> {
     let example = "expected an interval such as INTERVAL '5' SECOND";
     let (ast::Expr::Value(value), Some(first)) = (&*interval.value, &interval.leading_field) else {
         return Err(example.into());
     };
-    let (ast::Value::SingleQuotedString(text) | ast::Value::Number(text, false)) = &value.value
+    let ((ast::Value::SingleQuotedString(text) | ast::Value::Number(text, false), _)
+    | (_, Some(text))) = (&value.value, &given)
     else {
         return Err(example.into());
     };

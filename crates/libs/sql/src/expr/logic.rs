@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::convert::{coerce, unify};
+use super::convert::{adopt_all, coerce, unify};
 use super::input::Input;
 use super::scalar::{Argument, Outcome, compare, failure};
 use super::tree::{Code, Expr, ExprKind, Resolved, constant, fold};
@@ -12,7 +12,8 @@ use crate::value::{Type, Value};
 /// Gives expressions one representation. Exact numbers are never rounded for it, and a string is
 /// read as a time if it is compared with one.
 pub(super) fn comparable<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>) -> Result<(), String> {
-    let exprs: Vec<_> = exprs.into_iter().collect();
+    let mut exprs: Vec<_> = exprs.into_iter().collect();
+    adopt_all(&mut exprs)?;
     let ty = exprs.iter().try_fold(Type::Null, |ty, expr| match (&ty, &expr.ty) {
         (Type::String, time) | (time, Type::String)
             if time.has_date() || time.places().is_some() =>
@@ -132,6 +133,7 @@ pub(super) fn coalesce(a: &[Expr], row: &Input<'_>) -> Outcome {
 
 /// The result keeps the type of the first argument, whatever the type of the comparison is.
 pub(super) fn null_if(a: &mut [Expr]) -> Resolved {
+    adopt_all(&mut Vec::from_iter(&mut *a))?;
     let mut first = Expr { ty: a[0].ty.clone(), kind: ExprKind::Column(0) };
     comparable([&mut first, &mut a[1]])?;
     if !a[0].ty.is_number() {

@@ -10,11 +10,12 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
-use super::convert::cast;
+use super::convert::{adopt, cast};
 use super::functions::{instead, signatures};
 use super::literals;
+use super::parameters::Parameters;
 use super::times::Unit;
-use super::tree::{Expr, ExprKind, literal, text_literal};
+use super::tree::{Expr, ExprKind, default_types, literal, text_literal};
 use super::types::Length;
 use crate::error::{SqlError, suggest};
 use crate::value::{Type, Value};
@@ -32,17 +33,33 @@ const MAX_PADDED_LENGTH: u64 = 65_535;
 pub(crate) trait Scope {
     /// Asked first for every node. Answers for names (also `a.b.c`), aggregates, OVER, PROCTIME(), grouped expressions.
     fn resolve(&mut self, ast: &Ast) -> Result<Option<Expr>, SqlError>;
+
+    /// The values of the statement's placeholders.
+    fn parameters(&self) -> &Parameters {
+        Parameters::NONE
+    }
 }
 
 /// Types an expression, inserts casts and folds constants.
 pub(crate) fn bind(ast: &Ast, scope: &mut dyn Scope) -> Result<Expr, SqlError> {
-    bind_at(ast, scope, 1)
+    let mut expr = bind_at(ast, scope, 1)?;
+    default_types(&mut expr);
+    Ok(expr)
+}
+
+/// As [`bind`]. If the expression is a parameter without a type, it gets one that fits `context`.
+pub(crate) fn bind_as(ast: &Ast, scope: &mut dyn Scope, context: &Type) -> Result<Expr, SqlError> {
+    let mut expr = bind_at(ast, scope, 1)?;
+    adopt(&mut expr, context).map_err(|message| SqlError::at(position(ast), message))?;
+    default_types(&mut expr);
+    Ok(expr)
 }
 
 /// The time and memory that binding this node takes, in ordinary nodes.
-pub(crate) fn cost(ast: &Ast) -> usize {
+pub(crate) fn cost(ast: &Ast, parameters: &Parameters) -> usize {
     const PATTERN: usize = 4000;
     let call = match ast {
+        Ast::Value(_) => return 1 + parameters.text_bytes(ast) / 64,
         Ast::Function(call) => call,
         Ast::SimilarTo { .. } => return PATTERN,
         _ => return 1,
@@ -66,10 +83,12 @@ fn bind_at(ast: &Ast, scope: &mut dyn Scope, depth: usize) -> Result<Expr, SqlEr
         return Err(here(format!("the expression is nested more than {MAX_DEPTH} levels deep")));
     } else if let Some(expr) = scope.resolve(ast)? {
         return Ok(expr);
+    } else if let Some(expr) = scope.parameters().of(ast) {
+        return Ok(expr.clone());
     } else if let Ast::CompoundFieldAccess { root, access_chain } = ast {
         return access(root, access_chain, scope, depth + access_chain.len());
     }
-    let Form { action, operands } = form(ast).map_err(here)?;
+    let Form { action, operands } = form(ast, scope.parameters()).map_err(here)?;
     let mut arguments = Vec::with_capacity(operands.len());
     for operand in operands {
         arguments.push(match operand {
@@ -117,7 +136,8 @@ pub(crate) fn position(mut ast: &Ast) -> Span {
             | Ast::Ceil { expr, .. }
             | Ast::Trim { expr, .. } => expr,
             _ => {
-                let mut operands = form(ast).into_iter().flat_map(|form| form.operands);
+                let mut operands =
+                    form(ast, Parameters::NONE).into_iter().flat_map(|form| form.operands);
                 match operands.find(|operand| matches!(operand, Operand::Syntax(_))) {
                     Some(Operand::Syntax(first)) => first,
                     _ => return Span::empty(),
@@ -199,6 +219,7 @@ impl Action {
         match self {
             Self::Pass => Ok(arguments.remove(0)),
             Self::Cast { to, lenient, length } => {
+                default_types(&mut arguments[0]);
                 let expr = cast(arguments.remove(0), &to, lenient)?;
                 length.into_iter().try_fold(expr, resize)
             }
@@ -278,11 +299,14 @@ impl<'a> Form<'a> {
     }
 }
 
-fn form(ast: &Ast) -> Result<Form<'_>, String> {
+fn form<'a>(ast: &'a Ast, parameters: &Parameters) -> Result<Form<'a>, String> {
     Ok(match ast {
         Ast::Value(value) => Form::bound(literals::value(&value.value)?),
         Ast::TypedString(typed) => Form::bound(literals::typed(typed)?),
-        Ast::Interval(interval) => match literals::interval(interval)? {
+        Ast::Interval(interval) => match literals::interval(
+            interval,
+            parameters.text_of(&interval.value),
+        )? {
             Unit::Millis(span) => Form::bound(literal(Type::Interval, Value::Int(span))),
             Unit::Months(_) => return Err(
                 "months and years have no fixed length, and can only be added to a time; use DAY"
@@ -291,7 +315,7 @@ fn form(ast: &Ast) -> Result<Form<'_>, String> {
         },
         Ast::Nested(inner) => Form { action: Action::Pass, operands: vec![Operand::Syntax(inner)] },
         Ast::UnaryOp { op, expr } => unary(op, expr)?,
-        Ast::BinaryOp { left, op, right } => binary(left, op, right)?,
+        Ast::BinaryOp { left, op, right } => binary(left, op, right, parameters)?,
         Ast::IsNull(a) => Form::call("IS NULL", &[a]),
         Ast::IsNotNull(a) => Form::call("IS NOT NULL", &[a]),
         Ast::IsTrue(a) => Form::call("IS TRUE", &[a]),
@@ -444,13 +468,19 @@ fn unary<'a>(op: &UnaryOperator, operand: &'a Ast) -> Result<Form<'a>, String> {
     }
 }
 
-fn binary<'a>(left: &'a Ast, op: &BinaryOperator, right: &'a Ast) -> Result<Form<'a>, String> {
+fn binary<'a>(
+    left: &'a Ast,
+    op: &BinaryOperator,
+    right: &'a Ast,
+    parameters: &Parameters,
+) -> Result<Form<'a>, String> {
     use BinaryOperator::{
         And, Divide, Eq, Gt, GtEq, Lt, LtEq, Minus, Modulo, Multiply, NotEq, Or, Plus, StringConcat,
     };
     if let (time, Plus | Minus, Ast::Interval(interval)) | (Ast::Interval(interval), Plus, time) =
         (left, op, right)
-        && let Ok(Unit::Months(months)) = literals::interval(interval)
+        && let Ok(Unit::Months(months)) =
+            literals::interval(interval, parameters.text_of(&interval.value))
     {
         let months = literals::integer(if *op == Minus { -months } else { months });
         return Ok(Form::call("TIMESTAMPADD", &[]).with_unit(&"MONTH").with(months).and([time]));

@@ -129,6 +129,31 @@ pub(super) fn text_literal(text: &str) -> Expr {
     literal(Type::String, Value::String(text.into()))
 }
 
+/// Text without a type, and the other constants that it can mean. It is a STRING unless its context
+/// chooses one of those, and none remains in a bound expression.
+pub(super) fn untyped(text: &str, others: impl Iterator<Item = Expr>) -> Expr {
+    let function = Function { name: "?", code: Code::Lazy(|a, row| a[0].eval(row)) };
+    let all = [text_literal(text)].into_iter().chain(others).collect();
+    Expr { ty: Type::String, kind: ExprKind::Call(function, all) }
+}
+
+/// The constants of [`untyped`], the STRING first.
+pub(super) fn readings(expr: &Expr) -> Option<&[Expr]> {
+    match &expr.kind {
+        ExprKind::Call(Function { name: "?", .. }, all) => Some(all),
+        _ => None,
+    }
+}
+
+/// Makes a STRING of each text that has got no type.
+pub(super) fn default_types(expr: &mut Expr) {
+    if let Some(all) = readings(expr) {
+        *expr = all[0].clone();
+    } else if let ExprKind::Call(_, operands) = &mut expr.kind {
+        operands.iter_mut().for_each(default_types);
+    }
+}
+
 pub(super) fn constant(expr: &Expr) -> Option<&Value> {
     if let ExprKind::Literal(value) = &expr.kind { Some(value) } else { None }
 }

@@ -3,6 +3,7 @@
 use std::cmp::max_by_key;
 use std::collections::BTreeSet;
 
+use sqlparser::dialect::GenericDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -89,12 +90,43 @@ pub(crate) fn parse_type(parser: &mut Parser<'_>) -> Result<Type, SqlError> {
 pub(super) fn parse_sized_type(
     parser: &mut Parser<'_>,
 ) -> Result<(Type, Option<Length>), SqlError> {
-    let mut reader = Reader { parser, half_closed: false, length: None };
+    let mut reader = Reader { parser, half_closed: false, length: None, is_stored: false };
     let ty = reader.any(0)?;
     if reader.half_closed {
         return Err(expected(">", reader.parser.peek_token_ref()));
     }
     Ok((ty, reader.length))
+}
+
+/// Reads what [`Type::to_sql`] writes.
+pub(crate) fn stored_type(text: &str) -> Result<Type, String> {
+    let invalid = |why: String| format!("the type {text} is not valid: {why}");
+    let parser = Parser::new(&GenericDialect).try_with_sql(text);
+    let parser = &mut parser.map_err(|error| invalid(error.to_string()))?;
+    let mut reader = Reader { parser, half_closed: false, length: None, is_stored: true };
+    reader.any(0).map_err(|error| invalid(error.message))
+}
+
+impl Type {
+    /// The text of the type. Unlike its display, it quotes the names of fields and distinguishes a
+    /// MULTISET, so that it can be read back.
+    pub fn to_sql(&self) -> String {
+        match self {
+            Self::Array(element) => format!("ARRAY<{}>", element.to_sql()),
+            Self::Map(types, MapKind::Multiset) => format!("MULTISET<{}>", types.0.to_sql()),
+            Self::Map(types, _) => format!("MAP<{}, {}>", types.0.to_sql(), types.1.to_sql()),
+            Self::Row(fields) => {
+                let field = |Column { name, ty }: &Column| {
+                    let is_plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
+                        && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_');
+                    let quote = if is_plain { "" } else { "`" };
+                    format!("{quote}{}{quote} {}", name.replace('`', "``"), ty.to_sql())
+                };
+                format!("ROW<{}>", fields.iter().map(field).collect::<Vec<_>>().join(", "))
+            }
+            _ => self.to_string(),
+        }
+    }
 }
 
 fn expected(what: &str, found: &TokenWithSpan) -> SqlError {
@@ -106,6 +138,8 @@ struct Reader<'a, 'b> {
     /// Whether the next token is `>>`, and its first half is consumed.
     half_closed: bool,
     length: Option<Length>,
+    /// Whether it also reads the types that only expressions have.
+    is_stored: bool,
 }
 
 impl Reader<'_, '_> {
@@ -157,6 +191,8 @@ impl Reader<'_, '_> {
                 Ok(Type::Map((key, value).into(), kind))
             }
             "ROW" => self.row(depth),
+            "NULL" if self.is_stored => Ok(Type::Null),
+            "INTERVAL" if self.is_stored => Ok(Type::Interval),
             name => {
                 let numbers = self.numbers()?;
                 use Keyword::{LOCAL, PRECISION, TIME, WITH, WITHOUT, ZONE};

@@ -35,6 +35,18 @@ impl Query {
                 "a streaming job of Flink does not sort it",
             );
         }
+        if self.since.is_some() {
+            return refuse(
+                "SINCE",
+                "leave it out, and set the table's 'scan.startup.mode' by hand",
+            );
+        }
+        if self.is_materialized {
+            return refuse(
+                "CREATE MATERIALIZED VIEW",
+                "Flink would need a store for its rows; translate its query with EMIT CHANGES",
+            );
+        }
         if self.has_subquery {
             return refuse("a subquery in an expression, or LATERAL,", UNCHECKED);
         }
@@ -103,6 +115,12 @@ fn translate<'p>(
 fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<View> {
     let (label, items, rest) = match (&plan.step, inputs) {
         (Step::Scan { source, used }, _) => return script.source(source, &plan.columns, used),
+        (Step::View(view), _) => {
+            return refuse(
+                format!("the materialized view `{}`", view.name),
+                "Kafka's protocol does not serve its rows; write its query in place of its name",
+            );
+        }
         (Step::Filter(condition), [input]) => {
             check_row_number(condition, &plan.inputs[0])?;
             let condition = expression(condition, &input.columns)?;
@@ -170,7 +188,7 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
         (Step::Settle { .. }, _) => {
             return refuse("a window over a plain timestamp", "Flink needs a WATERMARK");
         }
-        (Step::Stamp(_), _) => {
+        (Step::Stamp(_) | Step::Slide(..), _) => {
             return refuse(
                 "CURRENT_TIMESTAMP, NOW() or CURRENT_WATERMARK",
                 "in Flink it depends on the clock of a machine; use event time",

@@ -2,7 +2,7 @@
 
 use super::scalar::{Result, column_type, expression, interval, name, refuse, string};
 use crate::rewrite::build::WINDOW_COLUMNS;
-use crate::source::{Binary, Origin, Selection, Source};
+use crate::source::{Binary, Format, Origin, Selection, Source};
 use crate::value::{Column, Type};
 
 /// The header in which Kafka's protocol carries the type of an event, unless that is `Record`.
@@ -229,7 +229,13 @@ impl Script<'_> {
 
 fn check(source: &Source, timed: bool) -> Result<()> {
     let idles = source.watermark.is_some_and(|rule| rule.idle_timeout.is_some());
-    let (what, reason) = if source.skip_invalid {
+    let (what, reason) = if source.format != Format::Json {
+        (
+            "'format' of",
+            "Flink must know the form of the keys and envelopes; declare the table by hand, with \
+            the connector 'upsert-kafka' or the format 'debezium-json'",
+        )
+    } else if source.skip_invalid {
         ("'on-error' = 'skip' of", "Flink would keep such an event, with NULL in its wrong fields")
     } else if timed && source.lateness > 0 {
         (

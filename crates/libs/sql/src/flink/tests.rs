@@ -11,6 +11,7 @@ const SOURCES: &str = "
     CREATE SOURCE many (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM PREFIX 'm.';
     CREATE SOURCE typed (n INT) FROM STREAM 'shop/typed' WITH ('types' = 'Paid');
     CREATE SOURCE lax (n INT) FROM STREAM 'lax' WITH ('on-error' = 'skip');
+    CREATE SOURCE changing (n INT) FROM STREAM 'c' WITH ('format' = 'changes');
     CREATE SOURCE single (f FLOAT) FROM STREAM 'single';
     CREATE SOURCE odd (n INT) FROM STREAM 'a b';
     CREATE VIEW hours AS SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' HOUR)";
@@ -127,6 +128,7 @@ fn a_refusal_names_the_construct() {
         SELECT k FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, ZONE => 'CET') → ZONE of a window
         SELECT CONVERT_TZ(k, 'UTC', 'CET') FROM a → CONVERT_TZ of
         SELECT * FROM lax → 'on-error' = 'skip' of `lax`
+        SELECT * FROM changing → 'format' of `changing`
         SELECT * FROM odd → the stream 'a b'
         INSERT INTO STREAM 'out' SELECT * FROM typed → the stream 'out'
         INSERT INTO STREAM 'out' SELECT k, COUNT(*) FROM a GROUP BY k → INSERT of

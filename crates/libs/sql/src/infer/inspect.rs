@@ -10,12 +10,13 @@ use std::sync::Arc;
 use memchr::memmem;
 use serde_json::value::RawValue;
 
+use super::averages::truncated;
 use super::json::{Form, children, form, object};
 use super::sample::quoted;
 use crate::decode::Event;
 use crate::parse::MAX_NAME_BYTES;
 use crate::plan::{Query, Step};
-use crate::source::{Origin, Source};
+use crate::source::{Format, Origin, Source};
 use crate::value::{Column, Type};
 
 /// The names of so many first events are proposed for an absent column, and at most so many names.
@@ -34,8 +35,8 @@ pub struct Inspector {
     inferred: Vec<(Arc<Source>, BTreeSet<String>)>,
     /// The sources and fields that have a note.
     noted: BTreeSet<String>,
-    /// The inferred sources that have a note on their changes.
-    updating: BTreeSet<String>,
+    /// The sources that would read changes as rows, and have no note on that yet; and whether each is inferred.
+    plain: Vec<(Arc<Source>, bool)>,
     notes: Vec<String>,
 }
 
@@ -51,6 +52,7 @@ struct Declared {
 impl Inspector {
     /// `is_inferred` gets the name of each source.
     pub fn new(query: &Query, is_inferred: impl Fn(&str) -> bool) -> Self {
+        let mut inspector = Self::default();
         let mut read = BTreeMap::new();
         for plan in query.plan.operators() {
             let Step::Scan { source, used } = &plan.step else { continue };
@@ -60,15 +62,31 @@ impl Inspector {
                     expr.read_fields(&mut |field, _| used[field] = true);
                 }
             }
+            // A query that selects or reads the types knows what the events are.
+            let knows_types = !source.selection.types.is_empty()
+                || source
+                    .fields
+                    .iter()
+                    .zip(&used)
+                    .any(|(of, used)| *used && of.origin == Origin::Type);
+            if source.format == Format::Json && !knows_types && !read.contains_key(&source.name) {
+                inspector.plain.push((Arc::clone(source), is_inferred(&source.name)));
+            }
             let time = source.watermark.map(|rule| rule.column);
+            let is_in_data = |at: &usize| match source.format {
+                Format::Json => true,
+                Format::Upsert | Format::Changes => !source.primary_key.contains(at),
+                Format::Debezium => false,
+            };
             let fields = source.fields.iter().enumerate().filter(|(at, field)| {
-                field.origin == Origin::Data && (used[*at] || field.not_null || time == Some(*at))
+                let is_read = used[*at] || field.not_null || time == Some(*at);
+                field.origin == Origin::Data && is_read && is_in_data(at)
             });
             let (_, names) =
                 read.entry(&source.name).or_insert_with(|| (Arc::clone(source), BTreeSet::new()));
             names.extend(fields.map(|(_, field)| field.column.name.clone()));
         }
-        let mut inspector = Self::default();
+        inspector.notes.extend(truncated(&query.plan, &is_inferred).into_iter().take(MAX_NOTES));
         for (source, columns) in read.into_values() {
             if is_inferred(&source.name) {
                 inspector.inferred.push((source, columns));
@@ -80,8 +98,9 @@ impl Inspector {
         inspector
     }
 
-    /// For a query that does not start with the first event.
+    /// For a resumed query, which does not start with the first event and has sent its first notes.
     pub fn ignore_absent_columns(&mut self) {
+        self.notes.clear();
         self.declared.clear();
     }
 
@@ -99,13 +118,18 @@ impl Inspector {
             }
             !check.absent.is_empty()
         });
-        let Self { inferred, noted, updating, notes, .. } = self;
+        let Self { inferred, noted, plain, notes, .. } = self;
         let is_change = matches!(event.event_type, "UPDATE_BEFORE" | "UPDATE_AFTER" | "DELETE");
-        for (source, read) in inferred.iter().filter(|(source, _)| selects(source)) {
-            if is_change && !updating.contains(&source.name) {
-                updating.insert(source.name.clone());
-                notes.push(changes(&source.name, event.event_type));
+        if is_change || event.is_tombstone {
+            for (source, is_inferred) in plain.extract_if(.., |(source, _)| selects(source)) {
+                notes.push(changes(
+                    &source.name,
+                    is_inferred,
+                    is_change.then_some(event.event_type),
+                ));
             }
+        }
+        for (source, read) in inferred.iter().filter(|(source, _)| selects(source)) {
             let Some(data) = object(event.data).filter(|_| noted.len() <= MAX_NOTES) else {
                 continue;
             };
@@ -182,9 +206,6 @@ impl Declared {
     }
 }
 
-/// Keeps the last change of each `key`, unless it removes the row.
-pub(super) const CURRENT_ROWS: &str = "QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY position \
-    DESC) = 1 AND type IN ('INSERT', 'UPDATE_AFTER')";
 const NO_COLUMN: &str = "has no column";
 
 /// Proposes one of the fields that have no column. They are few, so it may differ more than a keyword.
@@ -206,21 +227,38 @@ fn advice(source: &str) -> String {
     )
 }
 
-/// The note on the results of a persistent query that updates.
-fn changes(source: &str, event_type: &str) -> String {
+/// The note on a result of a query that updates, with its type, or else on a tombstone.
+fn changes(source: &str, is_inferred: bool, event_type: Option<&str>) -> String {
+    let (found, remedy) = match event_type {
+        Some(name) => {
+            (format!("events of type {name}, and each change"), "WITH ('format' = 'changes')")
+        }
+        None => (
+            "tombstones, and each event".to_owned(),
+            "a PRIMARY KEY and WITH ('format' = 'upsert'), or 'debezium-json',",
+        ),
+    };
+    let statement = if is_inferred {
+        format!("the CREATE SOURCE that DESCRIBE STREAM {} prints", quoted(source))
+    } else {
+        "its CREATE SOURCE".to_owned()
+    };
     format!(
-        "`{source}` has events of type {event_type}, and each change counts as a row; for the current \
-         rows, add `type STRING METADATA, position BIGINT METADATA` to the CREATE SOURCE that \
-         DESCRIBE STREAM {} prints, and select from it with {CURRENT_ROWS}, where `key` \
-         stands for the columns that identify a row",
-        quoted(source)
+        "`{source}` has {found} counts as a row; for the current rows, add {remedy} to {statement}"
     )
 }
 
 /// Reports what the decoder would accept with a loss.
 fn compare(ty: &Type, value: &RawValue, path: &[&str], report: &mut dyn FnMut(&[&str], &str)) {
-    if matches!(ty, Type::String | Type::BigInt | Type::Boolean) {
-        return;
+    match ty {
+        Type::BigInt if value.get().starts_with('"') => {
+            return report(path, "is a string, not a number");
+        }
+        Type::Boolean if value.get().starts_with('"') => {
+            return report(path, "is a string, not a truth value");
+        }
+        Type::String | Type::BigInt | Type::Boolean => return,
+        _ => {}
     }
     match (ty, form(value)) {
         (Type::Array(element), Form::Array) => {

@@ -3,6 +3,7 @@
 //! `sample` infers a source from some events. `inspect` reports what a running query's sources miss.
 //! Both read JSON one level at a time through `json`, apart from the decoder, which they must not slow.
 
+mod averages;
 mod inspect;
 mod json;
 mod sample;

@@ -2,8 +2,6 @@
 
 use quorate_types::Rng;
 
-use super::inspect::CURRENT_ROWS;
-use crate::value::Value;
 use crate::{Catalog, Engine, Event, Inspector, Limits, Pushed, Sample, write_row};
 
 fn inferred(events: &[impl AsRef<[u8]>]) -> String {
@@ -184,33 +182,27 @@ fn a_column_is_noted_if_it_is_read_and_no_event_has_it() {
 }
 
 #[test]
-fn changes_in_an_inferred_source_are_noted_once_with_a_clause_that_gives_the_current_rows() {
-    let mut catalog = Catalog::default();
-    let columns = "key INT, n INT, type STRING METADATA, position BIGINT METADATA";
-    catalog.define(&format!("CREATE SOURCE t ({columns}) FROM STREAM 't'")).unwrap();
-    let query = catalog.query(&format!("SELECT n FROM t {CURRENT_ROWS}")).unwrap();
-    let mut inspectors = [true, false].map(|is_inferred| Inspector::new(&query, |_| is_inferred));
-    let mut engine = Engine::new(&query, Limits::default());
-    let changes = [
-        ("INSERT", r#"{"key":1,"n":1}"#),
-        ("INSERT", r#"{"key":2,"n":2}"#),
-        ("UPDATE_BEFORE", r#"{"key":1,"n":1}"#),
-        ("UPDATE_AFTER", r#"{"key":1,"n":3}"#),
-        ("DELETE", r#"{"key":2,"n":2}"#),
-    ];
-    for (position, (event_type, data)) in (1..).zip(changes) {
-        let data = data.as_bytes();
-        let event = Event { stream: "t", event_type, position, data, ..Event::default() };
-        inspectors.iter_mut().for_each(|inspector| inspector.inspect(&event));
-        engine.push(&event).unwrap();
+fn changes_that_are_read_as_plain_rows_are_noted_once_with_the_format_that_reads_them() {
+    for (options, column, event_type, is_inferred, expected) in [
+        ("", "n", "UPDATE_AFTER", false, "add WITH ('format' = 'changes') to its CREATE SOURCE"),
+        ("", "n", "DELETE", true, "'changes') to the CREATE SOURCE that DESCRIBE STREAM t prints"),
+        ("", "n", "Record", false, "has tombstones"),
+        ("", "n", "INSERT", false, ""),
+        ("", "type", "UPDATE_AFTER", false, ""),
+        ("WITH ('format' = 'changes')", "n", "UPDATE_AFTER", false, ""),
+    ] {
+        let mut catalog = Catalog::default();
+        let source = "CREATE SOURCE t (n INT, type STRING METADATA) FROM STREAM 't'";
+        catalog.define(&format!("{source} {options}")).unwrap();
+        let query = catalog.query(&format!("SELECT {column} FROM t")).unwrap();
+        let mut inspector = Inspector::new(&query, |_| is_inferred);
+        let (data, is_tombstone) = (br#"{"n":1}"#, event_type == "Record");
+        let event = Event { stream: "t", event_type, data, is_tombstone, ..Event::default() };
+        (0..2).for_each(|_| inspector.inspect(&event));
+        let notes = inspector.take_notes(true);
+        assert_eq!(notes.len(), usize::from(!expected.is_empty()), "{notes:?}");
+        assert!(notes.concat().contains(expected), "{notes:?}");
     }
-    engine.finish().unwrap();
-    let rows =
-        Vec::from_iter(std::iter::from_fn(|| engine.pop()).map(|change| change.row[0].clone()));
-    assert_eq!(rows, [Value::Int(3)]);
-    let [inferred, declared] = inspectors.map(|mut inspector| inspector.take_notes(true));
-    assert!(matches!(&inferred[..], [note] if note.contains(CURRENT_ROWS)), "{inferred:?}");
-    assert!(declared.is_empty());
 }
 
 #[test]
@@ -251,5 +243,39 @@ fn the_times_of_events_can_be_named_but_are_not_part_of_a_star() {
     ] {
         let error = catalog.query(sql).unwrap_err();
         assert!(error.message.contains(hint), "{error}");
+    }
+}
+
+#[test]
+fn a_string_in_an_inferred_column_of_another_type_gets_a_note() {
+    for (sample, other, what) in [("1", "\"007\"", "number"), ("true", "\"no\"", "truth value")] {
+        let all = events(&format!("{sample} | {other}"));
+        let [_, notes] = run(&inferred(&all[..1]), true, "SELECT x FROM t", &all);
+        let note = format!("the field `x` of the event at position 2 is a string, not a {what};");
+        assert!(matches!(&notes[..], [only] if only.starts_with(&note)), "{notes:?}");
+    }
+}
+
+#[test]
+fn an_average_of_inferred_integers_gets_a_note() {
+    let all = events("1 | 2");
+    for (sql, is_inferred, is_noted) in [
+        ("SELECT AVG(x) FROM t", true, true),
+        ("SELECT STDDEV_POP(x * 2) OVER () FROM t", true, true),
+        (
+            "SELECT AVG(s) FROM (SELECT SUM(b.x) AS s FROM t a JOIN t b USING (x) GROUP BY a.x)",
+            true,
+            true,
+        ),
+        ("SELECT AVG(x) FROM t", false, false),
+        (
+            "SELECT AVG(CAST(x AS DOUBLE)), AVG(CAST(x AS INT)), AVG(x * 1.0), SUM(x) FROM t",
+            true,
+            false,
+        ),
+    ] {
+        let [_, notes] = run(&inferred(&all), is_inferred, sql, &all);
+        assert_eq!(notes.len(), usize::from(is_noted), "{sql}: {notes:?}");
+        assert!(notes.iter().all(|note| note.ends_with("write CAST(`x` AS DOUBLE)")));
     }
 }

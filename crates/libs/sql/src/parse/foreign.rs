@@ -19,10 +19,7 @@ const ATOMIC: &str = "each statement is atomic, and a STATEMENT SET starts sever
 /// The first words of statements, with commas between them, and the advice. The first match counts.
 const FOREIGN: [(&str, &str); 17] = [
     ("CREATE TABLE,REPLACE TABLE,CREATE STREAM,CREATE SINK,CREATE EXTERNAL TABLE", SOURCE),
-    (
-        "CREATE MATERIALIZED VIEW,CREATE MATERIALIZED TABLE",
-        "use INSERT INTO STREAM to keep a result current, or CREATE VIEW",
-    ),
+    ("CREATE MATERIALIZED TABLE,REFRESH", "use CREATE MATERIALIZED VIEW, which is always current"),
     (
         "CREATE FUNCTION,CREATE SYSTEM FUNCTION,DROP FUNCTION,DROP SYSTEM FUNCTION,SHOW FUNCTIONS,\
          SHOW USER FUNCTIONS,ADD JAR,REMOVE JAR,SHOW JARS,LOAD MODULE,UNLOAD MODULE,USE MODULES,\
@@ -34,7 +31,7 @@ const FOREIGN: [(&str, &str); 17] = [
          SHOW CATALOGS,SHOW DATABASES,SHOW SCHEMAS,SHOW CURRENT,USE",
         NAMES,
     ),
-    ("CREATE INDEX,DROP INDEX,ANALYZE", "a query reads the events of its streams in their order"),
+    ("CREATE INDEX,DROP INDEX,ANALYZE", "use CREATE MATERIALIZED VIEW to look rows up by a key"),
     ("DROP TABLE", "use DROP SOURCE"),
     ("DROP STREAM,TRUNCATE", "use `quorate events delete`"),
     ("SHOW TABLES,SHOW TOPICS", "use SHOW STREAMS, SHOW SOURCES or SHOW VIEWS"),

@@ -10,6 +10,7 @@ mod foreign;
 mod forms;
 pub(crate) mod group;
 pub(crate) mod pattern;
+mod placeholders;
 pub(crate) mod query;
 mod reader;
 mod script;

@@ -21,6 +21,8 @@ pub(crate) struct Query {
     pub(crate) order: Vec<OrderByExpr>,
     pub(crate) limit: Option<u64>,
     pub(crate) offset: u64,
+    /// Only the query of a statement can have SINCE.
+    pub(crate) since: Option<Box<Expr>>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -141,6 +143,7 @@ impl Reader<'_> {
                     span,
                     with,
                     terms: next,
+                    since: None,
                     order,
                     limit: None,
                     offset: 0,
@@ -148,7 +151,8 @@ impl Reader<'_> {
             };
             terms.push((span, term, operator));
         }
-        let mut query = Query { span, with, terms, order: Vec::new(), limit: None, offset: 0 };
+        let mut query =
+            Query { span, with, terms, order: Vec::new(), limit: None, offset: 0, since: None };
         if self.eat("ORDER BY") {
             query.order = self.list(|reader| reader.with(Parser::parse_order_by_expr))?;
         }
@@ -294,7 +298,16 @@ impl Reader<'_> {
     fn alias(&mut self) -> Result<Option<Ident>> {
         // As aliases, these would turn the clauses of other systems into something else.
         let bare = self.sees_name() && !is_among(self.peek(0), "ANTI ASOF EMIT SEMI");
-        (self.skip("AS") || bare).then(|| self.name()).transpose()
+        (self.skip("AS") || bare && !self.sees_since()).then(|| self.name()).transpose()
+    }
+
+    /// SINCE is also a name, so it begins a clause only before something that cannot follow a name.
+    pub(super) fn sees_since(&self) -> bool {
+        let times = "NOW CURRENT_TIMESTAMP CURRENT_DATE LOCALTIMESTAMP TIMESTAMP DATE CAST FLOOR";
+        let next = self.peek(1);
+        let is_value =
+            matches!(next, Token::SingleQuotedString(_) | Token::Placeholder(_) | Token::Colon);
+        self.sees("SINCE") && (is_value || is_among(next, times))
     }
 
     fn joins(&mut self) -> Result<Vec<Join>> {

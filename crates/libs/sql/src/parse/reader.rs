@@ -8,7 +8,10 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Whitespace};
 
 use super::dialect::{Flink, RESERVED, is_among};
+use super::placeholders::{self, Placeholders};
 use crate::error::{Result, START, SqlError, fail, suggest};
+use crate::expr::Parameters;
+use crate::value::{Type, Value};
 
 const MAX_TEXT_BYTES: usize = 64 << 10;
 /// The tokens of one statement.
@@ -25,6 +28,9 @@ pub(super) struct Reader<'a> {
     pub(super) parser: Parser<'a>,
     pub(super) tokens: usize,
     pub(super) dialect: &'a Flink,
+    pub(super) placeholders: Placeholders,
+    /// None if only the syntax is checked.
+    pub(super) parameters: Option<&'a Parameters>,
     end: Span,
     /// What was tried in vain at the token `tried_at`.
     tried: Vec<&'static str>,
@@ -34,6 +40,7 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     pub(super) fn new(dialect: &'a Flink, text: &str) -> Result<Self> {
         let mut tokens = tokenize(dialect, text)?;
+        let placeholders = placeholders::find(&mut tokens)?;
         let end = tokens.last().map_or(START, |last| Span::new(last.span.end, last.span.end));
         tokens.push(TokenWithSpan::new(Token::EOF, end));
         let parser = Parser::new(dialect).with_recursion_limit(MAX_RECURSION);
@@ -41,6 +48,8 @@ impl<'a> Reader<'a> {
             tokens: tokens.len(),
             parser: parser.with_tokens_with_locations(tokens),
             dialect,
+            placeholders,
+            parameters: None,
             end,
             tried: Vec::new(),
             tried_at: 0,
@@ -124,7 +133,9 @@ impl<'a> Reader<'a> {
         let mut hint = near(&found);
         // A misspelt keyword is often a valid alias, so that the error shows one token later.
         let before = self.parser.get_current_token().to_string();
-        if found == "/" && matches!(self.parser.get_current_token().token, Token::Word(_)) {
+        if matches!(self.peek(0), Token::Placeholder(name) if name.len() > 1) {
+            hint = "; a parameter stands only for a value".into();
+        } else if found == "/" && matches!(self.parser.get_current_token().token, Token::Word(_)) {
             hint = "; write a name with a slash in backticks".into();
         } else if hint.is_empty() && !near(&before).is_empty() {
             hint = format!(" after `{before}`{}", near(&before));
@@ -205,8 +216,27 @@ impl<'a> Reader<'a> {
         Ok(name)
     }
 
+    /// Consumes a placeholder in the place of a literal. Its value is NULL if it is missing or wrong,
+    /// which is reported once the kind of the statement is known.
+    fn parameter(&mut self, ty: &Type) -> Result<Option<Value>> {
+        let name = match self.peek(0) {
+            Token::Placeholder(name) if name.len() > 1 => name,
+            _ => return Ok(None),
+        };
+        let value = match self.parameters.filter(|known| known.get(name).is_ok()) {
+            Some(known) => known.value(name, ty).or_else(|message| fail(self.span(), message))?,
+            None => Value::Null,
+        };
+        self.parser.advance_token();
+        Ok(Some(value))
+    }
+
     /// A string literal with its position.
     pub(super) fn string(&mut self) -> Result<Ident> {
+        let span = self.span();
+        if let Some(value) = self.parameter(&Type::String)? {
+            return Ok(Ident::with_span(span, value.to_text(&Type::String)));
+        }
         let Token::SingleQuotedString(text) = self.peek(0) else {
             return self.expected("a string in single quotes");
         };
@@ -216,6 +246,16 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn count(&mut self) -> Result<u64> {
+        let span = self.span();
+        match self.parameter(&Type::BigInt)? {
+            Some(Value::Int(count)) => {
+                let negative =
+                    || SqlError::at(span, format!("expected a number of rows, found {count}"));
+                return u64::try_from(count).map_err(|_| negative());
+            }
+            Some(_) => return Ok(1),
+            None => {}
+        }
         let Ok(count) = self.peek(0).to_string().parse::<i64>() else {
             return self.expected("a number of rows");
         };

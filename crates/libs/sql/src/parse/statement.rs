@@ -4,10 +4,11 @@ use sqlparser::ast::{Expr, Ident};
 use sqlparser::tokenizer::{Location, Span, Token};
 
 use super::dialect::{Flink, is_among};
+use super::placeholders;
 use super::query::{Alias, Query};
 use super::reader::Reader;
 use crate::error::{Result, START, fail, suggest};
-use crate::expr::parse_type;
+use crate::expr::{Parameters, parse_type, position};
 use crate::source::Selection;
 use crate::value::Type;
 
@@ -20,6 +21,8 @@ pub enum Object {
     View,
     /// A persistent query.
     Query,
+    /// A materialized view.
+    MaterializedView,
 }
 
 /// The most INSERTs in a statement set.
@@ -37,6 +40,10 @@ pub(crate) enum Syntax {
         definition: Definition,
     },
     Insert(Insert),
+    Materialize {
+        view: Materialized,
+        explain: bool,
+    },
     /// Each INSERT with its place in the text.
     Set(Vec<(Span, Insert)>),
     Select {
@@ -74,6 +81,17 @@ pub(crate) struct Insert {
     pub(crate) query: Box<Query>,
 }
 
+pub(crate) struct Materialized {
+    pub(crate) name: Ident,
+    pub(crate) if_not_exists: bool,
+    pub(crate) or_replace: bool,
+    /// Other names for the columns of the query, and the declared key; each may be empty.
+    pub(crate) columns: Vec<Ident>,
+    pub(crate) key: Vec<Ident>,
+    pub(crate) options: Options,
+    pub(crate) query: Box<Query>,
+}
+
 pub(crate) enum Definition {
     Source(Box<Schema>, Selection),
     View(Box<Query>),
@@ -94,9 +112,23 @@ pub(crate) enum Content {
 
 /// Parses one statement, and measures it in tokens. A long text counts as many.
 pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
+    parse_with(text, None)
+}
+
+/// Also checks that the parameters are those of its placeholders.
+pub(crate) fn parse_with(text: &str, parameters: Option<&Parameters>) -> Result<(Syntax, usize)> {
     let dialect = Flink::default();
     let mut reader = Reader::new(&dialect, text)?;
+    reader.parameters = parameters;
     let syntax = whole(&mut reader).map_err(|error| reader.name_clause(error))?;
+    let is_query =
+        matches!(syntax, Syntax::Select { .. } | Syntax::Materialize { explain: true, .. });
+    if let Some((_, span)) = reader.placeholders.first().filter(|_| !is_query) {
+        let message = "only SELECT and EXPLAIN take parameters, because a definition is kept as \
+            text; write the value in the statement, or filter in the query that reads it";
+        return fail(*span, message);
+    }
+    parameters.map_or(Ok(()), |given| placeholders::check(&reader.placeholders, given))?;
     Ok((syntax, reader.tokens.max(text.len() / 16)))
 }
 
@@ -110,6 +142,7 @@ fn whole(reader: &mut Reader<'_>) -> Result<Syntax> {
         syntax if !explain => syntax,
         Syntax::Select { query, continuous, .. } => Syntax::Select { query, continuous, explain },
         Syntax::Insert(Insert { query, .. }) => Syntax::Select { query, continuous: true, explain },
+        Syntax::Materialize { view, .. } => Syntax::Materialize { view, explain },
         Syntax::Set(_) => {
             return fail(span, "EXPLAIN of a STATEMENT SET is not supported; explain each INSERT");
         }
@@ -123,18 +156,33 @@ fn whole(reader: &mut Reader<'_>) -> Result<Syntax> {
 /// # Errors
 /// If the text is not exactly one statement.
 pub fn is_read_only(text: &str) -> Result<bool> {
-    use Syntax::{Describe, DescribeStream, Select, Show, ShowCreate, ShowStreams};
+    use Syntax::{Describe, DescribeStream, Materialize, Select, Show, ShowCreate, ShowStreams};
     let syntax = parse(text)?.0;
     Ok(matches!(
         syntax,
-        Select { .. } | Show(_) | ShowStreams | ShowCreate(_) | Describe(_) | DescribeStream(_)
+        Select { .. }
+            | Show(_)
+            | ShowStreams
+            | ShowCreate(_)
+            | Describe(_)
+            | DescribeStream(_)
+            | Materialize { explain: true, .. }
     ))
 }
 
 /// Whether the text is a statement whose query or definition the cluster would store.
 pub fn is_stored(text: &str) -> bool {
-    use Syntax::{Create, Insert, Set};
-    matches!(parse(text), Ok((Create { temporary: false, .. } | Insert(_) | Set(_), _)))
+    use Syntax::{Create, Insert, Materialize, Set};
+    matches!(
+        parse(text),
+        Ok((
+            Create { temporary: false, .. }
+                | Materialize { explain: false, .. }
+                | Insert(_)
+                | Set(_),
+            _
+        ))
+    )
 }
 
 /// The kind and the name of what a statement defines.
@@ -199,14 +247,31 @@ impl Reader<'_> {
             }
             Syntax::Describe(self.label()?)
         } else if self.eat("PAUSE") {
-            self.expect("QUERY")?;
+            self.running()?;
             Syntax::Pause(self.label()?)
         } else if self.eat("RESUME") {
-            self.expect("QUERY")?;
+            self.running()?;
             Syntax::Resume { name: self.label()?, options: self.options()? }
         } else {
-            Syntax::Select { query: self.query()?, continuous: self.emit()?, explain: false }
+            let (query, continuous) = (self.query()?, self.emit()?);
+            if !continuous && self.sees_since() {
+                let message =
+                    "SINCE needs EMIT CHANGES; in a query that ends, filter by `record_time`";
+                return fail(self.span(), message);
+            }
+            Syntax::Select { query: self.since(query)?, continuous, explain: false }
         })
+    }
+
+    /// What can be paused and resumed.
+    fn running(&mut self) -> Result<()> {
+        if self.eat("MATERIALIZED") { self.expect("VIEW") } else { self.expect("QUERY") }
+    }
+
+    /// Adds the clause SINCE, if it comes next.
+    fn since(&mut self, mut query: Box<Query>) -> Result<Box<Query>> {
+        query.since = self.skip("SINCE").then(|| self.expr()).transpose()?;
+        Ok(query)
     }
 
     fn emit(&mut self) -> Result<bool> {
@@ -239,11 +304,14 @@ impl Reader<'_> {
     fn object(&mut self, verb: &str, words: [&'static str; 3]) -> Result<Object> {
         if let Some(index) = words.iter().position(|word| self.eat(word)) {
             return Ok([Object::Source, Object::View, Object::Query][index]);
+        } else if self.eat("MATERIALIZED") {
+            return self.expect(words[1]).map(|()| Object::MaterializedView);
         }
         let found = self.peek(0).to_string().to_uppercase();
         let known = words.into_iter().chain((verb == "SHOW").then_some("STREAMS"));
+        let known = known.chain(["MATERIALIZED"]);
         if self.sees_name() && suggest(&found, known.clone()).is_empty() {
-            let known = known.collect::<Vec<_>>().join(", ");
+            let known = format!("{} {}", known.collect::<Vec<_>>().join(", "), words[1]);
             let message = format!("{verb} {found} is not supported; {verb} takes one of {known}");
             return fail(self.span(), message);
         }
@@ -276,6 +344,15 @@ impl Reader<'_> {
                 self.expect("AS")?;
                 Definition::View(self.query()?)
             }
+            Object::MaterializedView if temporary => {
+                let message = "a MATERIALIZED VIEW cannot be TEMPORARY; use CREATE TEMPORARY VIEW";
+                return fail(span, message);
+            }
+            Object::MaterializedView => {
+                let view =
+                    Materialized { if_not_exists, or_replace, ..self.materialized(alias.name)? };
+                return Ok(Syntax::Materialize { view, explain: false });
+            }
             Object::Query if or_replace => {
                 let message = "CREATE OR REPLACE QUERY is not supported, because the new query \
                     would write its results again; use DROP QUERY first";
@@ -298,6 +375,38 @@ impl Reader<'_> {
         Ok(Syntax::Create { alias, if_not_exists, or_replace, temporary, definition })
     }
 
+    fn materialized(&mut self, name: Ident) -> Result<Materialized> {
+        let (mut columns, mut key) = (Vec::new(), Vec::new());
+        if self.sees("(") {
+            self.tuple(|reader| {
+                if key.is_empty() && reader.eat("PRIMARY KEY") {
+                    key = reader.tuple(Self::name)?;
+                    reader.skip("NOT ENFORCED");
+                } else {
+                    columns.push(reader.name()?);
+                }
+                Ok(())
+            })?;
+        }
+        if self.skip("COMMENT") {
+            self.string()?;
+        }
+        let options = self.options()?;
+        self.expect("AS")?;
+        let query = self.query()?;
+        if let Some(first) = query.order.first().filter(|_| query.limit.is_none()) {
+            let message = "a materialized view is stored by its key and cannot keep an order; \
+                write ORDER BY in the SELECT that reads it, or add a LIMIT to keep the first rows";
+            return fail(position(&first.expr), message);
+        } else if self.sees("EMIT") {
+            let message = "a materialized view always follows new events; leave EMIT CHANGES out, \
+                and write it in the SELECT that reads the view";
+            return fail(self.span(), message);
+        }
+        let (if_not_exists, or_replace, query) = (false, false, self.since(query)?);
+        Ok(Materialized { name, if_not_exists, or_replace, columns, key, options, query })
+    }
+
     fn insert(&mut self) -> Result<Insert> {
         self.expect("INTO")?;
         let is_bare = !self.eat("STREAM");
@@ -310,6 +419,7 @@ impl Reader<'_> {
         let columns = if has_names { self.names()? } else { Vec::new() };
         let query = self.query()?;
         self.emit()?;
+        let query = self.since(query)?;
         let options = Options::new();
         Ok(Insert { name: None, if_not_exists: false, stream, is_bare, columns, options, query })
     }

@@ -26,11 +26,13 @@ impl Plan {
     pub(crate) fn node(step: Step, inputs: Vec<Self>) -> Self {
         let followed = match step {
             Step::Settle { .. } => &[],
-            Step::Join { timing: Timing::Recorded, .. } => &inputs[..1],
+            Step::Join { timing: Timing::Latest | Timing::Recorded, .. } => &inputs[..1],
             _ => &inputs[..],
         };
         let updating = followed.iter().any(|input| input.updating)
             || match &step {
+                Step::Slide(_, edges) => edges.iter().any(|edge| edge.operator.starts_with('>')),
+                Step::Upsert { .. } => true,
                 Step::SetOperation { except, .. } => *except,
                 Step::Analytic { window_end, .. } => window_end.is_none(),
                 Step::WindowAggregate { lateness, .. } => *lateness > 0,
@@ -268,6 +270,14 @@ impl Call {
 }
 
 impl OverCall {
+    /// Whether a continuous query can compute it in any order.
+    pub(crate) const fn is_rank(&self) -> bool {
+        matches!(
+            self,
+            Self::Rank | Self::DenseRank | Self::Ntile(_) | Self::PercentRank | Self::CumeDist
+        )
+    }
+
     pub(crate) const fn as_aggregate(&self) -> Option<&Call> {
         if let Self::Aggregate(call) = self { Some(call) } else { None }
     }

@@ -52,7 +52,7 @@ fn push(mut plan: Plan, mut conditions: Vec<Expr>, free: bool) -> Plan {
 /// Derives an operator again after its inputs have changed, and adds the remaining conditions.
 fn rebuild(mut plan: Plan, conditions: Vec<Expr>) -> Plan {
     let plan = match plan.step {
-        Step::Scan { .. } | Step::Values(_) => plan,
+        Step::Scan { .. } | Step::View(_) | Step::Values(_) => plan,
         Step::Filter(_) => plan.inputs.remove(0),
         Step::Join { kind, condition, timing: Timing::Always, .. } => {
             timed(plan.inputs, kind, condition.map(Expr::conjuncts).unwrap_or_default())
@@ -91,6 +91,7 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
         Step::LogTime
         | Step::LocalTime { .. }
         | Step::Stamp(_)
+        | Step::Slide(..)
         | Step::Settle { .. }
         | Step::Unnest { .. }
         | Step::Windows { .. } => vec![take(conditions, |n| n < width)],

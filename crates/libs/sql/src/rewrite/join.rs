@@ -78,7 +78,7 @@ impl Bound {
 }
 
 /// The sides of an equation between the inputs, with one type, each over its own input.
-fn equation(condition: &Expr, width: usize) -> Option<[Expr; 2]> {
+pub(super) fn equation(condition: &Expr, width: usize) -> Option<[Expr; 2]> {
     let ("=", a, b) = condition.as_binary()? else { return None };
     let (left, right) = if a.reads().next()? < width { (a, b) } else { (b, a) };
     if left.reads().max()? >= width || right.reads().min()? < width {
@@ -164,7 +164,8 @@ pub(crate) fn temporal(
 fn is_versioned(plan: &Plan) -> bool {
     match &plan.step {
         Step::Scan { source, .. } => !source.primary_key.is_empty(),
-        Step::Project(_) | Step::Filter(_) => is_versioned(&plan.inputs[0]),
+        Step::Upsert { is_primary, .. } => *is_primary,
+        Step::Project(_) | Step::Filter(_) | Step::Slide(..) => is_versioned(&plan.inputs[0]),
         step => matches!(step, Step::TopN { latest_first: true, limit: 1, window_end: None, .. }),
     }
 }
@@ -175,6 +176,17 @@ fn versions(mut plan: Plan, by_clock: bool) -> Result<(Plan, Vec<usize>), &'stat
         Step::Scan { ref source, .. } if !source.primary_key.is_empty() => {
             let key = source.primary_key.clone();
             Ok((plan, key))
+        }
+        // The join itself keeps a row for each key, so it takes the requests of the scan.
+        Step::Upsert { key, is_primary: true, content } if content.is_empty() => {
+            Ok((plan.inputs.remove(0), key))
+        }
+        Step::Upsert { ref key, is_primary: true, .. } if by_clock => {
+            let key = key.clone();
+            Ok((plan, key))
+        }
+        Step::Upsert { is_primary: true, .. } => {
+            Err("the format 'changes' has no versions by event time; use 'upsert' or PROCTIME()")
         }
         Step::Project(exprs) => {
             let (input, key) = versions(plan.inputs.remove(0), by_clock)?;
@@ -194,7 +206,9 @@ fn versions(mut plan: Plan, by_clock: bool) -> Result<(Plan, Vec<usize>), &'stat
             }
             Ok((input.append(integer(1, Type::BigInt)), partition))
         }
-        Step::Filter(_) => Err("a versioned table cannot be filtered; move the condition to ON"),
+        Step::Filter(_) | Step::Slide(..) => {
+            Err("a versioned table cannot be filtered; move the condition to ON")
+        }
         _ => Err(
             "expected a source with a PRIMARY KEY, or a view that keeps the latest row of each \
             key with ROW_NUMBER",

@@ -91,7 +91,9 @@ fn prune(mut plan: Plan, needed: &Columns, scans: &mut BTreeMap<String, Columns>
 fn wanted(step: &mut Step, needed: &Columns, widths: &[usize]) -> Vec<Columns> {
     let mut read = needed.clone();
     match step {
-        Step::Scan { .. } | Step::Values(_) | Step::Union => return vec![read; widths.len()],
+        Step::Scan { .. } | Step::View(_) | Step::Values(_) | Step::Union => {
+            return vec![read; widths.len()];
+        }
         Step::SetOperation { .. } => return vec![(0..widths[0]).collect(); 2],
         Step::Join { kind, .. } if kind.marks() => read.retain(|n| *n < widths[0]),
         Step::Project(exprs) => {
@@ -122,7 +124,9 @@ fn narrow((plan, map): Pruned, step: &Step) -> Pruned {
         | Step::Over { .. }
         | Step::Analytic { .. }
         | Step::Settle { .. }
+        | Step::Upsert { .. }
         | Step::Stamp(_)
+        | Step::Slide(..)
         | Step::Unnest { .. }
         | Step::Windows { .. } => {
             let kept: Vec<_> = map.values().copied().collect::<Columns>().into_iter().collect();
@@ -187,14 +191,15 @@ impl<'a> Reads<'a> {
         let mut reads = Self::default();
         let left = &mut reads.left;
         match step {
-            Step::Scan { .. } | Step::Values(_) | Step::Union | Step::LogTime => {}
+            Step::Scan { .. } | Step::View(_) | Step::Values(_) | Step::Union | Step::LogTime => {}
             // Its input keeps all columns in their order.
             Step::Match(_) => {}
             Step::LocalTime { time, .. } => left.push(time),
+            Step::Upsert { key, content, .. } => left.extend(key.iter_mut().chain(content)),
             Step::Stamp(_) | Step::SetOperation { .. } => {}
             Step::Settle { time: column } | Step::Unnest { column, .. } => left.push(column),
             Step::Filter(condition) => reads.exprs = std::slice::from_mut(condition),
-            Step::Project(exprs) => reads.exprs = exprs,
+            Step::Project(exprs) | Step::Slide(exprs, _) => reads.exprs = exprs,
             Step::Windows { time, partition, .. } => {
                 left.extend(partition.iter_mut().chain([time]))
             }

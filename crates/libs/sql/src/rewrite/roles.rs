@@ -145,10 +145,11 @@ impl Plan {
             Step::Settle { time } => {
                 (0..width).map(|n| Role::Time { lateness: 0 }.only_if(n == *time)).collect()
             }
-            Step::SetOperation { .. } => Vec::new(),
-            Step::Values(_) | Step::Aggregate { .. } | Step::TopN { limit: UNLIMITED, .. } => {
-                Vec::new()
-            }
+            Step::SetOperation { .. } | Step::Slide(..) | Step::Upsert { .. } => Vec::new(),
+            Step::Values(_)
+            | Step::View(_)
+            | Step::Aggregate { .. }
+            | Step::TopN { limit: UNLIMITED, .. } => Vec::new(),
             Step::Filter(_) | Step::TopN { .. } | Step::Stamp(_) | Step::Unnest { .. } => input,
             Step::Match(pattern) => {
                 let time = Some(input[pattern.time]).filter(|role| role.is_clock());

@@ -1,14 +1,12 @@
 //! Compares the results of generated queries with those that DuckDB computes from the final data.
 
 use std::env;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
 
+use crate::duck::DuckDb;
 use crate::events::Events;
 use crate::expressions::{Dice, dialects};
 use crate::queries::{Generated, generate};
-use crate::run::{Checked, Log, Table, report, rounded, same_rows};
-use crate::skip;
+use crate::run::{Checked, Log, report, rounded, same_rows};
 
 const SEEDS: u64 = 600;
 
@@ -43,6 +41,34 @@ fn generated_queries_give_the_results_of_duckdb() {
     let empty = sizes.iter().filter(|rows| **rows == 0).count();
     println!("{} queries, {empty} empty, {} rows", sizes.len(), sizes.iter().sum::<usize>());
     assert!(empty <= 5 + sizes.len() / 6, "{empty} results are empty, which proves little");
+}
+
+#[test]
+fn joins_in_any_written_order_and_subqueries_over_them_give_the_results_of_duckdb() {
+    let Some(mut duckdb) = DuckDb::start() else { return };
+    let events = Events::first(24, 0);
+    duckdb.run(&events.tables).expect("the events can be loaded");
+    let mut rows = 0;
+    for seed in 0..48 {
+        let dice = Dice::new(seed);
+        let mut tables = vec!["a w", "b x", "a y", "b z"];
+        let from =
+            [3, 2, 1, 0].map(|last| tables.remove(dice.between(0, last) as usize)).join(", ");
+        let joins = dice.pick(&[
+            "w.k = x.k AND x.ok = y.ok AND y.k = z.k",
+            "w.k = x.k AND w.k + x.k = y.k AND z.ok = w.ok AND z.n < y.n",
+            "w.k = x.k AND y.k = z.k AND w.n < z.n",
+        ]);
+        let subquery = dice.pick(&[
+            "TRUE",
+            "w.n >= (SELECT MIN(c.n) FROM b c WHERE c.k = w.k)",
+            "x.k > 0 AND (SELECT COUNT(*) FROM a c WHERE c.n < x.n + z.n) > 2",
+        ]);
+        let sql = format!("SELECT w.pos, x.n, y.s, z.pos FROM {from} WHERE {joins} AND {subquery}");
+        let checked = check(&events.log, &mut duckdb, [&sql, &sql], None, false);
+        rows += checked.unwrap_or_else(|error| panic!("{sql}\n{error}"));
+    }
+    assert!(rows > 500, "{rows} rows prove little");
 }
 
 #[test]
@@ -90,35 +116,4 @@ fn check(
         }
     }
     Ok(expected.len())
-}
-
-pub(crate) struct DuckDb(Child);
-
-impl DuckDb {
-    pub(crate) fn start() -> Option<Self> {
-        let program = env::var("QUORATE_DUCKDB_PYTHON").unwrap_or_else(|_| "python3".to_owned());
-        let python = || Command::new(&program);
-        let import = || python().args(["-c", "import duckdb"]).output();
-        let has_duckdb = || import().is_ok_and(|output| output.status.success());
-        if !skip::installed(&program) || !skip::unless_missing("DuckDB", has_duckdb()) {
-            return None;
-        }
-        let script = ["-c", include_str!("duck.py")];
-        let child = python().args(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        Some(Self(child.expect("Python has just run")))
-    }
-
-    pub(crate) fn run(&mut self, sql: &str) -> Checked<Table> {
-        writeln!(self.0.stdin.as_mut().expect("it is piped"), "{}", serde_json::to_string(sql)?)?;
-        let mut line = String::new();
-        BufReader::new(self.0.stdout.as_mut().expect("it is piped")).read_line(&mut line)?;
-        Ok(serde_json::from_str::<Result<Table, String>>(&line)??)
-    }
-}
-
-impl Drop for DuckDb {
-    fn drop(&mut self) {
-        // This closes the input, which ends the script.
-        let _ = self.0.wait();
-    }
 }

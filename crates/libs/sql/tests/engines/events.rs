@@ -27,6 +27,11 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn generate(seed: u64) -> Self {
+        Self::first(70, seed)
+    }
+
+    /// The same with another number of events. Fewer are a prefix of more.
+    pub(crate) fn first(count: usize, seed: u64) -> Self {
         let dice = Dice::new(!seed);
         // A watermark exactly 1 ms before an event can close the session that the event would touch, as
         // in Flink. Without late events, the delay therefore keeps watermarks off the grid.
@@ -38,7 +43,7 @@ impl Events {
         let mut now = START;
         let mut events = Vec::new();
         let mut rows = Vec::new();
-        for position in 1..=70 {
+        for position in 1..=count {
             now += dice.pick(&[0, 0, 250, 250, 500, 500, 1000, 3000]);
             let jitter = if late && disorder > 0 { dice.pick(&[-1, 0, 0, 1]) } else { 0 };
             let ts = now - age - dice.between(0, disorder / 250) * 250 + jitter;

@@ -2,6 +2,7 @@
 //! `docs/internals/testing.md`.
 
 mod decimals;
+mod duck;
 mod duckdb;
 mod events;
 mod expressions;

@@ -18,7 +18,7 @@ pub(crate) type Table = Vec<Vec<String>>;
 pub(crate) struct Log {
     pub(crate) catalog: Catalog,
     /// The stream, the record time and the data of each event.
-    events: Vec<(String, i64, String)>,
+    pub(crate) events: Vec<(String, i64, String)>,
 }
 
 impl Log {
@@ -93,7 +93,7 @@ impl Log {
     }
 }
 
-fn fold(query: &Query, changes: &[Change<Row>]) -> Checked<Table> {
+pub(crate) fn fold(query: &Query, changes: &[Change<Row>]) -> Checked<Table> {
     let mut rows = BTreeMap::<_, usize>::new();
     for change in changes {
         if change.kind != ChangeKind::Insert && !query.is_updating() {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::duckdb::DuckDb;
+use crate::duck::DuckDb;
 use crate::expressions::Dice;
 use crate::run::{Checked, Log, same_rows};
 

@@ -287,4 +287,4 @@ SELECT 'a' 'b';
 SELECT k AS 'key' FROM a;
 --| line 1, column 13: expected a name, found `'key'`; write an alias without quotes, or in backticks
 SELECT k FROM a WHERE k = ?;
---| line 1, column 27: the parameter ? is not supported; write its value in the statement
+--| line 1, column 27: the parameter $1 has no value; pass one

@@ -169,9 +169,10 @@ fn a_lookup_without_a_key_meets_all_rows_that_were_recorded_before() {
 }
 
 #[test]
-fn the_current_time_is_that_of_the_query_if_it_ends_and_else_that_of_the_event() {
+fn in_semantics_1_the_current_time_is_that_of_the_query_if_it_ends_and_else_that_of_the_event() {
     let mut catalog = catalog();
     catalog.set_now(10_000);
+    catalog.set_semantics(1);
     catalog
         .define("CREATE SOURCE s (v INT, at AS NOW() + INTERVAL '1' SECOND) FROM STREAM a")
         .unwrap();

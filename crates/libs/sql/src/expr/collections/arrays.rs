@@ -9,7 +9,7 @@ use crate::expr::strings::append;
 use crate::expr::tree::{Code, Expr, Resolved, constant, metered, prepared};
 use crate::expr::types::{check_nesting, common_type};
 use crate::expr::{
-    convert::{coerce, unify},
+    convert::{adopt, coerce, unify},
     list::list,
 };
 use crate::value::{Type, Value};
@@ -41,7 +41,8 @@ pub(in crate::expr) fn element(a: &mut [Expr]) -> Resolved {
 
 /// Gives an array and a value the same type of elements, and returns the array's type.
 fn with_element(a: &mut [Expr]) -> Result<Type, String> {
-    let element = element_type(&a[0]);
+    let element = &element_type(&a[0]).clone();
+    adopt(&mut a[1], element)?;
     let ty = common_type(element, &a[1].ty)
         .ok_or_else(|| format!("cannot compare {element} with {}; use CAST", a[1].ty))?;
     coerce(&mut a[1], &ty)?;

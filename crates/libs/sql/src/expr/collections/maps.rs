@@ -4,7 +4,7 @@
 //! So equal maps are equal values, however they were built.
 
 use super::arrays::{concat, copy, element_type, gather};
-use crate::expr::convert::{coerce, unify};
+use crate::expr::convert::{adopt, coerce, unify};
 use crate::expr::input::Input;
 use crate::expr::patterns::Pattern;
 use crate::expr::scalar::{Argument, Outcome, compare, failure, map, string, string_or_null};
@@ -51,6 +51,7 @@ pub(in crate::expr) fn from_arrays(a: &mut [Expr]) -> Resolved {
 
 pub(in crate::expr) fn element(a: &mut [Expr]) -> Resolved {
     let (key, value) = entry_types(&a[0]);
+    adopt(&mut a[1], &key)?;
     let key = common_type(&key, &a[1].ty)
         .ok_or_else(|| format!("the keys of the MAP are {key}, found {}; use CAST", a[1].ty))?;
     coerce(&mut a[1], &key)?;

@@ -1,0 +1,201 @@
+//! Sources whose events change rows. Each event is processed by an engine that is new from checkpoints.
+
+use quorate_types::Rng;
+
+use crate::{Catalog, ChangeKind, Engine, Event, Limits, write_row};
+
+const KEYED: &str = "k INT, v INT, PRIMARY KEY (k)";
+
+/// Runs a query of `t`, and of `o` for events of the type `O`. An event is `type key data`, where `-`
+/// is no key or no data, and `?` redacted data. Its number is also its time. Returns the changes.
+fn run(columns: &str, format: &str, select: &str, events: &[&str]) -> Result<String, String> {
+    let mut catalog = Catalog::default();
+    let t = format!("CREATE SOURCE t ({columns}) FROM STREAM 't' WITH ('format' = '{format}')");
+    catalog.define(&t).map_err(|error| error.message)?;
+    let o = "CREATE SOURCE o (k INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM 'o'";
+    catalog.define(o).expect(o);
+    let query = catalog.query(select).map_err(|error| error.message)?;
+    let (mut checkpoints, mut output) = (Vec::<Vec<u8>>::new(), Vec::new());
+    for at in 0..=events.len() {
+        let mut engine = Engine::new(&query, Limits::default());
+        checkpoints.iter().for_each(|saved| engine.restore(saved).expect("it is its own"));
+        if let Some(line) = events.get(at) {
+            let parts: Vec<_> = line.splitn(3, ' ').collect();
+            let event = Event {
+                stream: if parts[0] == "O" { "o" } else { "t" },
+                event_type: parts[0],
+                key: (parts[1] != "-").then_some(parts[1].as_bytes()),
+                data: parts[2].trim_matches(['-', '?']).as_bytes(),
+                is_tombstone: parts[1] != "-" && parts[2] == "-",
+                record_time: at as i64,
+                ..Event::default()
+            };
+            engine.push(&event).map_err(|error| error.to_string())?;
+        } else {
+            engine.finish().expect("it ends");
+        }
+        while let Some(change) = engine.pop() {
+            output.extend(match change.kind {
+                ChangeKind::Insert => b" +",
+                ChangeKind::UpdateBefore => b" <",
+                ChangeKind::UpdateAfter => b" >",
+                ChangeKind::Delete => b" -",
+            });
+            write_row(query.columns(), &change.row, &mut output, usize::MAX);
+        }
+        checkpoints.push(engine.checkpoint(false));
+    }
+    Ok(String::from_utf8_lossy(&output).trim().replace('"', ""))
+}
+
+#[track_caller]
+fn changes(columns: &str, format: &str, events: &[&str]) -> String {
+    run(columns, format, "SELECT * FROM t EMIT CHANGES", events).expect("it runs")
+}
+
+#[test]
+fn a_tombstone_deletes_by_a_key_in_any_form_and_a_redacted_event_does_not() {
+    for key in [r#"{"k":7,"x":1}"#, "7", r#""7""#, r#"{"schema":{},"payload":{"k":7}}"#] {
+        let events = [r#"E - {"k":7,"v":1}"#, r#"E $ {"v":2}"#, "E $ ?", "E $ -", "E $ -"];
+        let events = events.map(|event| event.replace('$', key));
+        assert_eq!(
+            changes(KEYED, "upsert", &events.each_ref().map(String::as_str)),
+            "+{k:7,v:1} <{k:7,v:1} >{k:7,v:2} <{k:7,v:2} >{k:7,v:null} -{k:7,v:null}"
+        );
+    }
+    let events = ["E 007 {}", "E null {}", r#"E "007" -"#, "E null -"];
+    let texts = changes("k STRING NOT NULL, PRIMARY KEY (k)", "upsert", &events);
+    assert_eq!(texts, "+{k:007} +{k:null} -{k:007} -{k:null}");
+    let columns = "id STRING METADATA FROM 'key', v INT NOT NULL, w AS 6 / v, PRIMARY KEY (id)";
+    let computed = changes(columns, "upsert", &[r#"E a {"v":2}"#, "E a -"]);
+    assert_eq!(computed, "+{id:a,v:2,w:3} -{id:a,v:2,w:3}");
+}
+
+#[test]
+fn debezium_needs_no_old_row_and_may_repeat_its_events() {
+    let history = [
+        r#"E {"k":1} {"op":"r","before":null,"after":{"k":1,"v":1}}"#,
+        r#"E {"k":2} {"schema":{},"payload":{"op":"c","after":{"k":2,"v":2}}}"#,
+        r#"E {"k":1} {"op":"u","before":null,"after":{"k":1,"v":3}}"#,
+        r#"E - {"op":"u","before":{"k":2,"v":2},"after":{"k":3,"v":2}}"#,
+        r#"E {"k":3} {"op":"d","before":null,"after":null}"#,
+        r#"E {"k":3} -"#,
+        r#"E Struct{k=3} -"#,
+        r#"E - {"op":"d","before":{"k":9}}"#,
+    ];
+    assert_eq!(
+        changes(KEYED, "debezium-json", &history),
+        "+{k:1,v:1} +{k:2,v:2} <{k:1,v:1} >{k:1,v:3} -{k:2,v:2} +{k:3,v:2} -{k:3,v:2}"
+    );
+    for from in 0..history.len() {
+        let repeated = [&history[..], &history[from..]].concat();
+        let rows = run(KEYED, "debezium-json", "SELECT * FROM t", &repeated);
+        assert_eq!(rows.unwrap(), "+{k:1,v:3}");
+    }
+}
+
+#[test]
+fn results_of_a_query_are_read_with_and_without_keys_and_without_their_history() {
+    let unkeyed = [
+        r#"DELETE - {"k":9,"v":1}"#,
+        r#"INSERT - {"k":1,"v":10}"#,
+        r#"INSERT - {"k":2,"v":1}"#,
+        r#"UPDATE_BEFORE - {"k":1,"v":10}"#,
+        r#"UPDATE_AFTER - {"k":1,"v":15}"#,
+        // A top-N may add the new row of a key first.
+        r#"UPDATE_AFTER - {"k":2,"v":1}"#,
+        r#"UPDATE_BEFORE - {"k":2,"v":1}"#,
+    ];
+    let keyed = [
+        r#"DELETE {"k":9} -"#,
+        r#"INSERT {"k":null} {"k":null,"v":10}"#,
+        r#"UPDATE_AFTER {"k":2} {"k":2,"v":1}"#,
+        r#"UPDATE_AFTER {"k":null} {"k":null,"v":15}"#,
+        r#"INSERT {"k":3} {"k":3,"v":7}"#,
+        r#"DELETE {"k":3} -"#,
+    ];
+    for columns in [KEYED, "k INT, v INT, record_time TIMESTAMP(3) METADATA"] {
+        for events in [&unkeyed[..], &keyed] {
+            let sum = run(columns, "changes", "SELECT SUM(v) AS n FROM t", events);
+            assert_eq!(sum.unwrap(), "+{n:16}", "{columns}: {events:?}");
+        }
+    }
+}
+
+#[test]
+fn a_temporal_join_stops_using_a_deleted_row() {
+    let events = [
+        r#"INSERT 1 {"v":5,"ts":0}"#,
+        r#"O - {"k":1,"ts":1}"#,
+        r#"INSERT 2 {"v":9,"ts":2}"#,
+        "DELETE 1 -",
+        r#"O - {"k":1,"ts":4}"#,
+        r#"INSERT 1 {"v":6,"ts":5}"#,
+        r#"O - {"k":1,"ts":6}"#,
+    ];
+    for (time, format, as_of) in [
+        ("", "upsert", "PROCTIME()"),
+        ("", "changes", "PROCTIME()"),
+        ("", "upsert", "o.ts"),
+        ("METADATA FROM 'event_time'", "upsert", "o.ts"),
+    ] {
+        let columns = format!("{KEYED}, ts TIMESTAMP(3) {time}, WATERMARK FOR ts AS ts");
+        let join = format!(
+            "SELECT v FROM o LEFT JOIN t FOR SYSTEM_TIME AS OF {as_of} ON o.k = t.k EMIT CHANGES"
+        );
+        assert_eq!(run(&columns, format, &join, &events).unwrap(), "+{v:5} +{v:null} +{v:6}");
+    }
+}
+
+#[test]
+fn a_query_of_upserts_equals_the_query_of_the_rows_that_remain() {
+    for seed in 0..20 {
+        let (mut rng, mut events) = (Rng::new(seed), Vec::new());
+        let mut remaining = std::collections::BTreeMap::new();
+        for _ in 0..20 {
+            let (k, v) = (rng.below(5), rng.below(6));
+            let data = format!(r#"{{"k":{k},"v":{v}}}"#);
+            events.push(format!("E {k} {}", if v == 5 { "-" } else { &data }));
+            remaining.insert(k, (v < 5).then(|| format!("E - {data}")));
+        }
+        let events: Vec<_> = events.iter().map(String::as_str).collect();
+        let remaining: Vec<_> = remaining.values().flatten().map(String::as_str).collect();
+        for select in [
+            "SELECT COUNT(*), MAX(v) FROM t WHERE v < 4",
+            "SELECT a.k, b.k AS j FROM t a FULL JOIN t b ON a.v = b.k ORDER BY 1, 2",
+            "SELECT k FROM t WHERE k NOT IN (SELECT v FROM t) ORDER BY v, k LIMIT 2",
+        ] {
+            let expected = run(KEYED, "json", select, &remaining).unwrap();
+            assert_eq!(
+                run(KEYED, "upsert", select, &events).unwrap(),
+                expected,
+                "{seed}: {select}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_wrong_source_or_change_is_refused_with_its_reason() {
+    let pair = "k INT, v INT, PRIMARY KEY (k, v)";
+    for (columns, format, event, reason) in [
+        (KEYED, "avro", "", "unknown format `avro`"),
+        ("k INT", "upsert", "", "add PRIMARY KEY"),
+        ("v INT, k AS v + 1, PRIMARY KEY (k)", "upsert", "", "cannot compute the key `k`"),
+        (KEYED, "upsert", "E - {}", "the key `k` is null or missing, and the event has no key"),
+        (KEYED, "upsert", r#"E {"id":1} -"#, "the event's key: it has no field `k`"),
+        (KEYED, "upsert", "E x -", "the event's key: field `k`"),
+        (pair, "upsert", "E 1 -", "expected a JSON object"),
+        (KEYED, "debezium-json", r#"E - {"op":"t"}"#, r#"`op` is "t""#),
+        (KEYED, "debezium-json", r#"E - {"k":1}"#, "use 'upsert'"),
+        (KEYED, "changes", "Sold - {}", "its type is Sold"),
+        (KEYED, "changes", "INSERT - ?", "neither a key nor data"),
+    ] {
+        let error = run(columns, format, "SELECT 1 FROM t", &[event]).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+    let mut catalog = Catalog::default();
+    let source = "CREATE SOURCE t (k INT) FROM STREAM 't' WITH ('format' = 'changes')";
+    catalog.set_semantics(1);
+    assert!(catalog.define(source).unwrap_err().message.contains("feature level 2"));
+}

@@ -1,0 +1,218 @@
+//! The keys of a materialized view: those that begin with given values, and those that a query needs.
+//!
+//! The ranges of a query may contain rows that it does not need, so its filters stay in the plan.
+
+use crate::Argument;
+use crate::decimal::{Decimal, MAX_PRECISION, Rounding};
+use crate::engine::encode_values;
+use crate::expr::{Expr, ExprKind, stored_type};
+use crate::plan::{Plan, Query, Step, View};
+use crate::value::{Column, Type, Value};
+
+/// A further column of a key is not used if that would give more ranges.
+const MAX_RANGES: usize = 4096;
+
+/// No encoded value begins with this byte.
+const ABOVE: u8 = u8::MAX;
+
+/// A materialized view, as its readers see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredView {
+    /// Identifies its rows. A replacement has another.
+    pub id: u64,
+    /// The name of each column, and its type as [`Type::to_sql`] writes it.
+    pub columns: Vec<(String, String)>,
+    /// The names of the key's columns, in order.
+    pub key: Vec<String>,
+}
+
+impl StoredView {
+    /// Its columns with their types.
+    ///
+    /// # Errors
+    /// If the text of a type is not valid.
+    pub fn typed(&self) -> Result<Vec<Column>, String> {
+        let columns = self.columns.iter();
+        columns.map(|(name, ty)| Ok(Column { name: name.clone(), ty: stored_type(ty)? })).collect()
+    }
+
+    /// The bytes with which a key begins if its first columns have these values.
+    ///
+    /// # Errors
+    /// If there are too many values, or one does not fit its column.
+    pub fn key_prefix(&self, values: &[Argument]) -> Result<Vec<u8>, String> {
+        if values.len() > self.key.len() {
+            let (given, key) = (values.len(), self.key.join(", "));
+            return Err(format!("{given} values are given, but the key is ({key}); give fewer"));
+        }
+        let values = values.iter().zip(&self.key).map(|(value, name)| {
+            let ty = stored_type(&self.columns[self.position(name)?].1)?;
+            value.to_value(&ty).map_err(|why| format!("the key's column `{name}`: {why}"))
+        });
+        Ok(encode_values(&values.collect::<Result<Vec<_>, String>>()?))
+    }
+
+    fn position(&self, name: &str) -> Result<usize, String> {
+        let found = self.columns.iter().position(|(other, _)| other == name);
+        found.ok_or_else(|| format!("the key names `{name}`, which is no column"))
+    }
+
+    /// The operator that reads it. A query that ends gets its rows at one moment, so none is retracted.
+    pub(crate) fn plan(&self, name: &str, ends: bool) -> Result<Plan, String> {
+        let key = self.key.iter().map(|name| self.position(name)).collect::<Result<_, _>>()?;
+        let step = Step::View(View { id: self.id, name: name.into(), key }.into());
+        Ok(Plan { updating: !ends, ..Plan::leaf(step, self.typed()?) })
+    }
+}
+
+/// A materialized view that a query reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ViewInput {
+    /// That of its [`StoredView`].
+    pub id: u64,
+    /// Its name.
+    pub name: String,
+    /// The keys that the query needs, as sorted and disjoint ranges without their ends. None has no end.
+    pub ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+/// Ranges of encoded values, without their ends.
+type Ranges = Vec<(Vec<u8>, Vec<u8>)>;
+
+impl Query {
+    /// The materialized views that the query reads, without duplicates.
+    pub fn views(&self) -> Vec<ViewInput> {
+        let mut found: Vec<(&View, Ranges)> = Vec::new();
+        let mut open = vec![(&self.plan, None)];
+        while let Some((plan, condition)) = open.pop() {
+            if let Step::View(view) = &plan.step {
+                let ranges = needed(view, &plan.columns, condition);
+                match found.iter_mut().find(|(other, _)| other.id == view.id) {
+                    Some((_, known)) => known.extend(ranges),
+                    None => found.push((view, ranges)),
+                }
+            }
+            let condition = if let Step::Filter(own) = &plan.step { Some(own) } else { None };
+            open.extend(plan.inputs.iter().rev().map(|input| (input, condition)));
+        }
+        let input = |(view, ranges): (&View, Ranges)| {
+            let ranges = merged(ranges).into_iter();
+            let ranges = ranges.map(|(start, end)| (start, (end != [ABOVE]).then_some(end)));
+            ViewInput { id: view.id, name: view.name.clone(), ranges: ranges.collect() }
+        };
+        found.into_iter().map(input).collect()
+    }
+}
+
+/// The keys of the rows that can meet a condition: single values of the first columns, then any range.
+fn needed(view: &View, columns: &[Column], condition: Option<&Expr>) -> Ranges {
+    let mut ranges = vec![starting_with(Vec::new())];
+    for &column in &view.key {
+        let own = condition.and_then(|condition| allowed(condition, column, &columns[column].ty));
+        let fits = |own: &Ranges| ranges.len() == 1 || ranges.len() * own.len() <= MAX_RANGES;
+        let Some(own) = own.filter(fits) else { break };
+        let pairs = ranges.iter().flat_map(|(prefix, _)| {
+            let joined = move |rest: &[u8]| [&prefix[..], rest].concat();
+            own.iter().map(move |(start, end)| (joined(start), joined(end)))
+        });
+        ranges = pairs.collect();
+        if !own.iter().all(|(start, end)| !start.is_empty() && *end == above(start)) {
+            break;
+        }
+    }
+    ranges
+}
+
+fn above(prefix: &[u8]) -> Vec<u8> {
+    [prefix, &[ABOVE]].concat()
+}
+
+fn starting_with(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let end = above(&prefix);
+    (prefix, end)
+}
+
+fn merged(mut ranges: Ranges) -> Ranges {
+    ranges.retain(|(start, end)| start < end);
+    ranges.sort();
+    ranges.dedup_by(|next, last| {
+        let touches = next.0 <= last.1;
+        if touches && next.1 > last.1 {
+            last.1 = std::mem::take(&mut next.1);
+        }
+        touches
+    });
+    ranges
+}
+
+fn intersection(a: &Ranges, b: &Ranges) -> Ranges {
+    let overlaps = a.iter().flat_map(|(start, end)| {
+        let others = b[b.partition_point(|other| other.1 <= *start)..].iter();
+        let others = others.take_while(move |other| other.0 < *end);
+        others.map(move |other| (start.max(&other.0).clone(), end.min(&other.1).clone()))
+    });
+    overlaps.collect()
+}
+
+/// The values of a column in the rows that meet a condition, sorted. None if it may have any.
+fn allowed(condition: &Expr, column: usize, ty: &Type) -> Option<Ranges> {
+    let is_column = |expr: &Expr| match (expr.as_call(), &expr.ty) {
+        (Some(("CAST", [inner])), Type::Decimal(19, 0)) => {
+            inner.as_column() == Some(column) && ty.is_integer()
+        }
+        _ => expr.as_column() == Some(column),
+    };
+    let ranges = match condition.as_call()? {
+        ("AND", parts) => {
+            let parts = parts.iter().filter_map(|part| allowed(part, column, ty));
+            parts.reduce(|a, b| intersection(&a, &b))?
+        }
+        ("OR", parts) => {
+            parts.iter().map(|part| allowed(part, column, ty)).collect::<Option<Vec<_>>>()?.concat()
+        }
+        ("IN", [a, items @ ..]) if is_column(a) => {
+            items.iter().map(|item| compared("=", item, ty)).collect::<Option<Vec<_>>>()?.concat()
+        }
+        ("IS NULL", [a]) if is_column(a) => vec![starting_with(encode_values(&[Value::Null]))],
+        (operator, [a, b]) if is_column(a) => compared(operator, b, ty)?,
+        (operator, [a, b]) if is_column(b) => {
+            let pairs = [("=", "="), ("<", ">"), ("<=", ">="), (">", "<"), (">=", "<=")];
+            compared(pairs.iter().find(|(own, _)| *own == operator)?.1, a, ty)?
+        }
+        _ => return None,
+    };
+    Some(merged(ranges))
+}
+
+/// The values `v` of a type for which `v operator constant` can be true.
+fn compared(operator: &str, constant: &Expr, ty: &Type) -> Option<Ranges> {
+    let ExprKind::Literal(given) = &constant.kind else { return None };
+    let floor = |number: &Decimal, scale| {
+        let floor = number.clone().rescaled(scale, Rounding::Floor)?;
+        floor.fits(MAX_PRECISION).then(|| (floor == *number, floor))
+    };
+    // A comparison does not give its operands one scale.
+    let (is_exact, value) = match (given, ty) {
+        (Value::Decimal(number), Type::Decimal(_, scale)) => {
+            floor(number, *scale).map(|(is_exact, floor)| (is_exact, Value::Decimal(floor)))?
+        }
+        (Value::Decimal(number), _) if ty.is_integer() => {
+            let (is_exact, floor) = floor(number, 0)?;
+            (is_exact, Value::Int(floor.truncated()?))
+        }
+        (Value::List(_), _) if constant.ty != *ty => return None,
+        _ => (true, given.clone()),
+    };
+    let (at, after) = starting_with(encode_values(&[value]));
+    let lowest = above(&encode_values(&[Value::Null]));
+    let range = match (operator, is_exact) {
+        ("=", true) => (at, after),
+        ("=", false) => (after, at),
+        ("<", true) => (lowest, at),
+        ("<" | "<=", _) => (lowest, after),
+        (">=", true) => (at, vec![ABOVE]),
+        (">" | ">=", _) => (after, vec![ABOVE]),
+        _ => return None,
+    };
+    Some(if *given == Value::Null { Vec::new() } else { vec![range] })
+}

@@ -1,0 +1,47 @@
+//! Places comparisons with the current time: below regular joins, so that their state expires too.
+
+use crate::expr::Expr;
+use crate::plan::{Edge, Plan, Step, Timing};
+
+impl Plan {
+    /// Whether it has a filter on the current time.
+    pub(crate) fn slides(&self) -> bool {
+        self.operators().any(|plan| matches!(plan.step, Step::Slide(..)))
+    }
+
+    /// Keeps each row while its `time` compares with the current time as `edge` demands.
+    pub(crate) fn slide(mut self, time: Expr, edge: Edge) -> Self {
+        if let Some((side, time)) = self.towards_join(&time) {
+            let input = self.inputs.remove(side);
+            self.inputs.insert(side, input.slide(time, edge));
+        } else if let Step::Slide(times, edges) = &mut self.step {
+            times.push(time);
+            edges.push(edge);
+        } else {
+            return self.then(Step::Slide(vec![time], vec![edge]));
+        }
+        Self::node(self.step, self.inputs)
+    }
+
+    /// The input through which `time` reaches one side of a regular join, and its form there.
+    fn towards_join(&self, time: &Expr) -> Option<(usize, Expr)> {
+        let mut time = time.clone();
+        match &self.step {
+            Step::Join { kind, timing: Timing::Always, .. } => {
+                let width = self.inputs[0].columns.len();
+                let side = usize::from(time.reads().any(|n| n >= width));
+                if kind.pads(side) || side == 1 && time.reads().any(|n| n < width) {
+                    return None;
+                }
+                time.renumber(|n| n - side * width);
+                return Some((side, time));
+            }
+            Step::Project(exprs) if time.reads().all(|n| exprs[n].weight() == 1) => {
+                time.inline(exprs);
+            }
+            Step::Filter(_) => {}
+            _ => return None,
+        }
+        self.inputs[0].towards_join(&time).map(|_| (0, time))
+    }
+}
