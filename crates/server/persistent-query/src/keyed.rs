@@ -26,7 +26,7 @@ pub(crate) fn net(
     let all: Vec<_> = (0..columns.len()).collect();
     let mut counted = BTreeMap::new();
     for Change { kind, row } in changes {
-        let identity = (encode_key(columns, key, &row), encode_key(columns, &all, &row));
+        let identity = (encode_key(key, &row), encode_key(&all, &row));
         counted.entry(identity).or_insert((row, 0_i64)).1 += if kind.adds() { 1 } else { -1 };
     }
     let mut netted: Vec<KeyedChange> = Vec::new();
@@ -60,7 +60,7 @@ mod tests {
         let remove = |k, v| Change { kind: ChangeKind::Delete, row: row(k, v) };
         let changes =
             vec![add(2, 6), remove(2, 5), remove(1, 1), add(1, 1), add(2, 7), remove(2, 6)];
-        let key = encode_key(&columns, &[0], &row(2, 0));
+        let key = encode_key(&[0], &row(2, 0));
         let update = KeyedChange { key, before: Some(row(2, 5)), after: Some(row(2, 7)) };
         assert_eq!(net(&columns, &[0], changes), Ok(vec![update]));
         for second in [1, 2] {

@@ -220,11 +220,15 @@ impl Run {
             Item::Change(ViewUpdate { view_id, change, .. }) => {
                 self.engine.push_view(view_id, change.position, &change.before, &change.after)?;
             }
-            Item::Event(event) => {
+            Item::Event(mut event) => {
                 self.log_time = self.log_time.max(event.record_time.map_or(0, convert::millis));
                 let pushed =
                     self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
                 if pushed == Pushed::Late && !self.of.streams.late.is_empty() {
+                    // The copy of a redacted event must not be a tombstone.
+                    if event.redacted && self.query.semantics() >= 2 {
+                        event.data = Some(bytes::Bytes::new());
+                    }
                     self.outbox.add_late(&self.of.streams.late, event);
                 }
             }
@@ -334,7 +338,8 @@ impl Run {
     /// Describes an error, which the event at a position may have caused.
     fn failure(&self, error: &RunError, position: Option<u64>) -> Failure {
         let resume = self.resume();
-        let raise = |option| format!("to raise the limit, run {resume} ('{option}' = '...')");
+        let join = self.query.keyless_join().map(|join| join + "; ").unwrap_or_default();
+        let raise = |option| format!("{join}to raise the limit, run {resume} ('{option}' = '...')");
         let advice = match (error, position) {
             (RunError::StateLimit { .. }, _) => raise("max-state"),
             (RunError::MemoryLimit { .. } | RunError::WorkLimit { .. }, _) => raise("max-memory"),
