@@ -8,7 +8,7 @@ use quorate_proto::{
     refusal,
     sql::v1 as pb,
 };
-use quorate_sql::{Column, Engine, Event, SqlError};
+use quorate_sql::{Argument, Column, Engine, Event, SqlError};
 
 /// The milliseconds since 1970 that a timestamp can have: the years 1 to 9999.
 const MILLIS: core::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_799_999;
@@ -18,6 +18,40 @@ const MILLIS: core::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300
 pub fn invalid_sql(error: SqlError) -> Refusal {
     let refusal = refusal(Reason::InvalidSql, error.to_string());
     refusal.with("line", error.line).with("column", error.column)
+}
+
+/// The value of a parameter or of a key's column.
+///
+/// # Errors
+/// If an interval is no whole number of milliseconds in 64 bits. Other values are checked when they are used.
+pub fn argument(value: &pb::Value) -> Result<Argument, Refusal> {
+    use pb::value::Kind;
+    let Some(kind) = value.kind.clone() else { return Ok(Argument::Null) };
+    Ok(match kind {
+        Kind::BoolValue(value) => Argument::Bool(value),
+        Kind::IntValue(number) => Argument::Int(number),
+        Kind::DoubleValue(number) => Argument::Double(number),
+        Kind::StringValue(text) => Argument::String(text),
+        Kind::BytesValue(data) => Argument::Bytes(data.into()),
+        Kind::DecimalValue(text) => Argument::Decimal(text),
+        Kind::TimestampValue(Timestamp { seconds, nanos }) => {
+            Argument::Timestamp { seconds, nanos }
+        }
+        Kind::DateValue(text) => Argument::Date(text),
+        Kind::TimeValue(text) => Argument::Time(text),
+        Kind::UntypedValue(text) => Argument::Untyped(text),
+        Kind::IntervalValue(prost_types::Duration { seconds, nanos }) => {
+            let millis = i128::from(seconds) * 1_000 + i128::from(nanos / 1_000_000);
+            let millis = i64::try_from(millis).ok().filter(|_| nanos % 1_000_000 == 0);
+            Argument::Interval(millis.ok_or_else(|| {
+                let message = format!(
+                    "`interval_value` has {seconds} s and {nanos} ns; expected whole milliseconds \
+                     that fit 64 bits"
+                );
+                refusal(Reason::InvalidArgument, message)
+            })?)
+        }
+    })
 }
 
 /// Columns with their types as SQL.

@@ -4,22 +4,28 @@
 //! Temporary and inferred definitions are *local*: only one statement sees them, and they hide stored ones.
 
 use crate::{
-    convert::{columns, invalid_sql},
+    convert::{argument, columns, invalid_sql},
     options,
 };
+use prost::Message as _;
 use quorate_proto::{
     command::v1::{
         CatalogChanged, CreateDefinition, CreateDefinitions, DropDefinition, PauseQuery,
         QueryStreams, Reason, Refusal, ResumeQuery, command::Op,
     },
     refusal,
-    sql::v1::{Definition, ListDefinitionsRequest, ObjectKind},
+    sql::v1::{Definition, ListDefinitionsRequest, ObjectKind, Parameter},
 };
 use quorate_sql::{
-    Catalog, Column, Object, Pace, Query, SEMANTICS, SqlError, Statement, StoredView, defined_by,
+    Argument, Catalog, Column, Object, Pace, Query, SEMANTICS, SqlError, Statement, StoredView,
+    defined_by,
 };
 use quorate_state_machine::{MEMBERS_MAX, SQL_BYTES_MAX, View, catch_refusal, kind_name, validate};
 use quorate_store::StoreError;
+
+/// The most parameters of a statement, and their most bytes together.
+const PARAMETERS_MAX: usize = 1_000;
+const PARAMETER_BYTES_MAX: usize = 1 << 20;
 
 /// The sources, views and persistent queries of one state.
 #[derive(Debug, Default)]
@@ -64,6 +70,30 @@ impl Definitions {
     /// Sets the present time for queries that begin, in milliseconds since 1970.
     pub const fn set_now(&mut self, millis: i64) {
         self.catalog.set_now(millis);
+    }
+
+    /// Sets the values of the next statement's placeholders.
+    ///
+    /// # Errors
+    /// If there are more than 1,000, one has more than 64 KiB, all have more than 1 MiB, or as [`argument`].
+    pub fn set_parameters(&mut self, parameters: &[Parameter]) -> Result<(), Refusal> {
+        let sizes = || parameters.iter().map(Parameter::encoded_len);
+        for (size, limit, what) in [
+            (parameters.len(), PARAMETERS_MAX, "values"),
+            (sizes().max().unwrap_or(0), SQL_BYTES_MAX, "bytes in one value"),
+            (sizes().sum(), PARAMETER_BYTES_MAX, "bytes"),
+        ] {
+            if size > limit {
+                let message = format!("`parameters` has {size} {what}; the limit is {limit}");
+                return Err(refusal(Reason::TooLarge, message).with("limit", limit));
+            }
+        }
+        let mut values = Vec::new();
+        for Parameter { name, value } in parameters {
+            values.push((name.clone(), value.as_ref().map_or(Ok(Argument::Null), argument)?));
+        }
+        self.catalog.set_parameters(values);
+        Ok(())
     }
 
     /// Adds a local definition, and returns its name.

@@ -20,7 +20,7 @@ mod tests;
 mod view_tests;
 
 pub use batch::{Batch, Item, ViewReader, ViewUpdate};
-pub use convert::{columns, event, headers, invalid_sql, progress};
+pub use convert::{argument, columns, event, headers, invalid_sql, progress};
 pub use definitions::{Definitions, at_start, kind, message, stored_view};
 pub use outbox::EntrySize;
 pub use owner::{Owner, OwnerStep};

@@ -59,6 +59,9 @@ pub(super) fn adopt(expr: &mut Expr, context: &Type) -> Result<(), String> {
             adopt(field, &other.ty)?;
             own.ty = field.ty.clone();
         }
+        if let Some(values) = fields.iter().map(|field| constant(field).cloned()).collect() {
+            expr.kind = ExprKind::Literal(Value::List(values));
+        }
     }
     Ok(())
 }

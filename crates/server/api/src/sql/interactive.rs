@@ -86,6 +86,8 @@ struct QueryState {
     inspector: Inspector,
     delivery: Option<Delivery>,
     columns: Vec<Column>,
+    /// As [`Query::keyless_join`].
+    keyless_join: Option<String>,
     lease: Lease,
     include_late: bool,
     /// The last position that a query without EMIT CHANGES reads.
@@ -160,6 +162,7 @@ impl Interactive {
             inspector,
             delivery,
             columns: query.columns().to_vec(),
+            keyless_join: query.keyless_join(),
             lease,
             include_late,
             end: (!query.is_continuous()).then_some(last),
@@ -319,6 +322,7 @@ impl Interactive {
             let next = work.step(&mut output);
             let next =
                 work.lease.check().and(next).and_then(|next| work.count_memory().map(|()| next));
+            let next = next.map_err(|refusal| work.with_cause(refusal));
             (work, output, next)
         };
         let (work, Output { rows, late, .. }, next) = lease.run(job).await?;
@@ -490,6 +494,16 @@ impl QueryState {
     fn report(&mut self, has_read_all: bool) -> ExecuteResponse {
         let notes = self.inspector.take_notes(has_read_all);
         ExecuteResponse { notes, ..self.respond(Part::Progress(self.progress())) }
+    }
+
+    /// Names the likely cause of a lack of memory, or of too much work.
+    fn with_cause(&self, mut refusal: Refusal) -> Refusal {
+        if let Some(join) =
+            self.keyless_join.as_ref().filter(|_| refusal.reason() == Reason::QueryLimit)
+        {
+            refusal.message += &format!("; {join}");
+        }
+        refusal
     }
 
     fn count_memory(&mut self) -> Result<(), Refusal> {

@@ -39,7 +39,7 @@ pub(super) enum Planned {
     Responses(Vec<ExecuteResponse>),
     /// A command, and the notes to send if it succeeds.
     Change(Box<Op>, Vec<String>),
-    Select(Interactive, Vec<RequiredAccess<'static>>),
+    Select(Box<Interactive>, Vec<RequiredAccess<'static>>),
     /// A SELECT that must wait for these materialized views.
     Behind(Vec<String>, Vec<RequiredAccess<'static>>),
     Streams,
@@ -70,6 +70,7 @@ pub(super) fn plan(
     let now = view.head().map_err(to_refusal)?.time_of_day().max(api.node.time_of_day());
     let now = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
     definitions.set_now(resume::began(&request.resume_token).unwrap_or(now));
+    definitions.set_parameters(&request.parameters)?;
     temporaries::load(&mut definitions, request)?;
     let streams = Streams { view, proceed: &|| lease.yield_if_due() };
     let inferred = Vec::new();
@@ -116,7 +117,7 @@ impl Planner<'_> {
                 if first_behind(self.view, &names, self.request.min_position)?.is_some() {
                     return Ok(Planned::Behind(names, wanted));
                 }
-                return Ok(Planned::Select(self.select(&query, notes)?, wanted));
+                return Ok(Planned::Select(Box::new(self.select(&query, notes)?), wanted));
             }
             Statement::ShowStreams => return self.lease.may_select().map(|()| Planned::Streams),
             Statement::Explain(query) => vec![Part::Text(query.explain())],
@@ -271,7 +272,7 @@ impl Planner<'_> {
     }
 
     fn select(&self, query: &Query, mut notes: Vec<String>) -> Result<Interactive, Refusal> {
-        let ExecuteRequest { sql, resume_token, include_late, .. } = self.request;
+        let ExecuteRequest { resume_token, include_late, .. } = self.request;
         let mut pauses = Pauses::new(self.api, self.call, &query.views());
         notes.extend(pauses.notes(self.view)?);
         let pinned = match query.is_continuous() {
@@ -283,8 +284,7 @@ impl Planner<'_> {
         if !resume_token.is_empty() {
             inspector.ignore_absent_columns();
         }
-        let delivery =
-            query.is_continuous().then(|| Delivery::new(self.view, sql, query, resume_token));
+        let delivery = query.is_continuous().then(|| Delivery::new(self.view, self.request, query));
         let inferred = self.inferred.iter().filter_map(|name| self.definitions.local(name));
         let selected = SelectOptions {
             last: self.view.head().map_err(to_refusal)?.position.value(),

@@ -12,7 +12,7 @@ use quorate_persistent_query::start_after;
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
-    sql::v1::{Progress, Row},
+    sql::v1::{ExecuteRequest, Parameter, Progress, Row},
 };
 use quorate_replica::to_refusal;
 use quorate_sql::Query;
@@ -21,7 +21,7 @@ use quorate_state_machine::View;
 /// What a client has received.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ResumeToken {
-    /// A hash of the statement and its definitions.
+    /// A hash of the statement, its definitions and its parameters.
     #[prost(fixed64, tag = "1")]
     plan: u64,
     #[prost(message, required, tag = "2")]
@@ -127,15 +127,17 @@ fn named(query: &Query) -> Vec<String> {
 }
 
 impl Delivery {
-    /// `token` is empty for a new query.
+    /// The request's token is empty for a new query.
     pub(super) fn new(
         view: &View,
-        sql: &str,
+        request: &ExecuteRequest,
         query: &Query,
-        token: &[u8],
     ) -> Result<Self, Refusal> {
-        let texts = query.definitions().iter().map(String::as_str).chain([sql]);
+        let token = &request.resume_token[..];
+        let texts = query.definitions().iter().chain([&request.sql]);
         let plan = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
+        let values = request.parameters.iter().map(Parameter::encode_to_vec);
+        let plan = values.fold(plan, |hash, value| xxh3_64_with_seed(&value, hash));
         let cluster = view.cluster_id().map_err(to_refusal)?;
         let cluster = cluster.map_or(0, |id| xxh3_64_with_seed(id.uuid().as_bytes(), 0));
         let sent = if token.is_empty() {
@@ -151,7 +153,7 @@ impl Delivery {
         if sent.plan != plan {
             return Err(cannot_resume(
                 Reason::QueryFailed,
-                "a source or view that it reads was replaced",
+                "a source or view that it reads was replaced, or its parameters differ",
             ));
         }
         if !query.views().is_empty() {

@@ -45,7 +45,7 @@ fn a_subquery_is_computed_only_for_the_outer_rows_that_where_accepts() {
         "SELECT (SELECT SUM(c.v / a.v) FROM t c) FROM t a WHERE a.v <> 0",
         "SELECT s FROM t a, LATERAL (SELECT SUM(c.v / a.v) AS s FROM t c) WHERE a.v <> 0",
         "SELECT 1 FROM t a WHERE (a.v <> 0 AND EXISTS (SELECT MAX(c.v / a.v) FROM t c))",
-        "SELECT (SELECT MAX((SELECT SUM(c.v / a.v) FROM t c)) FROM t b) FROM t a WHERE a.v <> 0",
+        "SELECT (SELECT (SELECT SUM(c.v / a.v) FROM t c) FROM t b LIMIT 1) FROM t a WHERE a.v <> 0",
     ] {
         assert_eq!(both(sql, &[0, 2]), ["error", "+1"], "{sql}");
     }
