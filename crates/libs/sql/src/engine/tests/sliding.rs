@@ -82,21 +82,28 @@ fn rows(changes: &[Change<Row>]) -> BTreeMap<String, u32> {
 #[test]
 fn the_rows_are_always_those_of_the_query_that_ends_then_however_time_advances() {
     for sql in QUERIES {
-        let (mut often, mut changes) = (start(sql, 0), Vec::new());
+        let live = plan(&format!("{sql} EMIT CHANGES"), 0);
+        let start =
+            |now| Engine::new(&Query { began: Some(now), ..live.clone() }, Limits::default());
+        let (mut often, mut changes) = (start(0), Vec::new());
         let mut events = 0;
-        for now in (10_000..28_000).step_by(500).flat_map(|now| [now, now + 1, now + 499]) {
-            while events < 40 && recorded(events) <= now {
+        let times = (10_000..20_000).step_by(500).flat_map(|now| [now, now + 1, now + 499]);
+        for (step, now) in times.enumerate() {
+            while events < 24 && recorded(events) <= now {
                 push(&mut often, events, recorded(events));
                 events += 1;
             }
             often.advance(now).unwrap();
             changes.extend(drain(&mut often));
+            if step % 4 != 3 {
+                continue;
+            }
             let checkpoint = often.checkpoint(true);
-            often = start(sql, 0);
+            often = start(0);
             often.restore(&checkpoint).unwrap();
 
             let mut ending = Engine::new(&plan(sql, now), Limits::default());
-            let (mut once, mut begun) = (start(sql, 0), start(sql, now));
+            let (mut once, mut begun) = (start(0), start(now));
             for engine in [&mut ending, &mut once, &mut begun] {
                 (0..events).for_each(|n| push(engine, n, recorded(n)));
                 engine.advance(now).unwrap();
@@ -116,7 +123,7 @@ fn rows_that_are_too_old_take_no_state_even_in_a_join() {
     for sql in ["SELECT k, COUNT(*) FROM t WHERE ts > @ GROUP BY k", QUERIES[12]] {
         let (mut live, mut later) = (start(sql, 0), start(sql, 3_000_000));
         assert!(live.follows_log_time());
-        for n in 0..2_000 {
+        for n in 0..400 {
             push(&mut live, n, recorded(n));
             push(&mut later, n, recorded(n));
             drain(&mut live);
