@@ -2,8 +2,13 @@
 
 mod catalog;
 mod first_look;
+mod parameters;
 mod permissions;
+mod programs;
 mod resume;
+mod tables;
+mod time;
+mod views;
 
 use quorate::{
     client::{Append, Client, Error, Reason, SqlResult},
