@@ -10,6 +10,7 @@ use quorate::{
 use quorate_harness::http::{Request, Response};
 use quorate_net::Token;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::append;
 use crate::{cli::Cli, settle};
@@ -67,7 +68,7 @@ async fn the_client_binds_values_reads_by_key_and_waits_for_its_timeout() {
     assert_eq!(client.sql_get(all.page(first.next_page_token)).await.unwrap().rows.len(), 4);
 
     // A node waits only for 2 s for a SELECT without a deadline.
-    let (brief, began) = (client.with_timeout(Duration::from_secs(3)), SystemTime::now());
+    let (brief, began) = (client.with_timeout(Duration::from_secs(3)), Instant::now());
     let (selected, got) = tokio::join!(
         brief.sql(Sql::new("SELECT * FROM totals").min_position(u64::MAX)),
         brief.sql_get(ada.min_position(u64::MAX))
@@ -75,7 +76,7 @@ async fn the_client_binds_values_reads_by_key_and_waits_for_its_timeout() {
     for error in [selected.unwrap_err(), got.unwrap_err()] {
         assert_eq!(error.reason(), Some(Reason::ViewBehind), "{error}");
     }
-    assert!(began.elapsed().unwrap() >= Duration::from_millis(2_900));
+    assert!(began.elapsed() >= Duration::from_millis(2_900));
 }
 
 #[tokio::test]
@@ -165,7 +166,7 @@ async fn http_answers_a_whole_result_or_an_error_and_changes_nothing() {
     assert!(notes.is_some_and(|line| line.contains("paused")), "{answer}");
 
     append(&client, "orders", (0..1_000).map(|n| json!({"who": "bob", "n": n}))).await;
-    let answer = ask(&cluster, "POST /sql", "", "SELECT REPEAT(who, 300000) FROM orders").await;
+    let answer = ask(&cluster, "POST /sql", "", "SELECT REPEAT(who, 70000) FROM orders").await;
     assert!(
         answer.status == 413 && answer.body.contains("add a LIMIT"),
         "{:.300}",

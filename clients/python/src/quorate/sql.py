@@ -192,7 +192,7 @@ class Result(Stream[F, Row]):
     def progress(self) -> pb.sql.Progress:
         """How far the query has read, and how many events were late or skipped.
 
-        After the last row, it has the `position` and the `log_time` of the result.
+        After the last row, it has the result's `position`, and its `log_time` if a materialized view was read.
         """
         return self._state.progress
 

@@ -284,7 +284,7 @@ impl SqlResult {
     }
 
     /// The last progress that was read, with the numbers of late and skipped events. It is final
-    /// after the end of a SELECT, and then has the position and the log time of the result.
+    /// after the end of a SELECT, and then has the result's position, and its log time if it read a view.
     #[must_use]
     pub const fn progress(&self) -> Option<&Progress> {
         self.progress.as_ref()

@@ -56,22 +56,27 @@ pub(crate) async fn query(
     let (memory, mut held) = (Memory::of(&call), None);
     let mut answer = Answer { is_csv, ..Answer::default() };
     let mut responses = api.watch(execute, call).await?;
-    while let Some(response) = responses.next().await.transpose()? {
+    while let Some(response) = responses.next().await.transpose().map_err(advised)? {
         answer.notes.extend(response.notes);
         response.part.into_iter().for_each(|part| answer.add(part));
-        memory.hold_gathered(&mut held, answer.body.capacity()).map_err(|mut why| {
-            if why.reason() == Reason::TooLarge {
-                why.message =
-                    "the result is too large for HTTP; add a LIMIT, or use `quorate sql`".into();
-            }
-            why
-        })?;
+        memory.hold_gathered(&mut held, answer.body.capacity()).map_err(advised)?;
     }
     let mut response = answer.finish();
     if let Some(id) = api.cluster_id().and_then(|id| HeaderValue::try_from(id.to_string()).ok()) {
         response.headers_mut().insert(CLUSTER_ID_KEY, id);
     }
     Ok(response)
+}
+
+/// Replaces the advice for the reader of a stream.
+fn advised(mut why: Refusal) -> Refusal {
+    why.message = match why.reason() {
+        Reason::TooLarge => "the result is too large for HTTP; add a LIMIT, or use `quorate sql`",
+        Reason::DeadlineExceeded => "the query did not end in time; raise the option timeout",
+        _ => return why,
+    }
+    .into();
+    why
 }
 
 /// What a request asks for.
