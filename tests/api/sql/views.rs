@@ -412,6 +412,11 @@ async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_ga
     noted(&client, "quota").await;
     let delete = DeleteStreamRequest { stream: "shop/t".into(), ..Default::default() };
     client.events().delete_stream(delete).await.unwrap();
+    // As long as the node's feed has the deleted events, the view loses nothing.
+    for _ in 0..10 {
+        let noise = "x".repeat(1_000_000);
+        client.events().append(Append::to("other").event("E", noise)).await.unwrap();
+    }
     set_quota(1 << 30).await;
     noted(&client, "on-trimmed").await;
 }
@@ -431,7 +436,7 @@ async fn reading_needs_a_grant_on_the_view_only_and_ends_with_it() {
     let position = add(&admin, [row("a", 1)]).await;
     let mut denials =
         vec![ada.sql_get(lookup("a", 0)).await.unwrap_err(), refused(&ada, ALL).await];
-    assert!(select(&ada, "SHOW MATERIALIZED VIEWS").await.unwrap().is_empty());
+    denials.push(refused(&ada, "SHOW MATERIALIZED VIEWS").await);
 
     set_read(true).await;
     assert_eq!(total(&ada, "a", position).await, Some(1));

@@ -20,7 +20,7 @@ use super::{
 use crate::{LIMIT, eventually};
 
 /// Reads that return all that the victim has. Each of them finds the marker.
-const STATE: [(&str, &str); 21] = [
+const STATE: [(&str, &str); 22] = [
     ("kv/Range", "key:'vault/' range_end:'vault0'"),
     ("session/List", ""),
     ("lock/List", "prefix:'vault/'"),

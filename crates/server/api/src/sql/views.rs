@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::{Duration, Instant, sleep_until};
 
 use crate::{
     auth::{authorizer::Authorizer, principal::Principal},
@@ -97,8 +97,9 @@ impl PinnedRows {
     /// memory and on disk, so a client that stops reading must not hold it indefinitely.
     pub(super) fn expiry(&self) -> impl Future<Output = Refusal> + use<> {
         let (life, held) = (self.life, Arc::downgrade(&self.held));
+        let end = Instant::now() + life;
         async move {
-            sleep(life).await;
+            sleep_until(end).await;
             if Weak::strong_count(&held) == 0 {
                 core::future::pending::<()>().await;
             }
