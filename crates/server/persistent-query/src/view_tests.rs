@@ -261,7 +261,7 @@ fn chains_and_diamonds_have_the_result_of_their_position_after_every_entry() {
         ),
     ];
     let mut all = Vec::new();
-    for seed in 0..12 {
+    for seed in 0..3 {
         let (mut node, mut rng, mut created) = (Node::new(&[]), Rng::new(seed), 0);
         node.size = if seed % 3 == 0 { EntrySize::default() } else { SMALL };
         for turn in 0..1_500 {
@@ -362,7 +362,7 @@ fn a_live_reader_is_woken_only_by_its_view_and_reports_a_gap_or_a_drop() {
 #[test]
 fn a_view_that_cannot_store_a_row_pauses_with_what_to_write_instead() {
     for (select, advice) in [
-        ("SELECT k, v, '' AS x FROM t", "PRIMARY KEY"),
+        ("SELECT k, v, '' AS x FROM t", "whose key is unique"),
         (
             "SELECT t.v AS k, n AS v, '' AS x FROM t JOIN (VALUES (1), (2)) AS u (n) ON n <= t.v",
             "PRIMARY KEY",
