@@ -51,10 +51,13 @@ fn compare(script: &str, outcome: impl Fn(&str) -> String) {
 
 #[test]
 fn queries_get_the_expected_plans() {
-    let catalog = catalog();
-    compare(PLANS, |sql| {
-        catalog.query(sql).map_or_else(|error| error.to_string(), |query| query.explain())
-    });
+    let mut catalog = catalog();
+    for (semantics, plans) in [(1, PLANS), (2, PLANS), (2, include_str!("tests/plans-2.sql"))] {
+        catalog.set_semantics(semantics);
+        compare(plans, |sql| {
+            catalog.query(sql).map_or_else(|error| error.to_string(), |query| query.explain())
+        });
+    }
 }
 
 #[test]

@@ -364,8 +364,11 @@ fn merging_panes_counts_as_work() {
 #[test]
 fn checkpoints_of_the_first_format_still_continue() {
     let stored = include_str!("checkpoints-v1.hex").lines().collect::<Vec<_>>();
+    let mut catalog = catalog();
+    catalog.set_semantics(1);
     for (index, sql) in BOUNDED.into_iter().chain(GROWING).enumerate() {
-        let [mut engine, mut restored] = [(); 2].map(|()| start(sql, Limits::default()));
+        let query = catalog.query(&format!("{} EMIT CHANGES", sql.replace('@', MINUTES))).unwrap();
+        let [mut engine, mut restored] = [(); 2].map(|()| Engine::new(&query, Limits::default()));
         (0..3).for_each(|n| drop(push(&mut engine, n, n * 15_000).unwrap()));
         let now: String =
             engine.checkpoint(true).iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,0 +1,34 @@
+-- Plans that differ from version 2 of the semantics on. A join without keys is avoided.
+SELECT x.v, y.note FROM a x, a y, b WHERE x.v = b.k AND y.k = b.w;
+--| Final rows [v, note]
+--|   Project [v, note]
+--|     Join inner keys=[l.w = r.k]
+--|       Project [v, w]
+--|         Join inner keys=[l.v = r.k]
+--|           Project [v]
+--|             Scan a [k, v, ts, note] watermark=[ts - 5s]
+--|           Project [k, w]
+--|             Scan b [k, w, ts] watermark=[ts - 5s]
+--|       Project [k, note]
+--|         Scan a [k, v, ts, note] watermark=[ts - 5s] (shared)
+
+-- A subquery is computed for the outer rows that WHERE accepts.
+SELECT (SELECT SUM(w / v) FROM b) FROM a WHERE v <> 0;
+--| Final rows [EXPR$0]
+--|   Project [SUM(w / v)]
+--|     Join left keys=[l.ARRAY[v] = r.ARRAY[v]]
+--|       Project [ARRAY[v]]
+--|         Filter [v <> 0]
+--|           Scan a [v, ts] watermark=[ts - 5s]
+--|       Project [SUM(w / v), ARRAY[v]]
+--|         Join left keys=[l.ARRAY[v] = r.ARRAY[v]]
+--|           Project [v, ARRAY[v]]
+--|             Aggregate keys=[v]
+--|               Filter [v <> 0] (shared)
+--|           Project [SUM(w / v), ARRAY[v]]
+--|             Aggregate keys=[v] calls=[SUM(w / v)]
+--|               Project [w / v, v]
+--|                 Join inner
+--|                   Project [w]
+--|                     Scan b [w, ts] watermark=[ts - 5s]
+--|                   Aggregate keys=[v] (shared)
