@@ -140,4 +140,11 @@ fn sql(page: &mut Visit) {
         page.click("[data-action=execute]");
         page.sees(&format!("[data-part=sql] {place}"), words);
     }
+    // The view is the first definition by name, and its table is live.
+    page.cli("sql", "CREATE MATERIALIZED VIEW income AS SELECT SUM(n) AS total FROM orders;");
+    page.sees("[data-action=select]", "Follow");
+    page.click("[data-action=select]");
+    page.sees("[data-part=sql] td", "351");
+    page.cli("events append orders", r#"{"type":"Placed","data":{"n":1000}}"#);
+    page.sees("[data-part=sql] td", "1351");
 }

@@ -5,7 +5,7 @@ import { stream } from './api.js';
 import { chart, hasChart, isNumeric } from './chart.js';
 import { fill, h, text } from './dom.js';
 import { Listing, PAGE } from './listing.js';
-import { word } from './values.js';
+import { words } from './values.js';
 import { badge, button, count, enable, pagedTable, sourceField, statusLine } from './widgets.js';
 
 /** The most rows of a result that are kept, and the most characters of their JSON. */
@@ -25,8 +25,12 @@ const definitions = (run) => ({
     const { definitions = [], nextPageToken } = await call('sql.v1.SqlService/ListDefinitions', { pageToken, pageSize: PAGE });
     const rows = definitions.map(({ name, kind, columns = [] }) => {
       const quoted = `\`${name.replaceAll('`', '``')}\``;
-      const [label, sql] = word(kind) === 'query' ? ['Show', `SHOW CREATE QUERY ${quoted}`] : ['Select', `SELECT * FROM ${quoted} LIMIT 100`];
-      const about = [h('strong', {}, name), ' ', badge(word(kind)), h('small', {}, columns.map((column) => `${column.name} ${column.type}`).join(', '))];
+      const type = words(kind, 2);
+      const [label, sql] = {
+        query: ['Show', `SHOW CREATE QUERY ${quoted}`],
+        'materialized view': ['Follow', `SELECT * FROM ${quoted} EMIT CHANGES`],
+      }[type] ?? ['Select', `SELECT * FROM ${quoted} LIMIT 100`];
+      const about = [h('strong', {}, name), ' ', badge(type), h('small', {}, columns.map((column) => `${column.name} ${column.type}`).join(', '))];
       return { id: name, cells: [about, button('select', [label, h('span', { class: 'sr-only' }, name)], () => run(sql), 'small')] };
     });
     return { rows, next: nextPageToken };
