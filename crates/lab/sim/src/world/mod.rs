@@ -66,6 +66,7 @@ impl World {
                 rng: rng.stream("queries"),
                 kills_left: plan.settings.owner_kills,
                 events_at_kill: 0,
+                last_commits: Default::default(),
             }),
             application: None,
             fleet: None,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_persistent_query::Owner;
-use quorate_proto::command::v1::{Outcome, outcome};
+use quorate_proto::command::v1::{CommitQuery, Outcome, outcome};
 use quorate_types::{Instant, Rng, SessionId};
 
 /// The user of the queries.
@@ -13,6 +13,8 @@ pub(in crate::world) struct Analyst {
     pub(in crate::world) kills_left: u64,
     /// How many events the query had committed when an owner was last killed.
     pub(in crate::world) events_at_kill: u64,
+    /// The last commit that an owner of each query has proposed.
+    pub(in crate::world) last_commits: BTreeMap<u64, CommitQuery>,
 }
 
 /// The queries of one process.

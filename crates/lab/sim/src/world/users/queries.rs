@@ -55,7 +55,7 @@ impl World {
     pub(in crate::world) fn queries_due(&mut self) -> Result<(), Broken> {
         let Some(mut analyst) = self.analyst.take() else { return Ok(()) };
         for node in 0..self.nodes.len() {
-            self.run_share(node, &mut analyst.rng);
+            self.run_share(node, &mut analyst);
         }
         let node = analyst.rng.below(self.plan.settings.nodes) as usize;
         if let Some(view) = self.view_of(node) {
@@ -79,7 +79,7 @@ impl World {
         Some(View::new(process.store.readable()))
     }
 
-    fn run_share(&mut self, node: usize, rng: &mut Rng) {
+    fn run_share(&mut self, node: usize, Analyst { rng, last_commits, .. }: &mut Analyst) {
         let Some(view) = self.view_of(node) else { return };
         let process = self.nodes[node].process.as_deref_mut().expect("it has a view");
         let mut owners = mem::take(&mut process.owners);
@@ -105,6 +105,13 @@ impl World {
             if !self.waits(node, running.waits) {
                 let now = self.nodes[node].clock.monotonic(self.now);
                 let op = next_proposal(&mut running.owner, now, &view, rng);
+                // The former owner's commit arrives at the worst time.
+                if let Some(Op::CommitQuery(new)) = &op
+                    && let Some(old) = last_commits.insert(new.query_id, new.clone())
+                    && old.epoch < new.epoch
+                {
+                    self.propose(node, Op::CommitQuery(old));
+                }
                 running.waits = op.map(|op| self.propose_soon(node, op, rng));
             }
             owners.running.insert(key, running);
