@@ -9,10 +9,10 @@ use std::{path::PathBuf, process::Command, time::Duration};
 
 use clap::Parser;
 use quorate::{
-    client::{Append, Client, Lookup},
+    client::{Append, Client, Lookup, Put},
     testing::Cluster,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 /// The pause before each write, so that the cluster is idle.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -79,7 +79,7 @@ async fn fill(client: &Client, rows: u64) {
         let orders = orders(first..rows.min(first + 1_000));
         position = client.events().append(orders).await.expect("it fits").last_position;
     }
-    client.kv().put("key", "value").await.expect("it fits");
+    client.kv().put(Put::new("key", "value")).await.expect("it fits");
     let last = Lookup::view("totals").key(0).min_position(position);
     client.sql_get(last).await.expect("the view catches up");
 }
@@ -98,11 +98,11 @@ async fn measure(client: &Client, rows: u64, calls: u64) -> [f64; 5] {
         let began = Instant::now();
         let before = client.sql_get(lookup()).await.expect("a quorum answers");
         record(1, began);
-        sleep(PAUSE).await;
+        sleep_until(Instant::now() + PAUSE).await;
         let began = Instant::now();
-        client.kv().put("key", "value").await.expect("it fits");
+        client.kv().put(Put::new("key", "value")).await.expect("it fits");
         record(2, began);
-        sleep(PAUSE).await;
+        sleep_until(Instant::now() + PAUSE).await;
         let began = Instant::now();
         let appended = client.events().append(orders([customer])).await.expect("it fits");
         record(3, began);
@@ -110,7 +110,7 @@ async fn measure(client: &Client, rows: u64, calls: u64) -> [f64; 5] {
         let after = client.sql_get(lookup().min_position(appended.last_position)).await;
         record(4, began);
         assert_ne!(after.expect("the view runs").rows[0].json, before.rows[0].json);
-        sleep(PAUSE).await;
+        sleep_until(Instant::now() + PAUSE).await;
     }
     times.map(|mut times| {
         times.sort();
