@@ -46,6 +46,7 @@ const PAGES: &[&str] = &[
     "docs/reference/event.md",
     "docs/reference/eventsourcing.md",
     "docs/guides/sql-views.md",
+    "docs/reference/sql-changes.md",
 ];
 
 /// The other pages for users that have commands, with the reason.

@@ -109,7 +109,9 @@ async fn the_command_line_binds_values_to_the_last_statement_and_shows_the_posit
 
 #[tokio::test]
 async fn http_answers_a_whole_result_or_an_error_and_changes_nothing() {
-    let cluster = settle(Cluster::builder(1).http().start().await).await;
+    // The smallest budget, so that the last query soon exceeds it.
+    let cluster = Cluster::builder(1).http().flags(["--buffer-memory", "64MiB"]);
+    let cluster = settle(cluster.start().await).await;
     let client = cluster.client();
     let position = totals(&client).await;
     let route = format!(

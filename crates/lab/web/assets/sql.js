@@ -26,10 +26,8 @@ const definitions = (run) => ({
     const rows = definitions.map(({ name, kind, columns = [] }) => {
       const quoted = `\`${name.replaceAll('`', '``')}\``;
       const type = words(kind, 2);
-      const [label, sql] = {
-        query: ['Show', `SHOW CREATE QUERY ${quoted}`],
-        'materialized view': ['Follow', `SELECT * FROM ${quoted} EMIT CHANGES`],
-      }[type] ?? ['Select', `SELECT * FROM ${quoted} LIMIT 100`];
+      const actions = { query: ['Show', `SHOW CREATE QUERY ${quoted}`], 'materialized view': ['Follow', `SELECT * FROM ${quoted} EMIT CHANGES`] };
+      const [label, sql] = actions[type] ?? ['Select', `SELECT * FROM ${quoted} LIMIT 100`];
       const about = [h('strong', {}, name), ' ', badge(type), h('small', {}, columns.map((column) => `${column.name} ${column.type}`).join(', '))];
       return { id: name, cells: [about, button('select', [label, h('span', { class: 'sr-only' }, name)], () => run(sql), 'small')] };
     });

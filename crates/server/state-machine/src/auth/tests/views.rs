@@ -35,7 +35,7 @@ impl Shop {
 }
 
 #[test]
-fn a_view_at_its_quota_pauses_tells_its_readers_and_continues_by_itself() {
+fn a_view_at_its_quota_pauses_notifies_its_readers_and_continues_by_itself() {
     let mut shop = Shop::new(64 << 10);
     shop.add_guest(&[Access::Read], VIEW);
     shop.h.put("shop/large", &"x".repeat(30_000));
