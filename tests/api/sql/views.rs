@@ -412,11 +412,7 @@ async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_ga
     noted(&client, "quota").await;
     let delete = DeleteStreamRequest { stream: "shop/t".into(), ..Default::default() };
     client.events().delete_stream(delete).await.unwrap();
-    // As long as the node's feed has the deleted events, the view loses nothing.
-    for _ in 0..10 {
-        let noise = "x".repeat(1_000_000);
-        client.events().append(Append::to("other").event("E", noise)).await.unwrap();
-    }
+    // The node's feed still has the deleted events, but they may have been erased.
     set_quota(1 << 30).await;
     noted(&client, "on-trimmed").await;
 }

@@ -29,7 +29,7 @@ use quorate_proto::command::v1::{
 };
 use quorate_replica::{Handle, streaming::for_tenant, to_refusal};
 use quorate_state_machine::{Assignment, OFFER_TTL};
-use quorate_types::{SessionId, lock};
+use quorate_types::{Position, SessionId, lock};
 
 /// How often the share is read, and the input of a query that has caught up, unless it is a view.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -210,6 +210,14 @@ impl PersistentQueries {
         Ok(row.is_some_and(|row| row.has_pending_output()))
     }
 
+    /// Whether any events were deleted or redacted since a position, or may have been. The feed still has
+    /// them, and a query that starts from it would store them again, even after their erasure.
+    fn has_deletion_since(&self, position: u64) -> bool {
+        let feed = self.node.feed();
+        let first = feed.after_position(Position::new(position.saturating_sub(1)), 1);
+        first.is_none_or(|first| first.iter().any(|batch| batch.notices < feed.head().notices))
+    }
+
     fn memory_delay(&self, id: u64) -> Duration {
         let mut delays = lock(&self.memory_delays);
         delays.retain(|_, (_, since)| since.elapsed() < MEMORY_DELAY_RESET);
@@ -266,7 +274,7 @@ impl PersistentQueries {
                     let input = input.get_or_insert_with(|| {
                         let (of, timed) = (owner.selections(), owner.follows_log_time());
                         Input::new(self.node.clone(), &self.pool, of, after, timed)
-                            .of(query.id, from_feed)
+                            .of(query.id, from_feed && !self.has_deletion_since(after))
                             .sleeping(query.is_view())
                     });
                     input.set_views(owner.views());
