@@ -1,5 +1,6 @@
 //! What a materialized view costs its reader: a lookup against a `kv get`, and the delay from an
 //! acknowledged append to the view against a put. Three real processes, and one call at a time.
+//! Then what views cost the writers of their stream.
 //!
 //! `cargo bench --bench views -- --help`
 
@@ -12,10 +13,19 @@ use quorate::{
     client::{Append, Client, Lookup, Put},
     testing::Cluster,
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep_until},
+};
 
 /// The pause before each write, so that the cluster is idle.
 const PAUSE: Duration = Duration::from_millis(20);
+/// How long and by how many writers the views get load.
+const LOAD: Duration = Duration::from_secs(10);
+const WRITERS: u64 = 16;
+
+const SOURCE: &str = "CREATE SOURCE orders (customer BIGINT, amount BIGINT) FROM STREAM 'orders'";
+const TOTALS: &str = "SELECT customer, SUM(amount) AS total FROM orders GROUP BY customer";
 
 #[derive(Debug, Parser)]
 struct Options {
@@ -28,6 +38,9 @@ struct Options {
     /// Calls of each kind
     #[arg(long, default_value_t = 1_000)]
     calls: u64,
+    /// Numbers of views on one stream, for which to measure the rate of appends
+    #[arg(long, value_delimiter = ',', default_value = "0,1,10,100")]
+    views: Vec<u64>,
     /// Also measure this PostgreSQL database, with psql and pgbench; it replaces the schema quorate_bench
     #[arg(long, value_name = "URL")]
     postgres: Option<String>,
@@ -57,6 +70,11 @@ async fn main() {
             );
         }
     }
+    for &views in &options.views {
+        let cluster = Cluster::builder(3).program(&options.program).start().await;
+        let (rate, delay) = load(&cluster.client(), views).await;
+        println!("{views} views: {rate:.0} appends a second; all have the last after {delay:.0?}");
+    }
 }
 
 fn orders(customers: impl IntoIterator<Item = u64>) -> Append {
@@ -67,11 +85,8 @@ fn orders(customers: impl IntoIterator<Item = u64>) -> Append {
 
 /// Makes a view with one row for each customer, and waits until it has caught up.
 async fn fill(client: &Client, rows: u64) {
-    for sql in [
-        "CREATE SOURCE orders (customer BIGINT, amount BIGINT) FROM STREAM 'orders'",
-        "CREATE MATERIALIZED VIEW totals WITH ('max-state' = '1GiB') AS \
-         SELECT customer, SUM(amount) AS total FROM orders GROUP BY customer",
-    ] {
+    let view = format!("CREATE MATERIALIZED VIEW totals WITH ('max-state' = '1GiB') AS {TOTALS}");
+    for sql in [SOURCE, &view] {
         client.sql(sql).await.expect("it is valid");
     }
     let mut position = 0;
@@ -116,6 +131,39 @@ async fn measure(client: &Client, rows: u64, calls: u64) -> [f64; 5] {
         times.sort();
         times[times.len() / 2].as_secs_f64() * 1e6
     })
+}
+
+/// Appends single events as fast as possible. Returns their rate, and the time until all views
+/// include the last one.
+async fn load(client: &Client, views: u64) -> (f64, Duration) {
+    client.sql(SOURCE).await.expect("it is valid");
+    let names: Vec<_> = (0..views).map(|view| format!("totals_{view}")).collect();
+    for name in &names {
+        let sql = format!("CREATE MATERIALIZED VIEW {name} AS {TOTALS}");
+        client.sql(sql.as_str()).await.expect("it is valid");
+    }
+    let began = Instant::now();
+    let mut writers = JoinSet::new();
+    for writer in 0..WRITERS {
+        let client = client.clone();
+        writers.spawn(async move {
+            let (mut count, mut position) = (0, 0);
+            while began.elapsed() < LOAD {
+                let order = orders([(count * WRITERS + writer) % 1_000]);
+                position = client.events().append(order).await.expect("it fits").last_position;
+                count += 1;
+            }
+            position
+        });
+    }
+    let position = writers.join_all().await.into_iter().max().expect("there are writers");
+    let elapsed = began.elapsed();
+    let client = client.with_timeout(Duration::from_secs(600));
+    for name in &names {
+        let last = Lookup::view(name.as_str()).key(0).min_position(position);
+        client.sql_get(last).await.expect("the view catches up");
+    }
+    (position as f64 / elapsed.as_secs_f64(), began.elapsed() - elapsed)
 }
 
 /// The mean times of a lookup and of an insert, in microseconds.
