@@ -2,6 +2,7 @@
 //!
 //! The only writer never waits for a reader. A reader that falls behind the ring catches up from
 //! the state. One that has read everything sleeps until a batch concerns it (`sleepers.rs`).
+//! No reader gets an event from here after its redaction or erasure.
 
 mod intervals;
 mod sleepers;
@@ -52,6 +53,8 @@ pub struct Published {
     pub notices: u64,
     /// The streams of the batch's notices.
     pub noticed: Vec<String>,
+    /// The batch may have redacted or erased events up to this position.
+    pub erased_through: Position,
     /// The indexes of the changes in the order of their keys, once a reader has needed them.
     pub by_key: OnceLock<Vec<usize>>,
 }
@@ -146,6 +149,8 @@ impl FeedHead {
 struct Ring {
     batches: VecDeque<Arc<Published>>,
     bytes: usize,
+    /// The events up to this position must be read from the state.
+    erased_through: Position,
 }
 
 /// A bounded ring of recent batches.
@@ -239,12 +244,13 @@ impl Feed {
         }
         self.after(
             max,
-            |batch| batch.revision_before_of(keyspace) <= revision,
+            |_, first| first.revision_before_of(keyspace) <= revision,
             |batch| batch.revision_of(keyspace) > revision,
         )
     }
 
-    /// Like [`Feed::after_revision`], for positions of events.
+    /// Like [`Feed::after_revision`], for positions of events. Also `None` if a later event may have
+    /// been redacted or erased.
     #[must_use]
     pub fn after_position(&self, position: Position, max: usize) -> Option<Vec<Arc<Published>>> {
         if self.head().position <= position {
@@ -252,7 +258,7 @@ impl Feed {
         }
         self.after(
             max,
-            |batch| batch.position_before <= position,
+            |ring, first| first.position_before.max(ring.erased_through) <= position,
             |batch| batch.position > position,
         )
     }
@@ -260,11 +266,11 @@ impl Feed {
     fn after(
         &self,
         max: usize,
-        reaches: impl Fn(&Published) -> bool,
+        reaches: impl Fn(&Ring, &Published) -> bool,
         is_new: impl Fn(&Published) -> bool,
     ) -> Option<Vec<Arc<Published>>> {
         let ring = self.ring.read().unwrap_or_else(PoisonError::into_inner);
-        if !ring.batches.front().is_some_and(|first| reaches(first)) {
+        if !ring.batches.front().is_some_and(|first| reaches(&ring, first)) {
             return None;
         }
         let start = ring.batches.partition_point(|batch| !is_new(batch));
@@ -276,6 +282,10 @@ impl Feed {
         let Published { revision, kv_revision, position, notices, .. } = batch;
         let noticed = core::mem::take(&mut batch.noticed);
         let batch = Arc::new(batch);
+        if batch.erased_through > Position::ZERO {
+            let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
+            ring.erased_through = ring.erased_through.max(batch.erased_through);
+        }
         if !batch.changes.is_empty() || !batch.events.is_empty() || !batch.deletions.is_empty() {
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
             ring.bytes += batch.bytes();

@@ -210,8 +210,8 @@ impl PersistentQueries {
         Ok(row.is_some_and(|row| row.has_pending_output()))
     }
 
-    /// Whether any events were deleted or redacted since a position, or may have been. The feed still has
-    /// them, and a query that starts from it would store them again, even after their erasure.
+    /// Whether a stream may have been deleted since a position. The feed keeps its events until they are
+    /// erased, but a query that was paused must not get them.
     fn has_deletion_since(&self, position: u64) -> bool {
         let feed = self.node.feed();
         let first = feed.after_position(Position::new(position.saturating_sub(1)), 1);

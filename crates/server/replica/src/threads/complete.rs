@@ -61,6 +61,7 @@ pub fn complete(
             events: applied.events,
             notices: head.notices,
             noticed: applied.noticed,
+            erased_through: applied.erased_through,
             ..Published::default()
         };
         feed.publish(head.index, batch);

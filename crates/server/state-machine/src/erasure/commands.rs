@@ -32,7 +32,12 @@ use quorate_proto::{
     },
     refusal,
 };
-use quorate_types::plant;
+use quorate_types::{Position, plant};
+
+/// Keeps the node from serving its copies of the events up to a position.
+fn outdate_copies(buffer: &mut WriteBuffer<'_>, through: u64) {
+    buffer.applied.erased_through = buffer.applied.erased_through.max(Position::new(through));
+}
 
 impl Command for RedactEventRequest {
     fn policy(&self) -> Policy<'_> {
@@ -80,6 +85,7 @@ impl Command for RedactEventRequest {
                     save_stream(buffer, name, &row)?;
                     crate::event::removals::record_level_1_position(buffer)?;
                     notices::note(buffer, name, version, true)?;
+                    outdate_copies(buffer, position);
                 }
                 group::forget_reasons(buffer, name, position)?;
                 return done(RedactEventResponse { position });
@@ -188,6 +194,7 @@ impl Command for EraseStreamRequest {
         }
         save_stream(buffer, name, &stream)?;
         buffer.save(ErasureRow::key(id), &row);
+        outdate_copies(buffer, stream.last_position);
         done(EraseStreamResponse { erasure: Some(row.summary) })
     }
 }

@@ -9,7 +9,10 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::{Reason, command::Op},
-    event::v1::{AppendRequest, Event, TrimStreamRequest, trim_stream_request},
+    event::v1::{
+        AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, RedactEventRequest,
+        TrimStreamRequest, trim_stream_request,
+    },
     kv::v1::{CompactRequest, RequestOp, TxnRequest, request_op::Request},
 };
 use quorate_state_machine::{
@@ -50,6 +53,7 @@ impl World {
             position: applied.head.position,
             changes: applied.changes,
             events: applied.events,
+            erased_through: applied.erased_through,
             ..Published::default()
         };
         self.feed().publish(applied.head.index, batch);
@@ -150,6 +154,28 @@ fn a_replaced_state_sends_the_reader_back_to_history_without_a_repeat() {
     assert_eq!(revisions(&world, &mut core), Some((vec![], true, false)), "confirmed anew");
     world.put("a3");
     assert_eq!(revisions(&world, &mut core), Some((vec![3], false, false)));
+}
+
+#[test]
+fn a_reader_that_is_behind_gets_no_redacted_or_erased_event_from_the_feed() {
+    let world = World::new();
+    for stream in ["cards", "ada", "other"] {
+        world.append(stream);
+    }
+    let first_served =
+        || (0..3).find(|&after| world.feed().after_position(Position::new(after), 9).is_some());
+    assert_eq!(first_served(), Some(0));
+    let redact = RedactEventRequest { stream: "cards".into(), version: 1, ..Default::default() };
+    world.apply(redact.into());
+    assert_eq!(first_served(), Some(1));
+    world.apply(DeleteStreamRequest { stream: "ada".into(), ..Default::default() }.into());
+    world.apply(EraseStreamRequest { stream: "ada".into(), ..Default::default() }.into());
+    assert_eq!(first_served(), Some(2));
+
+    let mut all = Events::new(world.clone(), "", Vec::new()).core_caught_up(EventPlace::default());
+    let events = next(&world, &mut all).expect("it is behind").items;
+    let read = Vec::from_iter(events.iter().map(|event| (event.position, event.is_redacted())));
+    assert_eq!(read, [(1, true), (3, false)]);
 }
 
 #[test]

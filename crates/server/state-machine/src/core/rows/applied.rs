@@ -6,7 +6,7 @@ use crate::core::rows::{
     head::Head,
 };
 use quorate_proto::command::v1::{Origin, Outcome};
-use quorate_types::{KeyRange, LogTime, Revision, SessionId};
+use quorate_types::{KeyRange, LogTime, Position, Revision, SessionId};
 
 /// The result of applying a run of entries.
 #[derive(Debug, Default)]
@@ -31,6 +31,9 @@ pub struct Applied {
     /// The streams that were deleted or had an event redacted. The list only wakes readers, and may
     /// name streams of a command that was refused afterwards.
     pub noticed: Vec<String>,
+    /// Events up to this position may have been redacted or erased, so copies of them are outdated.
+    /// It may be too high, if a command was refused afterwards.
+    pub erased_through: Position,
     /// The changes of sessions, in order.
     pub sessions: Vec<SessionEffect>,
     /// The earliest log time at which something is due: the end of a wait, or pending work. The end
