@@ -72,15 +72,16 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
             let cursor = (&mut row.next_key, &mut row.next_number);
             Ok(group::drop_swept(buffer, &row.stream, cursor)? && !group::is_behind(buffer))
         }
-        // A view that was dropped before the list is not in it, so its rows must be gone. The count of
+        // A query that was dropped before the list is not in it, so its rows must be gone. The count of
         // a new namespace may store the key of one.
         Stage::Objects => {
             if row.next_number == 0 {
                 list_objects(buffer, row)?;
-                row.next_number = buffer.now.as_millis().max(1);
+                row.next_number = buffer.entry_number();
             }
-            let is_counting = buffer.has_level(2) && buffer.counters.counting_namespaces > 0;
-            Ok(!is_counting && !sql::has_dropped_rows(buffer, row.next_number)?)
+            let is_counting = buffer.counters.counting_namespaces > 0;
+            Ok(!buffer.has_level(2)
+                || !(is_counting || sql::has_dropped_rows(buffer, row.next_number)?))
         }
         Stage::Roles => visit(buffer, row, Table::Role),
         Stage::Requests => visit(buffer, row, Table::Request),

@@ -7,6 +7,7 @@
 use prost::Message as _;
 
 use super::{
+    query_row::MEMBER_SHIFT,
     roster::{Assignment, Roster},
     versions::{self, definition_key as key, replacement_key},
 };
@@ -44,8 +45,6 @@ const CATALOG_BYTES_MAX: usize = 4 << 20;
 const QUERIES_MAX: usize = 100;
 /// The maximum number of definitions that one command creates or replaces.
 pub const MEMBERS_MAX: usize = 100;
-/// The ids of the queries of one command differ from this bit on, which no entry's number reaches.
-const MEMBER_SHIFT: u32 = 56;
 /// The largest size of the names of one query's streams, in bytes.
 const STREAMS_BYTES_MAX: usize = 2 << 10;
 

@@ -23,12 +23,11 @@ mod view_state;
 
 pub use catalog::{MEMBERS_MAX, SQL_BYTES_MAX, definition_not_found, kind_name};
 pub use query_row::QueryRow;
-pub(crate) use query_row::{sweep, sweep_view};
+pub(crate) use query_row::{has_dropped_rows, sweep, sweep_view};
 pub(crate) use quota::resume_waiting;
 pub use roster::{Assignment, OFFER_TTL, QueryShare};
 pub use status::REASON_BYTES_MAX;
 pub(crate) use status::pause_if_refused;
-pub(crate) use view_rows::has_dropped_rows;
 #[cfg(any(test, feature = "simulated"))]
 pub(crate) use view_rows::recount;
 pub use view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewPage};

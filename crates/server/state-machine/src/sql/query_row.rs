@@ -19,6 +19,8 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime};
 
+/// The ids of the queries of one command differ from this bit on, which no entry's number reaches.
+pub(super) const MEMBER_SHIFT: u32 = 56;
 /// For how many sequence numbers one timer deletes the chunks.
 const SWEPT_PER_TIMER: u64 = 64;
 /// The pause between two such timers, in log time.
@@ -158,6 +160,25 @@ fn forget_payer(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError>
     }
     let first = buffer.scan_prefix(Key::of(Table::QueryState).u64(id)).next().transpose()?;
     if first.is_some() { Ok(()) } else { payers::forget(buffer, Table::QueryState, id) }
+}
+
+/// Whether a dropped query still has checkpoints, output or the rows of a view. Queries that were created
+/// after the entry with this number do not count, so new ones cannot prolong a wait.
+pub(crate) fn has_dropped_rows(buffer: &WriteBuffer<'_>, entry: u64) -> Result<bool, StoreError> {
+    // Each chunk of output has one of a checkpoint, and both are deleted together.
+    for table in [Table::View, Table::QueryState] {
+        let (mut start, end) = (Key::of(table), Key::of(table).prefix().end);
+        loop {
+            let first = buffer.scan(&start, end.as_deref()).next().transpose()?;
+            let Some((key, _)) = first else { break };
+            let id = Fields::of_key(&key).u64()?;
+            if id % (1 << MEMBER_SHIFT) <= entry && buffer.get(&query_key(id))?.is_none() {
+                return Ok(true);
+            }
+            start = Key::of(table).u64(id + 1);
+        }
+    }
+    Ok(false)
 }
 
 /// Schedules the deletion of the chunks with these sequence numbers.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::view_log::{self, chunk_key, counted_bytes};
 use crate::{
     core::{
-        Error, Key, Table, TimerKind, WriteBuffer, decode,
+        Error, Key, Table, TimerKind, WriteBuffer,
         limits::COMMAND_BYTES_MAX,
         miscounted,
         rows::{tables::last_number, write_buffer},
@@ -73,9 +73,8 @@ pub(super) struct ViewRow {
     /// Whether the overlay and the last chunks are those of a commit that will never be finished.
     #[prost(bool, tag = "5")]
     is_abandoned: bool,
-    /// The log time at which the view was dropped, in milliseconds.
-    #[prost(uint64, optional, tag = "6")]
-    dropped_ms: Option<u64>,
+    #[prost(bool, tag = "6")]
+    is_dropped: bool,
     /// The key of the state at which the fold or the sweep continues, so that it passes no deleted rows.
     #[prost(bytes = "bytes", tag = "7")]
     resume_from: Bytes,
@@ -109,7 +108,7 @@ impl ViewRow {
     /// `None` if no view has the id, or if it was dropped.
     pub(super) fn find(reader: &dyn Reader, id: u64) -> Result<Option<Self>, StoreError> {
         let row: Option<Self> = write_buffer::load(reader, &view_key(id))?;
-        Ok(row.filter(|row| row.dropped_ms.is_none()))
+        Ok(row.filter(|row| !row.is_dropped))
     }
 
     /// The row of a view that is in the roster.
@@ -236,7 +235,7 @@ impl ViewRow {
         buffer: &mut WriteBuffer<'_>,
         id: u64,
     ) -> Result<bool, StoreError> {
-        let ranges = if self.dropped_ms.is_some() {
+        let ranges = if self.is_dropped {
             vec![row_key(id, b"").prefix(), overlay_key(id, b"").prefix(), chunks_from(id, 0)]
         } else if self.is_abandoned {
             vec![overlay_key(id, b"").prefix(), chunks_from(id, self.totals.next_change)]
@@ -386,7 +385,7 @@ fn schedule_sweep(buffer: &mut WriteBuffer<'_>, id: u64) {
 
 /// Hides a view from readers, and schedules the deletion of its rows.
 pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) {
-    ViewRow { dropped_ms: Some(buffer.now.as_millis()), ..ViewRow::default() }.save(buffer, id);
+    ViewRow { is_dropped: true, ..ViewRow::default() }.save(buffer, id);
     schedule_sweep(buffer, id);
 }
 
@@ -395,7 +394,7 @@ pub(super) fn continue_sweep(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<()
     let Some(mut view) = buffer.load::<ViewRow>(&view_key(id))? else { return Ok(()) };
     if !view.sweep(buffer, id)? {
         schedule_sweep(buffer, id);
-    } else if view.dropped_ms.is_some() {
+    } else if view.is_dropped {
         buffer.delete(view_key(id));
         return Ok(());
     }
@@ -406,16 +405,6 @@ pub(super) fn continue_sweep(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<()
 /// Whether a view has this id, also a dropped one that still has rows.
 pub(super) fn exists(reader: &dyn Reader, id: u64) -> Result<bool, StoreError> {
     Ok(reader.get(&view_key(id))?.is_some())
-}
-
-/// Whether a view still has rows although it was dropped by this log time, in milliseconds.
-pub(crate) fn has_dropped_rows(buffer: &WriteBuffer<'_>, by_ms: u64) -> Result<bool, StoreError> {
-    for row in buffer.scan_prefix(Key::of(Table::View)) {
-        if decode::<ViewRow>(row?.1)?.dropped_ms.is_some_and(|dropped_ms| dropped_ms <= by_ms) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Compares the totals of each view with its rows and changes.

@@ -448,3 +448,20 @@ fn an_erasure_lists_the_views_with_its_data_and_waits_for_the_rows_of_dropped_on
     let listed = h.view().erasure(1).unwrap().remainders;
     assert_eq!(Vec::from_iter(listed.iter().map(|remainder| &*remainder.name)), ["base", "top"]);
 }
+
+#[test]
+fn an_erasure_waits_for_the_checkpoints_of_a_dropped_query() {
+    let mut h = cluster(1_000);
+    let dropped = create(&mut h, "dropped", "in", &[]);
+    append(&mut h, "in-ada");
+    for _ in 0..400 {
+        commit(&mut h, dropped, &[]);
+    }
+    change(&mut h, remove(ObjectKind::MaterializedView, "dropped"));
+    h.apply(EraseStreamRequest { stream: "in-ada".into(), ..Default::default() }.into());
+    let is_removed = (0..1_000).any(|_| {
+        tick(&mut h);
+        h.view().erasure(1).unwrap().state() != ErasureState::Removing
+    });
+    assert_eq!((is_removed, stored(&h, Table::QueryState)), (true, 0));
+}
