@@ -12,8 +12,8 @@ use quorate::{
         cluster::v1::{ListProblemsRequest, ProblemCode},
         event::v1::{DeleteStreamRequest, DescribeErasureRequest, EraseStreamRequest},
         sql::v1::{
-            ChangeKind, ExecuteRequest, GetRowsRequest, execute_response::Part,
-            sql_service_client::SqlServiceClient,
+            ChangeKind, ExecuteRequest, ExecuteResponse, GetRowsRequest, Row,
+            execute_response::Part, sql_service_client::SqlServiceClient,
         },
     },
     testing::Cluster,
@@ -114,21 +114,36 @@ impl Live {
         Self { result, rows: BTreeMap::new() }
     }
 
-    /// Applies the changes, each of which must fit, until the query has caught up with a position.
+    /// Applies changes, each of which must fit.
+    fn apply(&mut self, changes: &[Row]) {
+        for change in changes {
+            let row: Value = serde_json::from_str(&change.json).expect("JSON");
+            let (key, n) = (row["k"].to_string(), row["n"].as_i64().expect("a sum"));
+            if matches!(change.kind(), ChangeKind::Insert | ChangeKind::UpdateAfter) {
+                assert_eq!(self.rows.insert(key, n), None, "{change:?}");
+            } else {
+                assert_eq!(self.rows.remove(&key), Some(n), "{change:?}");
+            }
+        }
+    }
+
+    /// Applies the next response that has rows, and returns it.
+    async fn next_rows(&mut self) -> ExecuteResponse {
+        loop {
+            let next = timeout(LIMIT, self.result.next_response()).await.expect("in time");
+            let response = next.expect("it continues").expect("it is live");
+            if let Some(Part::Rows(part)) = &response.part {
+                self.apply(&part.rows);
+                return response;
+            }
+        }
+    }
+
+    /// Applies the changes until the query has caught up with a position.
     async fn reach(&mut self, position: u64) -> Result<(), Error> {
         loop {
             match timeout(LIMIT, self.result.next()).await.expect("in time")?.expect("it is live") {
-                Part::Rows(part) => {
-                    for change in part.rows {
-                        let row: Value = serde_json::from_str(&change.json).expect("JSON");
-                        let (key, n) = (row["k"].to_string(), row["n"].as_i64().expect("a sum"));
-                        if matches!(change.kind(), ChangeKind::Insert | ChangeKind::UpdateAfter) {
-                            assert_eq!(self.rows.insert(key, n), None, "{change:?}");
-                        } else {
-                            assert_eq!(self.rows.remove(&key), Some(n), "{change:?}");
-                        }
-                    }
-                }
+                Part::Rows(part) => self.apply(&part.rows),
                 Part::Progress(at) if at.caught_up && at.position >= position => return Ok(()),
                 _ => {}
             }
@@ -225,19 +240,43 @@ async fn no_reader_sees_half_of_an_update_or_misses_a_change() {
 }
 
 #[tokio::test]
-async fn a_live_query_resumes_only_before_its_first_row() {
+async fn a_live_query_without_state_resumes_during_its_first_copy_and_afterwards() {
     let (_cluster, client) = start("").await;
-    total(&client, "a", add(&client, [row("a", 1)]).await).await;
-    let request = ExecuteRequest { sql: format!("{ALL} EMIT CHANGES"), ..Default::default() };
-    let mut result = client.sql_with(request.clone()).await.unwrap();
-    let mut resumed = async || {
-        let resume_token = result.next_response().await.unwrap().unwrap().resume_token;
-        client.sql_with(ExecuteRequest { resume_token, ..request.clone() }).await
+    let change = async |keys: Vec<u32>| {
+        let position = add(&client, keys.iter().map(|key| row(format!("{key:0400}"), 1))).await;
+        total(&client, "a", position).await;
+        position
     };
-    let first = resumed().await.unwrap().next_row().await.unwrap().unwrap();
-    assert_eq!(first.parse::<Value>().unwrap(), row("a", 1));
-    let error = resumed().await.unwrap_err();
-    assert!(error.message().contains("materialized view"), "{error}");
+    let mut position = change((0..600).collect()).await;
+    let sql = format!("{ALL} WHERE n > 0 EMIT CHANGES");
+    let mut request = ExecuteRequest { sql, ..Default::default() };
+    let result = client.sql_with(request.clone()).await.unwrap();
+    let mut live = Live { result, rows: BTreeMap::new() };
+    // The copy needs several responses, and so do the changes of all rows after it.
+    for _ in 0..2 {
+        for _ in 0..3 {
+            request.resume_token = live.next_rows().await.resume_token;
+            position = change(vec![0, 300, 599]).await;
+            live.result = client.sql_with(request.clone()).await.unwrap();
+        }
+        live.reach(position).await.unwrap();
+        let rows = rows_at(&client, ALL, position).await;
+        let rows = rows.iter().map(|row| (row["k"].to_string(), row["n"].as_i64().unwrap()));
+        assert!(live.rows == rows.collect::<BTreeMap<_, _>>());
+        position = change((0..600).collect()).await;
+    }
+
+    let sql = "SELECT 'all' AS k, COUNT(*) AS n FROM `shop/totals` EMIT CHANGES".to_owned();
+    live = Live { result: client.sql(&sql).await.unwrap(), rows: BTreeMap::new() };
+    let resume_token = live.next_rows().await.resume_token;
+    let with_state = ExecuteRequest { sql, resume_token, ..Default::default() };
+    let error = client.sql_with(with_state).await.unwrap_err();
+    assert!(error.message().contains("its state needs earlier rows"), "{error}");
+
+    run(&client, &["DROP MATERIALIZED VIEW `shop/totals`", CREATE]).await;
+    total(&client, "a", position).await;
+    let error = client.sql_with(request).await.unwrap_err();
+    assert!(error.message().contains("was replaced"), "{error}");
 }
 
 #[tokio::test]
@@ -291,7 +330,14 @@ async fn a_view_is_listed_described_paused_and_dropped() {
     while !live.result.notes().concat().contains("is paused") {
         timeout(LIMIT, live.result.next()).await.unwrap().unwrap();
     }
+    assert!(!live.result.progress().unwrap().caught_up);
     let later = add(&client, [row("a", 1)]).await;
+    // A query that starts during the pause reports how far its rows are.
+    let mut held = Live::start(&client).await.result;
+    while !held.progress().is_some_and(|at| (at.position, at.rows) == (position, 2)) {
+        timeout(LIMIT, held.next()).await.unwrap().unwrap();
+    }
+    assert!(!held.progress().unwrap().caught_up && held.notes().concat().contains("is paused"));
     assert_eq!(noted(&client, "is paused").await.position, position);
     assert!(client.sql(ALL).await.unwrap().notes().concat().contains("is paused"));
     eventually("the problem", async || {

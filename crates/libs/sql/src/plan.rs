@@ -84,12 +84,14 @@ impl Query {
         self.is_continuous() && self.plan.updating
     }
 
-    /// Whether its rows for an event depend on no other event, so that it can start at any position.
+    /// Whether its rows for an event, or for a change of a view, depend on no other input, so that it can
+    /// start anywhere.
     pub fn is_stateless(&self) -> bool {
-        use Step::{Filter, Project, Scan, Union};
+        use Step::{Filter, Project, Scan, Union, View};
         let mut steps = self.plan.operators().map(|plan| &plan.step);
         self.is_continuous()
-            && steps.all(|step| matches!(step, Scan { .. } | Filter(_) | Project(_) | Union))
+            && steps
+                .all(|step| matches!(step, Scan { .. } | View(_) | Filter(_) | Project(_) | Union))
     }
 
     /// The present time of its catalog. No filter on the current time uses an earlier one.

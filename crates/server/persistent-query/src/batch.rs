@@ -57,6 +57,23 @@ pub struct ViewUpdate {
     pub change: ViewChange,
     /// The cursor from which it was read.
     number: u64,
+    /// Whether it is a row of the first copy, and not from the changelog.
+    is_copy: bool,
+}
+
+impl ViewUpdate {
+    /// Moves cursors past this change. They are those from before its batch, which the earlier changes
+    /// of the batch have moved.
+    pub fn advance(&self, cursors: &mut Vec<ViewCursor>) {
+        let Self { view_id, number, .. } = *self;
+        if self.is_copy {
+            let backfill_from = Some(Bytes::from([&self.change.key[..], &[0]].concat()));
+            cursors.retain(|cursor| cursor.view_id != view_id);
+            cursors.push(ViewCursor { view_id, next_change: number, backfill_from });
+        } else if let Some(cursor) = cursors.iter_mut().find(|cursor| cursor.view_id == view_id) {
+            cursor.next_change = number + 1;
+        }
+    }
 }
 
 /// One input of a query.
@@ -146,7 +163,9 @@ impl ViewReader {
         self.is_copying() || self.cursors.iter().any(|cursor| cursor.backfill_from.is_some())
     }
 
-    pub(crate) fn cursors(&self) -> &[ViewCursor] {
+    /// Where the next batch continues, for [`ViewReader::new`].
+    #[must_use]
+    pub fn cursors(&self) -> &[ViewCursor] {
         &self.cursors
     }
 
@@ -229,7 +248,7 @@ impl ViewReader {
                 let (view_id, number) = (cursor.view_id, cursor.next_change);
                 cursor.next_change += 1;
                 if is_copied(cursor, &change.key) && is_needed(input, &change.key) {
-                    batch.changes.push_back(ViewUpdate { view_id, change, number });
+                    batch.changes.push_back(ViewUpdate { view_id, change, number, is_copy: false });
                 }
             }
         }
@@ -277,7 +296,8 @@ impl ViewReader {
             for (key, after) in page.rows {
                 let change = ViewChange { key, before: Bytes::new(), after, position };
                 bytes_left = bytes_left.saturating_sub(change.encoded_len());
-                batch.changes.push_back(ViewUpdate { view_id: input.id, change, number });
+                let update = ViewUpdate { view_id: input.id, change, number, is_copy: true };
+                batch.changes.push_back(update);
             }
             from = page.next.or_else(|| end.clone().map(Bytes::from));
         }

@@ -12,7 +12,7 @@ use tokio::time::{Duration, Instant, sleep_until, timeout};
 use crate::sql_pool::Pool;
 use quorate_persistent_query::{Batch, ViewReader};
 use quorate_proto::{
-    command::v1::{AdvanceTime, Reason, Refusal, command::Op},
+    command::v1::{AdvanceTime, Reason, Refusal, ViewCursor, command::Op},
     event::v1::EventFilter,
     refusal,
 };
@@ -123,6 +123,11 @@ impl Input {
     /// The last version that was read of each named stream, in the order of the names.
     pub(crate) fn versions(&self) -> Vec<u64> {
         self.versions.values().copied().collect()
+    }
+
+    /// How far the materialized views were read.
+    pub(crate) fn cursors(&self) -> &[ViewCursor] {
+        self.views.cursors()
     }
 
     /// The position after which the next batch starts.

@@ -30,7 +30,7 @@ use quorate_proto::{
 use quorate_replica::{Handle, awaits_repair, streaming::Queue};
 use quorate_sql::{
     Change, ChangeKind, Column, Engine, Inspector, Limits, Pushed, Query, Row, RunError, Selection,
-    ViewInput, write_row,
+    write_row,
 };
 use quorate_types::LogTime;
 
@@ -56,7 +56,7 @@ pub(crate) struct Interactive {
     /// The versions of the named streams at which a resumed query starts.
     versions: Vec<(String, u64)>,
     /// The materialized views that a continuous query follows.
-    views: Vec<ViewInput>,
+    views: ViewReader,
     pauses: Pauses,
     /// The query's state; `None` while a job owns it.
     work: Option<Box<QueryState>>,
@@ -142,7 +142,8 @@ impl Interactive {
         } = selected;
         let (position, versions) =
             delivery.as_ref().map(|delivery| delivery.start(query)).unwrap_or_default();
-        let (selections, views) = (query.selections(), query.views());
+        let views = delivery.as_ref().map(|delivery| delivery.views(query)).unwrap_or_default();
+        let selections = query.selections();
         // Events count only as far as the views include them.
         let last = pinned.as_ref().map_or(last, |pinned| pinned.position);
         let reads_events = pinned.is_none() || !selections.is_empty();
@@ -171,7 +172,7 @@ impl Interactive {
             pinned,
             rows: VecDeque::new(),
             reads_events,
-            reads_views: !views.is_empty(),
+            reads_views: !query.views().is_empty(),
             log_time: Some(i64::MIN),
             through: None,
             caught_up: false,
@@ -185,7 +186,7 @@ impl Interactive {
             notes,
             selections,
             versions,
-            views: if query.is_continuous() { views } else { Vec::new() },
+            views,
             pauses,
             work: Some(Box::new(work)),
         }
@@ -228,7 +229,8 @@ impl Interactive {
         if !self.header.continuous {
             input = input.bounded();
         }
-        input.set_views(ViewReader::new(mem::take(&mut self.views), &[]));
+        let follows_views = !self.views.is_empty();
+        input.set_views(mem::take(&mut self.views));
         let header = Part::Header(mem::take(&mut self.header));
         let header =
             ExecuteResponse { notes: mem::take(&mut self.notes), ..self.work().respond(header) };
@@ -244,16 +246,22 @@ impl Interactive {
             }
             let progress = self.work().progress();
             let is_replaying = self.work().delivery.as_mut().is_some_and(|delivery| {
-                delivery.mark(&progress, input.versions());
+                delivery.mark(&progress, input.versions(), input.cursors());
                 delivery.is_replaying()
             });
-            // Events of other streams do not make a progress report due.
-            (reported.position, reported.log_time) = (progress.position, progress.log_time);
+            let batch = &self.work().batch;
+            let (is_split, awaits_view) = (batch.is_split, !batch.more && !batch.views.is_empty());
+            if !is_split {
+                // Events of other streams do not make a progress report due.
+                (reported.position, reported.log_time) = (progress.position, progress.log_time);
+            }
+            let is_old = reported_at.elapsed() >= PROGRESS_INTERVAL;
             let is_due = match progress.caught_up {
-                true => progress != reported,
-                false => reported_at.elapsed() >= PROGRESS_INTERVAL,
+                // The token must pass the changes of other keys before their view removes them.
+                true => progress != reported || (follows_views && is_old),
+                false => is_old || awaits_view,
             };
-            if is_due && !is_replaying && !self.work().batch.is_split {
+            if is_due && !is_replaying && !is_split {
                 (reported, reported_at) = (progress.clone(), Instant::now());
                 // A bounded query may still find the column in a later event.
                 let is_live = progress.caught_up && self.work().end.is_none();
@@ -261,12 +269,13 @@ impl Interactive {
             }
             // Writes to other streams cost a query that has caught up no job.
             let caught_up = self.work().caught_up;
-            let is_idle = |batch: &Batch| caught_up && !ticks && batch.is_empty();
+            let is_idle = |batch: &Batch| caught_up && !ticks && !follows_views && batch.is_empty();
             let batch = loop {
                 let mut next = pin!(input.next());
                 let batch = loop {
                     let notes = self.pauses.due_notes();
                     if !notes.is_empty() {
+                        reported.caught_up = false;
                         let progress = response(Part::Progress(reported.clone()));
                         send(&queue, ExecuteResponse { notes, ..progress }).await?;
                     }
@@ -419,7 +428,12 @@ impl QueryState {
         } else if !self.slide()? {
             match self.batch.pop() {
                 Some(Item::Event(event)) => self.push(event, output)?,
-                Some(Item::Change(update)) => self.push_change(update.view_id, &update.change)?,
+                Some(Item::Change(update)) => {
+                    self.push_change(update.view_id, &update.change)?;
+                    if let Some(delivery) = &mut self.delivery {
+                        delivery.has_pushed(update, self.engine.counts());
+                    }
+                }
                 None => return Ok(false),
             }
         }

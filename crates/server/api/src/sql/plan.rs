@@ -274,7 +274,10 @@ impl Planner<'_> {
     fn select(&self, query: &Query, mut notes: Vec<String>) -> Result<Interactive, Refusal> {
         let ExecuteRequest { resume_token, include_late, .. } = self.request;
         let mut pauses = Pauses::new(self.api, self.call, &query.views());
-        notes.extend(pauses.notes(self.view)?);
+        // Clients skip the header of a resumed query, so its progress reports the pauses.
+        if resume_token.is_empty() {
+            notes.extend(pauses.notes(self.view)?);
+        }
         let pinned = match query.is_continuous() {
             true => None,
             false => PinnedRows::new(self.view, query.views(), self.call.quotas.view_timeout)?,

@@ -2,26 +2,31 @@
 //!
 //! The same events give the same changes. So the new node runs the query again, and withholds what the
 //! client has received. A token describes that, and nothing new is sent before the replay has matched
-//! it. A query without state starts at its last batch, any other at its first event. Tokens come from
-//! clients: a forged one can only spoil the result of its own call.
+//! it. A query without state starts at its last batch, any other at its first event. A materialized view
+//! does not keep its earlier rows, so only a query without state continues on one, after the last row or
+//! change of the view that it has delivered. Tokens come from clients: a forged one can only spoil the
+//! result of its own call.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use quorate_persistent_query::start_after;
+use quorate_persistent_query::{ViewReader, ViewUpdate, start_after};
 use quorate_proto::{
-    command::v1::{Reason, Refusal},
+    command::v1::{Reason, Refusal, ViewCursor},
     refusal,
     sql::v1::{ExecuteRequest, Parameter, Progress, Row},
 };
 use quorate_replica::to_refusal;
-use quorate_sql::Query;
+use quorate_sql::{Counts, Query};
 use quorate_state_machine::View;
+
+/// The maximum size of a token, in bytes. Its decoded form can be many times larger.
+const TOKEN_BYTES_MAX: usize = 256 << 10;
 
 /// What a client has received.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ResumeToken {
-    /// A hash of the statement, its definitions and its parameters.
+    /// A hash of the statement, its definitions, its parameters and the ids of its materialized views.
     #[prost(fixed64, tag = "1")]
     plan: u64,
     #[prost(message, required, tag = "2")]
@@ -58,6 +63,10 @@ impl ResumeToken {
         Ok(token)
     }
 
+    fn parse(token: &[u8]) -> Option<Self> {
+        (token.len() <= TOKEN_BYTES_MAX).then(|| Self::decode(token).ok())?
+    }
+
     fn origin(&self) -> BatchMark {
         let versions = self.start_versions.clone();
         BatchMark { position: self.start_after, versions, ..BatchMark::default() }
@@ -66,7 +75,7 @@ impl ResumeToken {
 
 /// The present time with which the query of a token was first planned.
 pub(super) fn began(token: &[u8]) -> Option<i64> {
-    ResumeToken::decode(token).ok()?.began
+    ResumeToken::parse(token)?.began
 }
 
 /// The number and a hash of the first changes of a result.
@@ -78,7 +87,7 @@ struct ChangeDigest {
     hash: u64,
 }
 
-/// The end of a batch whose changes were all sent.
+/// The end of a batch whose changes were all sent, and the changes of views after it that were too.
 #[derive(Clone, PartialEq, prost::Message)]
 struct BatchMark {
     #[prost(uint64, tag = "1")]
@@ -92,6 +101,8 @@ struct BatchMark {
     skipped: u64,
     #[prost(message, required, tag = "5")]
     changes: ChangeDigest,
+    #[prost(message, repeated, tag = "6")]
+    cursors: Vec<ViewCursor>,
 }
 
 /// Follows the output of a continuous query.
@@ -105,6 +116,12 @@ pub(super) struct Delivery {
     start: BatchMark,
     /// Whether this run has yet to reach the mark of the client's token.
     is_before_mark: bool,
+    /// Whether the query has no state and reads views, so that their changes move the mark.
+    follows_cursors: bool,
+    /// Whether the engine has read only changes of views since the last batch.
+    is_at_mark: bool,
+    /// The change of a view whose rows are not all produced yet, with the engine's counts after it.
+    pending: Option<(ViewUpdate, Counts)>,
 }
 
 fn cannot_resume(reason: Reason, why: &str) -> Refusal {
@@ -116,8 +133,29 @@ fn cannot_resume(reason: Reason, why: &str) -> Refusal {
 
 fn diverged() -> Refusal {
     let why = "its events no longer give the rows that it has delivered (events were removed or \
-        redacted, or the order of the rows depends on the time)";
+        redacted, a materialized view has changed, or the order of the rows depends on the time)";
     cannot_resume(Reason::QueryFailed, why)
+}
+
+fn foreign() -> Refusal {
+    cannot_resume(Reason::QueryFailed, "`resume_token` is not from this log")
+}
+
+/// Checks that each materialized view still has the changes from its cursor on.
+fn check_cursors(view: &View, query: &Query, cursors: &[ViewCursor]) -> Result<(), Refusal> {
+    for input in query.views() {
+        let Some(cursor) = cursors.iter().find(|of| of.view_id == input.id) else { continue };
+        let state = view.view_state(input.id).map_err(to_refusal)?.ok_or_else(foreign)?;
+        if cursor.next_change > state.next_change {
+            return Err(foreign());
+        } else if cursor.next_change < state.first_change {
+            let name = input.name;
+            let why =
+                format!("changes of materialized view {name:?} were removed before it read them");
+            return Err(cannot_resume(Reason::QueryFailed, &why));
+        }
+    }
+    Ok(())
 }
 
 /// The streams that a query names, in order.
@@ -138,15 +176,16 @@ impl Delivery {
         let plan = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
         let values = request.parameters.iter().map(Parameter::encode_to_vec);
         let plan = values.fold(plan, |hash, value| xxh3_64_with_seed(&value, hash));
+        let views = query.views();
+        let plan =
+            views.iter().fold(plan, |hash, input| xxh3_64_with_seed(&input.id.to_le_bytes(), hash));
         let cluster = view.cluster_id().map_err(to_refusal)?;
         let cluster = cluster.map_or(0, |id| xxh3_64_with_seed(id.uuid().as_bytes(), 0));
-        let sent = if token.is_empty() {
-            Ok(ResumeToken { plan, cluster, ..ResumeToken::new(view, query)? })
+        let mut sent = if token.is_empty() {
+            ResumeToken { plan, cluster, ..ResumeToken::new(view, query)? }
         } else {
-            ResumeToken::decode(token)
+            ResumeToken::parse(token).ok_or_else(foreign)?
         };
-        let foreign = || cannot_resume(Reason::QueryFailed, "`resume_token` is not from this log");
-        let mut sent = sent.map_err(|_| foreign())?;
         if sent.cluster != 0 && sent.cluster != cluster {
             return Err(cannot_resume(Reason::QueryFailed, "the cluster was restored or replaced"));
         }
@@ -156,17 +195,20 @@ impl Delivery {
                 "a source or view that it reads was replaced, or its parameters differ",
             ));
         }
-        if !query.views().is_empty() {
+        let follows_cursors = !views.is_empty() && query.is_stateless();
+        if !views.is_empty() && !follows_cursors {
             if sent.changes.count > 0 {
-                let why = "it reads a materialized view, which does not keep its earlier rows";
+                let why = "its state needs earlier rows of a materialized view, which keeps none";
                 return Err(cannot_resume(Reason::QueryFailed, why));
             }
-            sent.mark = BatchMark::default();
+            sent.mark = sent.origin();
         }
         let mark = &sent.mark;
         let end = view.head().map_err(to_refusal)?.position.value();
-        let is_ordered = [mark.skipped, mark.events, mark.position, end].is_sorted()
-            && sent.start_after <= mark.position
+        // Each change of a view counts as an event, and many may have one position.
+        let events_max = if follows_cursors { i64::MAX as u64 } else { mark.position };
+        let is_ordered = [mark.skipped, mark.events, events_max].is_sorted()
+            && [sent.start_after, mark.position, end].is_sorted()
             && [mark.changes.count, sent.changes.count, i64::MAX as u64].is_sorted();
         if !is_ordered {
             return Err(foreign());
@@ -187,13 +229,27 @@ impl Delivery {
                 });
             }
         }
+        check_cursors(view, query, &start.cursors)?;
         let is_before_mark = start.position < mark.position;
-        Ok(Self { produced: start.changes, start, is_before_mark, sent })
+        Ok(Self {
+            produced: start.changes,
+            start,
+            is_before_mark,
+            sent,
+            follows_cursors,
+            is_at_mark: false,
+            pending: None,
+        })
     }
 
     /// The position after which the query reads, and the versions of its named streams there.
     pub(super) fn start(&self, query: &Query) -> (u64, Vec<(String, u64)>) {
         (self.start.position, named(query).into_iter().zip(self.start.versions.clone()).collect())
+    }
+
+    /// Where the query begins to read its materialized views.
+    pub(super) fn views(&self, query: &Query) -> ViewReader {
+        ViewReader::new(query.views(), &self.start.cursors)
     }
 
     /// Whether the query still repeats what the client has received.
@@ -211,6 +267,7 @@ impl Delivery {
         let ChangeDigest { count, hash } = self.produced;
         let hash = xxh3_64_with_seed(row.json.as_bytes(), hash.wrapping_add(row.kind as u64));
         self.produced = ChangeDigest { count: count + 1, hash };
+        self.mark_pending();
         if count < self.sent.changes.count {
             let is_last = count + 1 == self.sent.changes.count;
             return if is_last && self.produced != self.sent.changes {
@@ -225,6 +282,24 @@ impl Delivery {
         Ok(true)
     }
 
+    /// The engine has processed a change of a view. A batch of the first copy cannot be read again once
+    /// the view has changed, so the mark moves as soon as the rows of each change are produced.
+    pub(super) fn has_pushed(&mut self, update: ViewUpdate, counts: Counts) {
+        if self.follows_cursors && self.is_at_mark {
+            self.pending = Some((update, counts));
+            self.mark_pending();
+        }
+    }
+
+    fn mark_pending(&mut self) {
+        let rows = self.produced.count - self.start.changes.count;
+        if let Some((update, counts)) = self.pending.take_if(|(_, counts)| counts.rows == rows) {
+            let mark = &mut self.sent.mark;
+            update.advance(&mut mark.cursors);
+            (mark.events, mark.changes) = (self.start.events + counts.events, self.produced);
+        }
+    }
+
     /// Whether a late event is new to the client.
     pub(super) const fn is_new_late(&self, position: u64) -> bool {
         position > self.sent.last_late
@@ -233,6 +308,7 @@ impl Delivery {
     /// The engine has read `events` up to `position`. Equal rows alone would not show that an event is
     /// missing in a window that is still open.
     pub(super) fn has_read(&mut self, position: u64, events: u64) -> Result<(), Refusal> {
+        self.is_at_mark = false;
         if self.is_before_mark && position >= self.sent.mark.position {
             self.is_before_mark = false;
             if events != self.sent.mark.events {
@@ -255,11 +331,12 @@ impl Delivery {
     }
 
     /// Records the end of a batch whose responses are all queued.
-    pub(super) fn mark(&mut self, progress: &Progress, versions: Vec<u64>) {
+    pub(super) fn mark(&mut self, progress: &Progress, versions: Vec<u64>, cursors: &[ViewCursor]) {
         let Progress { position, events, skipped, .. } = *progress;
-        if !self.is_replaying() {
-            self.sent.mark =
-                BatchMark { position, versions, events, skipped, changes: self.produced };
+        self.is_at_mark = !self.is_replaying() || self.follows_cursors;
+        if self.is_at_mark {
+            let (changes, cursors) = (self.produced, cursors.to_vec());
+            self.sent.mark = BatchMark { position, versions, events, skipped, changes, cursors };
         }
     }
 
