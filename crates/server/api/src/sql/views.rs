@@ -35,7 +35,10 @@ const PAUSE_INTERVAL: Duration = Duration::from_millis(400);
 /// What the readers of a paused view should know.
 pub(super) fn pause_note(name: &str, state: &ViewState) -> Option<String> {
     let (reason, position) = (state.paused.as_ref()?, state.position);
-    Some(format!("materialized view {name:?} is paused at position {position}: {reason}"))
+    Some(format!(
+        "materialized view {name:?} is paused, so its rows lack the events after position \
+         {position}; the reason: {reason}"
+    ))
 }
 
 /// The rows that a SELECT has yet to read, all from one state.
