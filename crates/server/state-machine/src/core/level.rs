@@ -16,7 +16,7 @@ pub const FEATURE_LEVEL: u32 = 2;
 
 /// Counts the changes of [`FEATURE_LEVEL`] before its release. Data of another draft is refused, because
 /// its entries were applied differently.
-pub const LEVEL_DRAFT: u32 = 13;
+pub const LEVEL_DRAFT: u32 = 14;
 
 /// The level that every node supports.
 pub const FIRST_LEVEL: u32 = 1;
