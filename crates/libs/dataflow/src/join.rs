@@ -22,6 +22,13 @@ impl<K, L, R> Default for LatestJoin<K, L, R> {
     }
 }
 
+impl<K: Data + Ord, L, R: Data> LatestJoin<K, L, R> {
+    /// Deletes the value of a key, and frees its state.
+    pub fn remove(&mut self, key: &K) {
+        self.table.remove(key);
+    }
+}
+
 impl<K: Data + Ord, L, R: Data> Operator for LatestJoin<K, L, R> {
     type In = Side<Record<K, L>, Record<K, R>>;
     type Out = Record<K, (L, Option<R>)>;

@@ -31,7 +31,9 @@ pub(super) fn materialize(mut query: Query, view: &Materialized) -> Result<Query
                 "no columns of `{name}` are known to identify a row; select all keys of GROUP BY and \
                 of the joined tables, a top-N's partition and number, or a source's column \
                 `position BIGINT METADATA`, or declare them: \
-                CREATE MATERIALIZED VIEW name (PRIMARY KEY (column, ...)) AS ..."
+                CREATE MATERIALIZED VIEW name (PRIMARY KEY (column, ...)) AS ...; \
+                for ROLLUP, CUBE or GROUPING SETS, declare the keys and a column GROUPING(key, ...), \
+                and for a FULL JOIN, the keys of both sides, without rows in which they are NULL"
             );
             return fail(*span, message);
         };

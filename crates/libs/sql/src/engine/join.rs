@@ -41,9 +41,11 @@ pub(super) fn join(
             });
         }
         Timing::Recorded => return Box::new(Probing::new(pairing)),
-        Timing::Latest => return Lookup::new(pairing, None, LatestJoin::default()),
+        Timing::Latest => {
+            return Lookup::new(pairing, None, LatestJoin::<Key, Row, Row>::default());
+        }
         Timing::AsOf { times } => {
-            return Lookup::new(pairing, Some(times.into()), AsOfJoin::default());
+            return Lookup::new(pairing, Some(times.into()), AsOfJoin::<Key, Row, Row>::default());
         }
         Timing::Interval { times, lower, upper } => (times, lower, upper, false),
         Timing::Window { ends } => (ends, 0, 0, true),
@@ -245,14 +247,43 @@ impl Stateful for Bounded {
 
 type Found = Record<Key, (Row, Option<Row>)>;
 
-/// FOR SYSTEM_TIME AS OF. The version of a deleted row is empty.
+type Version = Record<Key, Row>;
+
+/// An operator that joins rows with the versions of a table.
+trait Versioned: Operator<In = Side<Version, Version>, Out = Found> + Stateful + Send {
+    fn delete(&mut self, key: Key, time: Time);
+
+    /// Applies a change of the table, which is never late and emits nothing.
+    fn apply(&mut self, kind: ChangeKind, version: Version) {
+        if kind.adds() {
+            self.event(Side::Right(version), &mut Vec::new()).ok();
+        } else {
+            self.delete(version.key, version.time);
+        }
+    }
+}
+
+impl Versioned for LatestJoin<Key, Row, Row> {
+    fn delete(&mut self, key: Key, _: Time) {
+        self.remove(&key);
+    }
+}
+
+/// A deletion stays as an empty version. An older one can arrive at any time, and must not revive the row.
+impl Versioned for AsOfJoin<Key, Row, Row> {
+    fn delete(&mut self, key: Key, time: Time) {
+        self.apply(ChangeKind::Insert, Record::new(key, time, Row::new()));
+    }
+}
+
+/// FOR SYSTEM_TIME AS OF.
 struct Lookup<O> {
     pairing: Pairing,
     times: Option<[usize; 2]>,
     operator: O,
     found: Vec<Found>,
     /// As of log time: the versions from the current event, which its own rows must not meet.
-    versions: Vec<Record<Key, Row>>,
+    versions: Vec<(ChangeKind, Version)>,
 }
 
 impl<O> Lookup<O> {
@@ -262,7 +293,8 @@ impl<O> Lookup<O> {
 
     fn emit(&mut self, out: &mut Out) -> Result<(), Stop> {
         for Record { value: (left, right), .. } in self.found.drain(..) {
-            let right = right.filter(|right| !right.is_empty());
+            // As of log time, a row is empty if the query reads none of its columns.
+            let right = right.filter(|right| self.times.is_none() || !right.is_empty());
             match right.map_or(Ok(None), |right| self.pairing.pair(0, &left, &right, out))? {
                 Some(pair) => out.push(Change::insert(pair))?,
                 None => self.pairing.alone(0, ChangeKind::Insert, &left, out)?,
@@ -272,43 +304,34 @@ impl<O> Lookup<O> {
     }
 }
 
-impl<O> Stage for Lookup<O>
-where
-    O: Operator<In = Side<Record<Key, Row>, Record<Key, Row>>, Out = Found> + Stateful + Send,
-{
+impl<O: Versioned> Stage for Lookup<O> {
     fn change(
         &mut self,
         port: Port,
         Change { kind, row }: Change<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {
-        let version_of = |row| if kind.adds() { row } else { Row::new() };
         let time = self.times.map_or(Ok(END), |times| time_of(&row, times[port.side]))?;
         let key = self.pairing.key(port.side, &row).key();
-        let event = match port.side {
-            0 if time < port.watermark => {
-                out.late = true;
-                return Ok(());
-            }
-            0 => Side::Left(Record::new(key, time, row)),
-            _ if self.pairing.has_null_key(1, &row) => return Ok(()),
+        let record = Record::new(key, time, row);
+        match port.side {
+            0 if time < port.watermark => out.late = true,
+            0 => out.late |= self.operator.event(Side::Left(record), &mut self.found).is_err(),
+            _ if self.pairing.has_null_key(1, &record.value) => {}
             _ if self.times.is_none() => {
-                let version = Record::new(key, time, version_of(row));
-                out.bytes += version.weight();
+                out.bytes += record.weight();
                 out.unsettled = true;
-                self.versions.push(version);
-                return Ok(());
+                self.versions.push((kind, record));
             }
-            _ => Side::Right(Record::new(key, time, version_of(row))),
-        };
-        out.late |= self.operator.event(event, &mut self.found).is_err();
+            _ => self.operator.apply(kind, record),
+        }
         self.emit(out)
     }
 
     fn settle(&mut self, out: &mut Out) {
-        for version in std::mem::take(&mut self.versions) {
+        for (kind, version) in std::mem::take(&mut self.versions) {
             out.bytes -= version.weight();
-            out.late |= self.operator.event(Side::Right(version), &mut self.found).is_err();
+            self.operator.apply(kind, version);
         }
     }
 

@@ -305,8 +305,7 @@ impl Reader<'_> {
     pub(super) fn sees_since(&self) -> bool {
         let times = "NOW CURRENT_TIMESTAMP CURRENT_DATE LOCALTIMESTAMP TIMESTAMP DATE CAST FLOOR";
         let next = self.peek(1);
-        let is_value =
-            matches!(next, Token::SingleQuotedString(_) | Token::Placeholder(_) | Token::Colon);
+        let is_value = matches!(next, Token::SingleQuotedString(_) | Token::Placeholder(_));
         self.sees("SINCE") && (is_value || is_among(next, times))
     }
 

@@ -1,7 +1,7 @@
 //! Tests of materialized views: their statements, their keys, and queries that read them.
 
 use crate::{
-    Argument, Catalog, ChangeKind, Engine, Limits, Query, Row, Statement, StoredView, Value,
+    Argument, Catalog, ChangeKind, Engine, Event, Limits, Query, Row, Statement, StoredView, Value,
     encode_key, is_read_only, is_stored, write_row,
 };
 
@@ -149,6 +149,31 @@ fn a_view_that_cannot_be_kept_is_refused_with_what_to_write() {
         let sql = format!("CREATE OR REPLACE MATERIALIZED VIEW {rest}");
         let message = catalog().statement(&sql).expect_err(rest).message;
         assert!(message.contains(advice), "{rest}: {message}");
+    }
+}
+
+#[test]
+fn the_keys_that_the_refusal_advises_for_grouping_sets_and_full_joins_are_unique() {
+    let side = "(SELECT * FROM sums WHERE k IS NOT NULL)";
+    let full =
+        format!("SELECT x.k a, y.k b, x.s FROM {side} x FULL JOIN {side} y ON x.k = y.k + 1");
+    let rollup = "SELECT k a, GROUPING(k) b, COUNT(*) FROM e GROUP BY ROLLUP (k)";
+    for (select, count) in [(full.as_str(), 3), (rollup, 4)] {
+        let refusal = catalog().query(&format!("CREATE MATERIALIZED VIEW v AS {select}"));
+        assert!(refusal.unwrap_err().message.contains("GROUPING(key, ...)"), "{select}");
+        let sql = format!("CREATE MATERIALIZED VIEW v (PRIMARY KEY (a, b)) AS {select}");
+        let mut engine = Engine::new(&catalog().query(&sql).unwrap(), Limits::default());
+        let mut counts = std::collections::BTreeMap::new();
+        for data in [r#"{"v":1}"#, r#"{"k":1,"v":1}"#, r#"{"k":2,"v":1}"#, r#"{"k":1,"v":2}"#] {
+            engine.push(&Event { stream: "e", data: data.as_bytes(), ..Event::default() }).unwrap();
+            while let Some(change) = engine.pop() {
+                let copies: &mut i32 = counts.entry(encode_key(&[0, 1], &change.row)).or_default();
+                *copies += if change.kind.adds() { 1 } else { -1 };
+            }
+            counts.retain(|_, copies| *copies != 0);
+            assert!(counts.values().all(|copies| *copies == 1), "{select}");
+        }
+        assert_eq!(counts.len(), count, "{select}");
     }
 }
 

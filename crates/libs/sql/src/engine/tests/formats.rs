@@ -148,6 +148,50 @@ fn a_temporal_join_stops_using_a_deleted_row() {
 }
 
 #[test]
+fn a_join_as_of_log_time_frees_the_state_of_a_deleted_row() {
+    let mut catalog = Catalog::default();
+    let t = format!("CREATE SOURCE t ({KEYED}) FROM STREAM 't' WITH ('format' = 'upsert')");
+    catalog.define(&t).unwrap();
+    catalog.define("CREATE SOURCE o (k INT) FROM STREAM 'o'").unwrap();
+    let sql = "SELECT v FROM o JOIN t FOR SYSTEM_TIME AS OF PROCTIME() ON o.k = t.k EMIT CHANGES";
+    let mut engine = Engine::new(&catalog.query(sql).unwrap(), Limits::default());
+    for data in [r#"{"v":5}"#, ""] {
+        let event = Event {
+            stream: "t",
+            key: Some("1".as_bytes()),
+            data: data.as_bytes(),
+            is_tombstone: data.is_empty(),
+            ..Event::default()
+        };
+        engine.push(&event).unwrap();
+        assert_eq!(engine.state_bytes() == 0, event.is_tombstone);
+    }
+}
+
+#[test]
+fn a_version_of_which_no_column_is_read_is_no_deletion() {
+    let join = "SELECT o.k FROM o JOIN (SELECT v FROM t QUALIFY ROW_NUMBER() OVER (ORDER BY p DESC) = 1) \
+        FOR SYSTEM_TIME AS OF PROCTIME() b ON TRUE EMIT CHANGES";
+    let events = [r#"E - {"v":5}"#, r#"O - {"k":1,"ts":1}"#];
+    assert_eq!(run("v INT, p AS PROCTIME()", "json", join, &events).unwrap(), "+{k:1}");
+}
+
+#[test]
+fn an_older_version_that_arrives_late_does_not_revive_a_deleted_row() {
+    let events = [
+        r#"E 1 {"v":5,"ts":5}"#,
+        "E 1 -",
+        r#"E 2 {"v":9,"ts":7}"#,
+        r#"O - {"k":2,"ts":7}"#,
+        r#"E 1 {"v":4,"ts":4}"#,
+        r#"O - {"k":1,"ts":8}"#,
+    ];
+    let columns = format!("{KEYED}, ts TIMESTAMP(3), WATERMARK FOR ts AS ts");
+    let join = "SELECT v FROM o LEFT JOIN t FOR SYSTEM_TIME AS OF o.ts ON o.k = t.k EMIT CHANGES";
+    assert_eq!(run(&columns, "upsert", join, &events).unwrap(), "+{v:9} +{v:null}");
+}
+
+#[test]
 fn a_query_of_upserts_equals_the_query_of_the_rows_that_remain() {
     for seed in 0..20 {
         let (mut rng, mut events) = (Rng::new(seed), Vec::new());
