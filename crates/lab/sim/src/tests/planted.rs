@@ -44,16 +44,22 @@ pub(super) fn finds_among(
     rules: &[&str],
     runs: impl Fn(u64) -> bool,
 ) {
+    let table = include_str!("../../../../../docs/internals/testing.md");
+    let row = table.lines().find(|line| line.starts_with(&format!("| `{bug:?}` |")));
+    let all = first..first + seeds;
+    // The table's seed saves the runs before it. If it is outdated, the whole sweep decides.
+    let known = row.and_then(|row| row.rsplit('|').nth(2)?.trim().parse::<u64>().ok());
+    let known = known.filter(|&seed| all.contains(&seed) && runs(seed));
     let planting = Planting::of(bug);
-    let found = sweep((first..first + seeds).filter(|&seed| runs(seed)));
+    let found = sweep(known.into_iter())
+        .filter(|(_, broken)| rules.contains(&broken.rule.as_str()))
+        .or_else(|| sweep(all.filter(|&seed| runs(seed))));
     drop(planting);
     let Some((seed, broken)) = found else {
         panic!("{bug:?} was not found within {seeds} seeds");
     };
     println!("| `{bug:?}` | `{}` | {seed} | {seeds} |", broken.rule);
     assert!(rules.contains(&broken.rule.as_str()), "{bug:?} broke {broken} at seed {seed}");
-    let table = include_str!("../../../../../docs/internals/testing.md");
-    let row = table.lines().find(|line| line.starts_with(&format!("| `{bug:?}` |")));
     let row = row.unwrap_or_else(|| panic!("docs/internals/testing.md has no row for {bug:?}"));
     assert!(row.ends_with(&format!("| {seeds} |")), "docs/internals/testing.md: {row}");
 }
