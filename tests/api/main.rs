@@ -81,9 +81,12 @@ async fn eventually<T>(what: &str, mut done: impl AsyncFnMut() -> Option<T>) -> 
     let mut ticks = interval(Duration::from_millis(20));
     loop {
         ticks.tick().await;
+        let began = Instant::now();
         if let Some(value) = done().await {
             return value;
         }
+        // An attempt that starts a process outlasts the period, and must not occupy a core.
+        ticks.reset_after(began.elapsed().clamp(ticks.period(), 5 * ticks.period()));
         assert!(Instant::now() < give_up, "waited {LIMIT:?} for {what}");
     }
 }
