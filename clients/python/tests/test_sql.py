@@ -61,7 +61,7 @@ def test_a_view_is_read_by_key_and_includes_the_own_write(cluster: Cluster, clie
     with pytest.raises(quorate.ViewBehind):
         client.with_timeout(2).sql_get("keyed", "ada", min_position=later)
     with pytest.raises(quorate.ViewBehind):
-        client.with_timeout(2).sql("SELECT * FROM keyed", min_position=later)
+        client.with_timeout(1).sql("SELECT * FROM keyed", min_position=later)
     with dbapi.connect(client) as connection, pytest.warns(dbapi.Warning, match="paused"):
         connection.cursor().execute("SELECT * FROM keyed").fetchall()
 

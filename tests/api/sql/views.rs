@@ -173,6 +173,30 @@ async fn each_node_reads_its_callers_write_also_after_the_owner_is_killed() {
     // The view includes the events of other streams without a commit.
     let other = client.events().append(Append::to("other").event("E", "{}")).await.unwrap();
     assert_eq!(total(&client, "a", other.last_position).await, Some(5));
+
+    // A drain ends a wait, and so does the outage that it causes at the last node.
+    let killed = shown[0]["node"].as_u64().unwrap();
+    let (stopped, last) = (killed % 3 + 1, (killed + 1) % 3 + 1);
+    let mut waits = Vec::new();
+    for (node, reasons) in [(stopped, &["DRAINING"][..]), (last, &["NO_QUORUM", "NOT_LEADER"][..])]
+    {
+        let address = format!("http://{}", cluster.endpoint(node));
+        let mut stub = SqlServiceClient::connect(address).await.unwrap();
+        let (mut waiter, never) = (stub.clone(), GetRowsRequest::from(lookup("a", u64::MAX)));
+        let mut wait = Box::pin(async move { waiter.get_rows(never).await });
+        // The later call on its connection has its answer only after the node has the first.
+        tokio::select! {
+            biased;
+            ended = &mut wait => panic!("it did not wait: {ended:?}"),
+            later = stub.get_rows(GetRowsRequest::from(lookup("a", 0))) => drop(later.unwrap()),
+        }
+        waits.push((tokio::spawn(wait), reasons));
+    }
+    cluster.stop(stopped).await;
+    for (wait, reasons) in waits {
+        let error = Error::from(wait.await.unwrap().unwrap_err());
+        assert!(reasons.iter().any(|reason| *reason == error.reason_name()), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -313,6 +337,13 @@ async fn a_view_is_listed_described_paused_and_dropped() {
     let (_cluster, client) = start("").await;
     let position = add(&client, [row("a", 1), row("b", 2)]).await;
     total(&client, "a", position).await;
+    let log_time = async || client.sql_get(lookup("a", 0)).await.unwrap().log_time.unwrap();
+    let committed = log_time().await;
+    eventually("an idle view to have the time of the log", async || {
+        client.kv().set("k", "v").await.ok()?;
+        (log_time().await > committed).then_some(())
+    })
+    .await;
     let shown = &select(&client, "SHOW MATERIALIZED VIEWS").await.unwrap()[0];
     let fields = ["name", "state", "rows", "position", "lag_ms"].map(|name| &shown[name]);
     assert_eq!(json!(fields), json!([TOTALS, "running", 2, position, 0]));
@@ -371,6 +402,7 @@ async fn a_wait_ends_at_the_deadline_with_the_lag_or_when_its_view_catches_up() 
     for error in [by_key.unwrap_err(), by_sql.unwrap_err()] {
         assert_eq!(error.reason(), Some(Reason::ViewBehind), "{error}");
         assert!(error.message().contains("paused") && error.fact("lag_ms").is_some(), "{error}");
+        assert_ne!(error.fact("lag_ms"), Some("0"), "the lag grows although the log is idle");
         assert_eq!(error.fact("position"), Some(&*(position - 1).to_string()));
     }
     let future = future.unwrap_err();
@@ -461,6 +493,8 @@ async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_ga
     // The node's feed still has the deleted events, but they may have been erased.
     set_quota(1 << 30).await;
     noted(&client, "on-trimmed").await;
+    let replaced = client.sql(CREATE.replace("CREATE", "CREATE OR REPLACE")).await.unwrap();
+    assert!(replaced.notes().concat().contains("were removed; the new version"), "{replaced:?}");
 }
 
 #[tokio::test]

@@ -138,13 +138,14 @@ class Core:
         resumes: bool | Callable[[QuorateError], bool] = True,
         has_snapshot: bool = False,
         cluster: str = "",
+        headers: tuple[tuple[str, str], ...] = (),
     ) -> AsyncGenerator[tuple[R, bool]]:
         """Yields each response, and whether it is the first of its connection.
 
         After an interruption `request` is sent again, so the caller keeps its position in it. A stream
         that `has_snapshot` also starts again if its reader has fallen behind the stored history. Unless
         it `resumes`, always or after the error at hand, it is retried only until its first response.
-        `cluster` is the one that has just reported the request's start.
+        `cluster` is the one that has just reported the request's start. `headers` is further metadata.
         """
         path = method_of(request)[0]
         outage_max, failures, faults = self.timeout, 0, 0
@@ -157,7 +158,7 @@ class Core:
                 node = await self.pick_within(left, to_leader=False)
                 if cluster:
                     origins = cluster if kept(request) else ""
-                async with aclosing(node.stream(path, request.SerializeToString(), origins)) as responses:
+                async with aclosing(node.stream(path, request.SerializeToString(), origins, headers)) as responses:
                     async for encoded, named in responses:
                         cluster = named or cluster
                         if encoded is None:

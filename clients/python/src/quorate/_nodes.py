@@ -100,12 +100,14 @@ class Node:
         self._nodes.leader = headers.get("quorate-leader", self._nodes.leader)
         return response, headers.get(CLUSTER_KEY, "")
 
-    async def stream(self, path: str, request: bytes, origins: str = "") -> AsyncGenerator[tuple[bytes | None, str]]:
+    async def stream(
+        self, path: str, request: bytes, origins: str = "", headers: tuple[tuple[str, str], ...] = ()
+    ) -> AsyncGenerator[tuple[bytes | None, str]]:
         """Reads a response only on demand, so that flow control holds back what a slow reader has left.
 
         Each response comes with the cluster that the node has named. So does None at the regular end.
         """
-        metadata, cluster = self.metadata(origins), None
+        metadata, cluster = self.metadata(origins) + headers, None
         method: Any = self.channel.unary_stream(path)
         call = method(request, metadata=metadata)
         demands: queue.SimpleQueue[Callable[[Callable[[], bytes | None]], None] | None] = queue.SimpleQueue()

@@ -26,8 +26,9 @@ Kind = Literal["insert", "update_before", "update_after", "delete"]
 Params = Iterable[Any] | Mapping[str, Any] | None
 _Convert = Callable[[Any], Any]
 
-# A node that reports a view's lag sooner has not waited for the view, so a repetition would not either.
-_VIEW_WAIT_SECONDS_MIN = 1
+# The metadata that limits a node's wait for materialized views, and the longest wait that it grants.
+_VIEW_WAIT_KEY = "quorate-view-wait-ms"
+_VIEW_WAIT_SECONDS_MAX = 2.0
 _KINDS: dict[int, Kind] = {1: "insert", 2: "update_before", 3: "update_after", 4: "delete"}
 _CHANGING = re.compile(
     r"(\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(BEGIN|CREATE|DROP|EXECUTE|INSERT|PAUSE|RESUME)\b", re.I | re.S
@@ -244,7 +245,12 @@ class _Query:
         deadline = now() + self._core.timeout
         while True:
             began = now()
-            stream = self._core.stream(self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives)
+            # The call has no deadline, because that would end its result. It is repeated after short waits instead.
+            wait = min(max(deadline - began, 0.0), _VIEW_WAIT_SECONDS_MAX)
+            headers = ((_VIEW_WAIT_KEY, str(round(wait * 1000))),)
+            stream = self._core.stream(
+                self._request, pb.sql.ExecuteResponse, ends=True, resumes=self._survives, headers=headers
+            )
             try:
                 async with stream as parts:
                     async for part, _ in parts:
@@ -252,8 +258,8 @@ class _Query:
                         yield [_row(row.json, _KINDS[row.kind], self._converters) for row in part.rows.rows]
                 return
             except ViewBehind:
-                # The call has no deadline, because that would end its result. So a node waits only briefly.
-                if self.columns or not _VIEW_WAIT_SECONDS_MIN <= now() - began <= deadline - now():
+                # If the node has not waited for the view, a repetition would not either.
+                if self.columns or now() >= deadline or now() - began < wait / 2:
                     raise
 
     def _take(self, part: pb.sql.ExecuteResponse) -> None:

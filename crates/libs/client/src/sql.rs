@@ -21,7 +21,7 @@ use std::{
 
 use tokio::time::{Duration, Instant, timeout_at};
 use tokio_stream::Stream;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::{
     Client, Error,
@@ -45,8 +45,9 @@ use quorate_proto::{
 /// Every statement that changes something has one of these words.
 const CHANGING_WORDS: [&str; 5] = ["CREATE", "DROP", "INSERT", "PAUSE", "RESUME"];
 
-/// A node that reports `VIEW_BEHIND` sooner has not waited for the view, so a repetition would not either.
-const VIEW_WAIT_MIN: Duration = Duration::from_secs(1);
+/// The metadata that limits a node's wait for materialized views, and the longest wait that it grants.
+const VIEW_WAIT_KEY: &str = "quorate-view-wait-ms";
+const VIEW_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Runs one SQL statement; `docs/guides/sql.md` has the language and an example. When this
@@ -122,6 +123,9 @@ impl Client {
         let client = naming.as_deref().unwrap_or(self);
         let mut attempts = Attempts::new(client, effect, Limit::Within(self.timeout));
         let (deadline, mut behind) = (Instant::now() + self.timeout, None);
+        // The call has no deadline, because that would end its result. It is repeated after short waits
+        // instead, so the view's lag is known well before the timeout.
+        let wait = (self.timeout / 2).min(VIEW_WAIT_MAX);
         loop {
             let started = Instant::now();
             let node = match client.pick(&attempts).await {
@@ -135,14 +139,15 @@ impl Client {
                 client,
                 Node::Right(node.clone()),
                 node.address().into(),
+                wait,
             );
             let error = match timeout_at(deadline, opening).await {
                 Ok(Ok(result)) => return Ok(result),
                 Ok(Err(status)) => Error::from(status),
                 Err(_) => return Err(behind.unwrap_or_else(|| attempts.expired())),
             };
-            // The call has no deadline, because that would end its result. So a node waits only briefly.
-            if error.reason() == Some(Reason::ViewBehind) && started.elapsed() >= VIEW_WAIT_MIN {
+            // If the node has not waited for the view, a repetition would not either.
+            if error.reason() == Some(Reason::ViewBehind) && started.elapsed() >= wait / 2 {
                 behind = Some(error);
             } else {
                 attempts.failed(Some(node.address()), started, error).await?;
@@ -205,8 +210,12 @@ impl Execution {
         client: &Client,
         node: Node,
         at: Arc<str>,
+        view_wait: Duration,
     ) -> Result<SqlResult, Status> {
-        let opened = self.clone().open(node).await?;
+        let mut request = Request::new(self.0.clone());
+        let wait_ms = u64::try_from(view_wait.as_millis()).unwrap_or(u64::MAX);
+        request.metadata_mut().insert(VIEW_WAIT_KEY, wait_ms.into());
+        let opened = execute(node, request).await?;
         let cluster = client.history.responded(opened.metadata());
         let mut responses = opened.into_inner();
         let first = responses.message().await?.filter(|response| response.part.is_some());
@@ -223,14 +232,18 @@ impl Execution {
     }
 }
 
+async fn execute(node: Node, request: Request<ExecuteRequest>) -> Opened<ExecuteResponse> {
+    let mut stub = SqlServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    stub.execute(request).await
+}
+
 impl Resume for Execution {
     type Response = ExecuteResponse;
 
     const ENDS: bool = true;
 
     async fn open(self, node: Node) -> Opened<ExecuteResponse> {
-        let mut stub = SqlServiceClient::new(node).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        stub.execute(self.0).await
+        execute(node, Request::new(self.0)).await
     }
 
     fn survives(&self, error: &Error) -> bool {

@@ -23,7 +23,7 @@ mod source;
 mod value;
 mod zone;
 
-pub use bind::{Catalog, Statement};
+pub use bind::{Catalog, Statement, may_follow_time};
 pub use decimal::Decimal;
 pub use decode::Event;
 pub use engine::{Counts, Engine, Limits, Pushed, RunError, encode_key};

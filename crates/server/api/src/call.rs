@@ -89,6 +89,8 @@ pub struct Call {
     pub is_base: bool,
     /// Whether SQL is refused unless it only reads and its result ends.
     pub only_queries: bool,
+    /// Shortens the wait for materialized views, if the call has no deadline.
+    pub view_wait: Option<core::time::Duration>,
 }
 
 impl Call {

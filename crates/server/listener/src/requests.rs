@@ -46,6 +46,8 @@ use quorate_types::Duration;
 const GRPC_STATUS: &str = "grpc-status";
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static(CLUSTER_ID_KEY);
+/// How long a SELECT may wait for its views, in milliseconds. A deadline would also end its result.
+const VIEW_WAIT: HeaderName = HeaderName::from_static("quorate-view-wait-ms");
 
 /// The services, and what happens to each call before and after them.
 #[derive(Debug)]
@@ -195,6 +197,9 @@ impl Requests {
                     call.set_origins(origins.as_bytes());
                 }
                 call.is_base = request.headers().contains_key(quorate_proto::BASE_KEY);
+                let wait = request.headers().get(VIEW_WAIT);
+                let wait_ms = wait.and_then(|wait| wait.to_str().ok()?.parse::<u64>().ok());
+                call.view_wait = wait_ms.map(core::time::Duration::from_millis);
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));

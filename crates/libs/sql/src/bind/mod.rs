@@ -24,3 +24,4 @@ mod subqueries;
 mod tests;
 
 pub use catalog::{Catalog, Statement};
+pub use now::may_follow_time;

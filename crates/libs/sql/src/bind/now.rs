@@ -110,6 +110,16 @@ pub(super) fn note(plan: &Plan, budget: &Budget) -> Option<String> {
     })
 }
 
+/// Whether log time alone may change the result of a statement, judged by its words without planning it.
+/// A name or a string with such a word also counts; what the statement reads does not.
+pub fn may_follow_time(sql: &str) -> bool {
+    const WORDS: [&str; 5] = ["NOW", "LOCALTIME", "LOCALTIMESTAMP", "PROCTIME", "IDLE"];
+    let sql = sql.to_ascii_uppercase();
+    sql.contains("CURRENT_")
+        || sql.contains("UNIX_TIMESTAMP")
+        || sql.split(|c: char| !c.is_ascii_alphabetic()).any(|word| WORDS.contains(&word))
+}
+
 /// The time after SINCE, in milliseconds since 1970.
 pub(super) fn since(ast: &ast::Expr, budget: &mut Budget) -> Result<i64> {
     let span = position(ast);

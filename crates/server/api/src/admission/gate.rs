@@ -166,6 +166,7 @@ impl Admission {
             origins: None,
             is_base: false,
             only_queries: false,
+            view_wait: None,
             guard: None,
         };
         Ok((AdmittedCall(call), ticket))

@@ -1,4 +1,5 @@
-//! Waits until materialized views are ready and include a position (decision 78).
+//! Waits until materialized views are ready and include a position (decision 78), and finds the lag and
+//! the log time that their readers get.
 //!
 //! A waiting call holds no view of the state and no slot of overload control, but a permit for calls that
 //! wait. It checks the state again when the feed has moved.
@@ -11,6 +12,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Needs, to_refusal};
+use quorate_sql::may_follow_time;
 use quorate_state_machine::{Requires, View, ViewState};
 use quorate_types::Duration;
 
@@ -18,19 +20,56 @@ use quorate_types::Duration;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The most by which a wait ends before the deadline, so that its refusal still reaches the client.
-const MARGIN_MAX: Duration = Duration::from_millis(100);
+const MARGIN_MAX: Duration = Duration::from_millis(500);
 
 /// After this time, a call pauses between its checks for a tenth of the time that it has waited, up to
 /// [`PAUSE_MAX`]. So the readers of a paused view do not add work to each write.
 const EAGER_FOR: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
+/// The most definitions, and bytes of their statements, that a read searches for uses of the time.
+const SEARCHED_MAX: usize = 16;
+const SEARCHED_BYTES_MAX: usize = 16 << 10;
+
 /// Whether a read with this `min_position` may see the rows.
 pub(crate) const fn is_readable(state: &ViewState, min_position: u64) -> bool {
     state.is_ready && state.position >= min_position
 }
 
+/// The latest log time at which the rows of a view are known to be its result, in milliseconds since 1970.
+///
+/// An idle view commits nothing, so one that lacks no event has the time of the state. But if time alone
+/// can change its rows, only its owner knows whether a change is due, and the last commit counts.
+pub(crate) fn result_time_ms(view: &View, name: &str, state: &ViewState) -> Result<u64, Refusal> {
+    let head = view.head().map_err(to_refusal)?;
+    let now_ms = head.time_of_day().as_millis();
+    if state.position < head.position.value() || state.log_time_ms >= now_ms {
+        return Ok(state.log_time_ms);
+    }
+    let (mut names, mut bytes) = (vec![name.to_owned()], 0);
+    for _ in 0..SEARCHED_MAX {
+        let Some(name) = names.pop() else { return Ok(now_ms) };
+        let Some(found) = view.definition(&name).map_err(to_refusal)? else { break };
+        let mut statements = found.temporaries.iter().chain([&found.sql]);
+        bytes += statements.clone().map(String::len).sum::<usize>();
+        if bytes > SEARCHED_BYTES_MAX || statements.any(|sql| may_follow_time(sql)) {
+            break;
+        }
+        names.extend(found.uses);
+    }
+    Ok(state.log_time_ms)
+}
+
 impl Api {
+    /// The time since the last entry of a state, by which a view that lacks an event has fallen further
+    /// behind. An idle log does not record it.
+    pub(crate) fn unlogged_lag(&self, view: &View, position: u64) -> Result<Duration, Refusal> {
+        let head = view.head().map_err(to_refusal)?;
+        let idle_ms =
+            self.node.time_of_day().as_millis().saturating_sub(head.time_of_day().as_millis());
+        Ok(Duration::from_millis(if position < head.position.value() { idle_ms } else { 0 }))
+    }
+
     /// Returns a view of the state that allows the request, and in which each of the named materialized
     /// views [`is_readable`] or does not exist.
     pub(crate) async fn await_views(
@@ -43,7 +82,8 @@ impl Api {
         release_slot();
         let began = Instant::now();
         let margin = |end: Instant| (end.saturating_duration_since(began) / 10).min(MARGIN_MAX);
-        let end = call.deadline.map_or(began + WAIT_MAX, |end| end - margin(end));
+        let longest = call.view_wait.map_or(WAIT_MAX, |wait| wait.min(WAIT_MAX));
+        let end = call.deadline.map_or(began + longest, |end| end - margin(end));
         let mut feed = self.node.feed().subscribe();
         let wait = async {
             loop {
@@ -53,7 +93,7 @@ impl Api {
                         None => Ok(Some(view)),
                         Some(_) if Instant::now() < end => Ok(None),
                         Some((name, id, state)) => {
-                            Err(behind(&view, (name, id), &state, min_position)?)
+                            Err(behind(self, &view, (name, id), &state, min_position)?)
                         }
                     }
                 };
@@ -93,12 +133,15 @@ pub(crate) fn first_behind<'a>(
 
 /// The refusal at the end of a wait.
 fn behind(
+    api: &Api,
     view: &View,
     (name, id): (&str, u64),
     state: &ViewState,
     min_position: u64,
 ) -> Result<Refusal, Refusal> {
-    let (position, lag) = (state.position, view.view_lag(id).map_err(to_refusal)?.as_millis());
+    let position = state.position;
+    let lag = view.view_lag(id).map_err(to_refusal)? + api.unlogged_lag(view, position)?;
+    let lag = lag.as_millis();
     let last = view.head().map_err(to_refusal)?.position.value();
     let what = match state.is_ready {
         true => format!("does not include position {min_position} yet"),

@@ -7,7 +7,10 @@ use std::slice;
 use crate::{
     call::Call,
     node::{invalid, set_trace_subject},
-    read::{Read, views::is_readable},
+    read::{
+        Read,
+        views::{is_readable, result_time_ms},
+    },
     sql::views::pause_note,
 };
 use quorate_persistent_query::{argument, stored_view};
@@ -106,7 +109,7 @@ fn read(
         columns: found.columns,
         rows: rows.iter().map(|json| String::from_utf8_lossy(json).into_owned()).collect(),
         position: state.position,
-        log_time: Some(LogTime::from_millis(state.log_time_ms).to_timestamp()),
+        log_time: Some(LogTime::from_millis(result_time_ms(view, name, &state)?).to_timestamp()),
         next_page_token: token.unwrap_or_default().into(),
         notes: Vec::from_iter(pause_note(name, &state)),
     })

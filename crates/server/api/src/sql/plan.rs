@@ -124,11 +124,11 @@ impl Planner<'_> {
             Statement::Show(Object::Source) => show::names(&self.definitions, ObjectKind::Source),
             Statement::Show(Object::View) => show::names(&self.definitions, ObjectKind::View),
             Statement::Show(Object::Query) => show::queries(self.view)?,
-            Statement::Show(Object::MaterializedView) => show::materialized(self.view)?,
+            Statement::Show(Object::MaterializedView) => show::materialized(self.api, self.view)?,
             Statement::ShowCreate(name) => self.show(&name, false)?,
             Statement::Describe(name) => {
                 if self.definitions.local(&name).is_none() {
-                    notes.extend(show::materialized_notes(self.view, &name)?);
+                    notes.extend(show::materialized_notes(self.api, self.view, &name)?);
                 }
                 self.show(&name, true)?
             }
@@ -250,6 +250,15 @@ impl Planner<'_> {
             .concat()),
             Statement::Create { object: Object::Source, selections, .. } => {
                 self.streams.missing_notes(selections).map_err(to_refusal)
+            }
+            Statement::CreateMaterialized { name, or_replace: true, query, .. }
+                if self.definitions.get(name).is_some() && query.since().is_none() =>
+            {
+                Ok([
+                    self.streams.removed_notes(&query.selections()).map_err(to_refusal)?,
+                    self.streams.preview(query).map_err(to_refusal)?,
+                ]
+                .concat())
             }
             Statement::Insert { query, .. } | Statement::CreateMaterialized { query, .. } => {
                 self.streams.preview(query).map_err(to_refusal)

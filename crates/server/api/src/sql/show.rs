@@ -1,5 +1,6 @@
 //! The results of SHOW and DESCRIBE.
 
+use crate::node::Api;
 use quorate_persistent_query::Definitions;
 use quorate_proto::{
     command::v1::Refusal,
@@ -9,6 +10,7 @@ use quorate_proto::{
 use quorate_replica::to_refusal;
 use quorate_sql::{Column, Row, Type, Value, write_row};
 use quorate_state_machine::View;
+use quorate_types::Duration;
 
 /// The maximum number of rows in one response. A row has at most about the size of a statement.
 const RESPONSE_ROWS_MAX: usize = 32;
@@ -46,16 +48,27 @@ pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Refusal> {
     Ok(table(&columns, rows))
 }
 
+/// The materialized views and their replacements, each with its lag in milliseconds.
+fn views(api: &Api, view: &View) -> Result<Vec<(pb::QueryStatus, pb::ViewStatus, u64)>, Refusal> {
+    let mut views = Vec::new();
+    for query in view.queries(&pb::ListQueriesRequest::default()).map_err(to_refusal)?.queries {
+        let Some(status) = query.view else { continue };
+        let logged = Duration::try_from(status.lag.unwrap_or_default()).unwrap_or_default();
+        let lag = logged + api.unlogged_lag(view, status.position)?;
+        views.push((query, status, u64::try_from(lag.as_millis()).unwrap_or(u64::MAX)));
+    }
+    Ok(views)
+}
+
 /// SHOW MATERIALIZED VIEWS. A replacement has a row of its own.
-pub(crate) fn materialized(view: &View) -> Result<Vec<Part>, Refusal> {
-    let listed = view.queries(&pb::ListQueriesRequest::default()).map_err(to_refusal)?;
-    let rows = listed.queries.iter().filter_map(|query| {
-        let status = query.view.as_ref()?;
+pub(crate) fn materialized(api: &Api, view: &View) -> Result<Vec<Part>, Refusal> {
+    let listed = views(api, view)?;
+    let rows = listed.iter().map(|(query, status, lag_ms)| {
         let mut row = vec![text(&query.name), text(&state(query))];
-        row.extend([status.rows, status.bytes, status.position, lag_ms(status)].map(number));
+        row.extend([status.rows, status.bytes, status.position, *lag_ms].map(number));
         row.push(if query.node_id == 0 { Value::Null } else { number(query.node_id) });
         row.push(text(&query.reason));
-        Some(row)
+        row
     });
     let mut columns = ["name", "state"].map(|name| (name, Type::String)).to_vec();
     columns
@@ -65,16 +78,19 @@ pub(crate) fn materialized(view: &View) -> Result<Vec<Part>, Refusal> {
 }
 
 /// The notes of DESCRIBE: the state, size and lag of a materialized view, and of its replacement.
-pub(crate) fn materialized_notes(view: &View, name: &str) -> Result<Vec<String>, Refusal> {
-    let listed = view.queries(&pb::ListQueriesRequest::default()).map_err(to_refusal)?;
-    let notes = listed.queries.iter().filter(|query| query.name == name).filter_map(|query| {
-        let status = query.view.as_ref()?;
+pub(crate) fn materialized_notes(
+    api: &Api,
+    view: &View,
+    name: &str,
+) -> Result<Vec<String>, Refusal> {
+    let listed = views(api, view)?;
+    let notes = listed.iter().filter(|(query, ..)| query.name == name).map(|(query, status, lag)| {
         let pb::ViewStatus { rows, bytes, position, .. } = status;
-        let (state, lag, reason) = (state(query), lag_ms(status), &query.reason);
+        let (state, reason) = (state(query), &query.reason);
         let separator = if reason.is_empty() { "" } else { "; " };
-        Some(format!(
+        format!(
             "{state}: {rows} rows, {bytes} bytes, position {position}, lag {lag} ms{separator}{reason}"
-        ))
+        )
     });
     Ok(notes.collect())
 }
@@ -88,11 +104,6 @@ fn state(query: &pb::QueryStatus) -> String {
         Some(view) if !view.ready && is_running => "filling".to_owned(),
         _ => state,
     }
-}
-
-fn lag_ms(view: &pb::ViewStatus) -> u64 {
-    let lag = view.lag.unwrap_or_default();
-    lag.seconds.unsigned_abs() * 1_000 + u64::from(lag.nanos.unsigned_abs()) / 1_000_000
 }
 
 /// DESCRIBE, with the name, the type and a remark for each column.

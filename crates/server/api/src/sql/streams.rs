@@ -2,7 +2,7 @@
 //!
 //! Nothing here depends on a stream that the view's viewer may not read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::{
     auth::v1::Kind,
@@ -152,6 +152,35 @@ impl Streams<'_> {
                 let is_early = notes.len() < CHECKED_STREAMS_MAX;
                 let hint = if is_early { self.nearest(stream)? } else { String::new() };
                 notes.push(format!("the stream `{stream}` does not exist yet{hint}"));
+            }
+        }
+        Ok(notes)
+    }
+
+    /// The notes for the new version of a view, on streams whose first events were removed. Of a prefix,
+    /// only one page of streams is checked.
+    pub(super) fn removed_notes(
+        &self,
+        selections: &[Selection],
+    ) -> Result<Vec<String>, StoreError> {
+        let mut notes = Vec::new();
+        let distinct = BTreeSet::from_iter(selections.iter().map(|of| (&of.stream, of.prefix)));
+        for (stream, is_prefix) in distinct {
+            let mut names = vec![stream.clone()];
+            if is_prefix {
+                let request = ListStreamsRequest { prefix: stream.clone(), ..Default::default() };
+                let listed = catch_refusal(self.view.streams(&request))?.unwrap_or_default();
+                names = listed.streams.into_iter().map(|stream| stream.name).collect();
+            }
+            for name in names.iter().filter(|name| self.may_read(name) && (self.proceed)()) {
+                let first = self.view.stream_bounds(name)?.first;
+                if first > 1 {
+                    notes.push(format!(
+                        "the events of `{name}` before version {first} were removed; the new version \
+                         of the view lacks them, so its rows may differ from those of the old one"
+                    ));
+                    break;
+                }
             }
         }
         Ok(notes)

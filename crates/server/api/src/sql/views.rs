@@ -16,6 +16,7 @@ use crate::{
     auth::{authorizer::Authorizer, principal::Principal},
     call::Call,
     node::Api,
+    read::views::result_time_ms,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal, ViewChange},
@@ -62,9 +63,10 @@ impl PinnedRows {
         life: Duration,
     ) -> Result<Option<Self>, Refusal> {
         let (mut ranges, mut reached) = (VecDeque::new(), Vec::new());
-        for ViewInput { id, ranges: keys, .. } in inputs {
-            let state = view.view_state(id).map_err(to_refusal)?;
-            reached.extend(state.map(|state| (state.position, state.log_time_ms)));
+        for ViewInput { id, name, ranges: keys } in inputs {
+            if let Some(state) = view.view_state(id).map_err(to_refusal)? {
+                reached.push((state.position, result_time_ms(view, &name, &state)?));
+            }
             // No key lies between a longer bound and this beginning of it.
             let cut = |mut key: Vec<u8>| {
                 key.truncate(VIEW_KEY_BYTES_MAX + 1);

@@ -209,3 +209,23 @@ fn since_takes_a_constant_time_and_stays_a_name() {
         assert!(error.message.contains(message), "{error}");
     }
 }
+
+#[test]
+fn since_is_refused_at_level_1() {
+    let mut catalog = catalog(0);
+    catalog.set_semantics(1);
+    for query in ["SELECT k FROM t EMIT CHANGES", "INSERT INTO STREAM 's' SELECT k FROM t"] {
+        let error = catalog.statement(&format!("{query} SINCE NOW()")).unwrap_err();
+        assert!(error.message.contains("needs feature level 2"), "{error}");
+    }
+}
+
+#[test]
+fn every_way_to_follow_log_time_is_found_without_planning() {
+    let clocks = "now() CURRENT_TIMESTAMP CURRENT_DATE CURRENT_TIME CURRENT_ROW_TIMESTAMP() LOCALTIME \
+        LOCALTIMESTAMP UNIX_TIMESTAMP() PROCTIME() 'idle-timeout'";
+    for clock in clocks.split(' ') {
+        assert!(crate::may_follow_time(&format!("SELECT k FROM t WHERE ts>{clock}")), "{clock}");
+    }
+    assert!(!crate::may_follow_time("SELECT known, SUM(n) AS currently FROM t GROUP BY known"));
+}
