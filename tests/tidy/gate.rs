@@ -2,6 +2,7 @@
 //!
 //! `.ci/run` formats each workspace that `.ci/workspaces` lists, and the conformance part `lint` compiles
 //! and lints all of their targets. So each manifest must be in such a workspace, and each file in a target.
+//! A crate that turns its unit tests or doc tests off, to save their build, must have none.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +27,34 @@ pub(crate) fn check(sources: &[Source]) -> Vec<String> {
             found.push(format!("{path}: no script checks it: add its workspace to {LIST}"));
         } else if path.ends_with(".rs") && !compiled.contains(path) {
             found.push(format!("{path}: belongs to no target: declare its module, or delete it"));
+        }
+    }
+    found.extend(skipped_tests(&files));
+    found
+}
+
+/// The files with tests of a kind that their manifest turns off.
+fn skipped_tests(files: &Files<'_>) -> Vec<String> {
+    let kinds = [
+        ("doctest = false", ["/// ```", "//! ```", "doc = include_str!"]),
+        ("test = false", ["#[test]", "::test]", "cfg(test)"]),
+    ];
+    let mut found = Vec::new();
+    for (path, manifest) in files {
+        let Some(package) = path.strip_suffix("Cargo.toml") else { continue };
+        // The root package turns off only the tests of its binary.
+        let folder = if package.is_empty() { "bin/".to_owned() } else { format!("{package}src/") };
+        for (setting, marks) in kinds {
+            if !manifest.lines().any(|line| line == setting) {
+                continue;
+            }
+            for (file, text) in files.iter().filter(|(file, _)| file.starts_with(&folder)) {
+                if marks.iter().any(|mark| text.contains(*mark)) {
+                    found.push(format!(
+                        "{file}: its tests never run: remove `{setting}` from {path}"
+                    ));
+                }
+            }
         }
     }
     found
@@ -64,4 +93,14 @@ fn a_manifest_or_a_file_outside_of_the_gate_is_found() {
     for unseen in ["crates/a/b/Cargo.toml", "tools/c/Cargo.toml", "src/unused.rs", "tests/a.rs"] {
         assert_eq!(problems(unseen), 1, "{unseen}");
     }
+}
+
+#[test]
+fn a_test_that_its_manifest_turns_off_is_found() {
+    let problems = |manifest: &'static str, text: &'static str| {
+        skipped_tests(&Files::from([("a/Cargo.toml", manifest), ("a/src/lib.rs", text)])).len()
+    };
+    assert_eq!(problems("doctest = false", "/// ```"), 1);
+    assert_eq!(problems("test = false", "#[test]"), 1);
+    assert_eq!(problems("doctest = false", "#[test]"), 0);
 }
