@@ -42,6 +42,10 @@ pub const UNSAMPLED_KEY: &str = "quorate-unsampled";
 /// waiting for it.
 pub const BASE_KEY: &str = "quorate-base";
 
+/// The metadata key that limits how long a SELECT waits for its materialized views, in milliseconds.
+/// A deadline would also end its result.
+pub const VIEW_WAIT_KEY: &str = "quorate-view-wait-ms";
+
 /// The TTL of locks and sessions if a request has none.
 pub const TTL_DEFAULT: core::time::Duration = core::time::Duration::from_secs(30);
 

@@ -33,7 +33,7 @@ use crate::{
     sql::{row::SqlRow, statement::Sql},
 };
 use quorate_proto::{
-    Effect,
+    Effect, VIEW_WAIT_KEY,
     command::v1::Reason,
     sql::v1::{
         ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest, ListDefinitionsResponse,
@@ -45,8 +45,7 @@ use quorate_proto::{
 /// Every statement that changes something has one of these words.
 const CHANGING_WORDS: [&str; 5] = ["CREATE", "DROP", "INSERT", "PAUSE", "RESUME"];
 
-/// The metadata that limits a node's wait for materialized views, and the longest wait that it grants.
-const VIEW_WAIT_KEY: &str = "quorate-view-wait-ms";
+/// The longest that a node waits for materialized views in one call.
 const VIEW_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Client {

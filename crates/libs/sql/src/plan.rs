@@ -56,11 +56,6 @@ impl Query {
         self.key.as_deref()
     }
 
-    /// Whether the key was declared, and does not follow from the query, so that two rows may have it.
-    pub const fn key_is_declared(&self) -> bool {
-        self.key_is_declared
-    }
-
     /// The columns of the result.
     pub fn columns(&self) -> &[Column] {
         &self.columns

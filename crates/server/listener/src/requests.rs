@@ -37,7 +37,8 @@ use quorate_api::{
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
 use quorate_proto::{
-    CLUSTER_ID_KEY, TRACEPARENT, TraceParent, UNSAMPLED_KEY, cluster::v1::ObservedRequest,
+    CLUSTER_ID_KEY, TRACEPARENT, TraceParent, UNSAMPLED_KEY, VIEW_WAIT_KEY,
+    cluster::v1::ObservedRequest,
 };
 use quorate_resilience::layers::{BoxFuture, code_in, timeout_in};
 use quorate_types::Duration;
@@ -46,8 +47,7 @@ use quorate_types::Duration;
 const GRPC_STATUS: &str = "grpc-status";
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static(CLUSTER_ID_KEY);
-/// How long a SELECT may wait for its views, in milliseconds. A deadline would also end its result.
-const VIEW_WAIT: HeaderName = HeaderName::from_static("quorate-view-wait-ms");
+const VIEW_WAIT: HeaderName = HeaderName::from_static(VIEW_WAIT_KEY);
 
 /// The services, and what happens to each call before and after them.
 #[derive(Debug)]

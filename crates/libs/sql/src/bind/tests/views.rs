@@ -106,7 +106,7 @@ fn a_declared_key_has_its_order_and_is_checked_unless_it_is_proven() {
     else {
         panic!("{:?}", catalog().statement(sql))
     };
-    assert_eq!((names(&query).unwrap().as_str(), query.key_is_declared()), ("b a", false));
+    assert_eq!((names(&query).unwrap().as_str(), query.key_is_declared), ("b a", false));
     assert_eq!((options.len(), uses), (1, vec!["e".to_owned()]));
     assert!(is_stored(sql) && !is_read_only(sql).unwrap());
     let sql = "EXPLAIN CREATE MATERIALIZED VIEW v (PRIMARY KEY (k)) AS SELECT k, v FROM e";
