@@ -40,6 +40,9 @@ const NOTES_BYTES_MAX: usize = 2 << 10;
 /// What is percent-encoded in that header, besides all that is not ASCII.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
+/// How a body begins that is a form with options.
+const FORM_STARTS: [&str; 6] = ["sql=", "param=", "param.", "min_position=", "format=", "timeout="];
+
 /// Answers a query.
 pub(crate) async fn query(
     api: Arc<Api>,
@@ -94,11 +97,7 @@ impl Query {
         let is_csv = place("text/csv") < place("application/json");
         let mut query =
             Self { execute: ExecuteRequest::default(), is_csv, timeout: TIMEOUT_DEFAULT };
-        let pairs = request.uri().query().unwrap_or_default().split('&');
-        for pair in pairs.filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            query.set(&form_decoded(name)?, form_decoded(value)?)?;
-        }
+        query.set_form(request.uri().query().unwrap_or_default())?;
         if request.body().len() > BODY_BYTES_MAX {
             let message = format!("the body of a query has more than {BODY_BYTES_MAX} bytes");
             return Err(refusal(Reason::TooLarge, message).with("limit", BODY_BYTES_MAX));
@@ -110,6 +109,11 @@ impl Query {
                 return Err(invalid("a GET has no body; use POST"));
             }
             _ if media_type(request.headers()) == "application/json" => query.set_json(body)?,
+            // curl labels each body as a form, so the text decides. No statement begins like these.
+            _ if body.trim_start().starts_with('{') => query.set_json(body)?,
+            _ if FORM_STARTS.iter().any(|start| body.starts_with(*start)) => {
+                query.set_form(body)?
+            }
             _ => query.set("sql", body.to_owned())?,
         }
         if query.execute.sql.is_empty() {
@@ -147,6 +151,15 @@ impl Query {
         Ok(())
     }
 
+    /// Takes the options from the query of a URL, or from a body in the same encoding.
+    fn set_form(&mut self, form: &str) -> Result<(), Refusal> {
+        for pair in form.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            self.set(&form_decoded(name)?, form_decoded(value)?)?;
+        }
+        Ok(())
+    }
+
     /// Takes the options from a JSON object, in which `params` is an array or an object.
     fn set_json(&mut self, body: &str) -> Result<(), Refusal> {
         let fields: BTreeMap<String, &RawValue> = serde_json::from_str(body)
@@ -175,11 +188,11 @@ impl Query {
     }
 }
 
-/// A part of a URL's query as text.
+/// A name or a value of a form as text.
 fn form_decoded(part: &str) -> Result<String, Refusal> {
     let spaced = part.replace('+', " ");
     let text = percent_decode_str(&spaced).decode_utf8();
-    text.map(String::from).map_err(|_| invalid(format!("{part:.200} in the URL is not UTF-8")))
+    text.map(String::from).map_err(|_| invalid(format!("{part:.200} is not UTF-8")))
 }
 
 /// A JSON value as a parameter. A number keeps its digits. A string has no type, because it may be a time.
@@ -279,5 +292,24 @@ impl Answer {
         self.body.shrink_to_fit();
         *response.body_mut() = self.body.into();
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Bytes, Query, Request};
+
+    #[test]
+    fn a_body_is_a_query_or_a_form_or_json_whatever_its_media_type_is() {
+        for (body, is_csv) in [
+            ("SELECT 1+1 = 2", false),
+            ("sql=SELECT+1%2B1+%3D+2&format=csv", true),
+            ("format=csv&sql=SELECT%201%2B1%20%3D%202", true),
+            (r#"{"sql": "SELECT 1+1 = 2", "format": "csv"}"#, true),
+        ] {
+            let request = Request::post("/sql").body(Bytes::from(body)).unwrap();
+            let query = Query::parse(&request).unwrap();
+            assert_eq!((query.execute.sql.as_str(), query.is_csv), ("SELECT 1+1 = 2", is_csv));
+        }
     }
 }

@@ -97,6 +97,7 @@ pub fn event<'a>(
         headers,
         data: event.data(),
         is_tombstone: event.key.is_some() && event.data.is_none() && !event.redacted,
+        is_redacted: event.redacted,
     }
 }
 

@@ -10,7 +10,9 @@ use crate::error::{START, SqlError, fail};
 use crate::expr::{AGGREGATES, Argument, Parameters, WINDOW_FUNCTIONS, function_names};
 use crate::lookup::StoredView;
 use crate::pace::Pace;
-use crate::parse::statement::{Insert, Materialized, Object, Options, Syntax, covered, parse_with};
+use crate::parse::statement::{
+    Insert, Materialized, Object, Options, Syntax, covered, is_stored, parse_with,
+};
 use crate::parse::{KEYWORDS, RESERVED, query as syntax};
 use crate::plan::{Query, SEMANTICS};
 use crate::source::Selection;
@@ -266,18 +268,26 @@ impl Catalog {
         })
     }
 
-    /// Flink would write to the table of that name, by the positions of its columns.
-    fn check_target(&self, Insert { stream, is_bare, .. }: &Insert) -> Result<(), SqlError> {
-        let name = &stream.value;
-        if !is_bare || !self.definitions.contains_key(name) && !self.views.contains_key(name) {
+    /// Refuses an INSERT whose target has the name of a source or view, if it is ambiguous: Flink would
+    /// write to that table, and a query without a name would take that of its stream.
+    fn check_target(&self, insert: &Insert) -> Result<(), SqlError> {
+        let Ident { value: name, span, .. } = &insert.stream;
+        let (definition, is_view) = (self.definitions.get(name), self.views.contains_key(name));
+        let problem = if insert.is_bare && (is_view || definition.is_some()) {
+            format!("INSERT INTO the source or view `{name}` is not supported")
+        } else if insert.name.is_none() && (is_view || definition.is_some_and(|sql| is_stored(sql)))
+        {
+            format!(
+                "INSERT starts a query named after its stream, but `{name}` is a source or view"
+            )
+        } else {
             return Ok(());
-        }
+        };
         let message = format!(
-            "INSERT INTO the source or view `{}` is not supported; name the stream that receives \
-             the rows: CREATE QUERY name AS INSERT INTO STREAM 'stream' (column, ...) SELECT ...",
-            stream.value
+            "{problem}; to add events, use `quorate events append`; to write the results of a query, \
+             name it and its stream: CREATE QUERY name AS INSERT INTO STREAM 'stream' (column, ...) SELECT ..."
         );
-        fail(stream.span, message)
+        fail(*span, message)
     }
 
     fn materialized(&self, view: &Materialized, sql: &str) -> Result<Query, SqlError> {

@@ -11,6 +11,10 @@ use super::{Decoder, Event};
 use crate::source::{Field, Format, Origin, Source};
 use crate::value::{Row, Type, Value};
 
+/// The advice for an event that was probably meant as a deletion.
+const TOMBSTONE: &str = "a row is a JSON object, and a deletion is a tombstone: a key without data, \
+    which is a null value in Kafka (kcat -Z)";
+
 /// What one event changes, in order.
 pub(crate) type Changes = [Option<Change<Row>>; 2];
 
@@ -47,6 +51,10 @@ impl ChangeDecoder {
     }
 
     pub(crate) fn decode(&self, event: &Event<'_>) -> Result<Changes, String> {
+        if event.key.is_some() && event.data.is_empty() && !event.is_tombstone && !event.is_redacted
+        {
+            return Err(format!("the data is empty; {TOMBSTONE}"));
+        }
         let adds = match (self.format, event.event_type) {
             (Format::Debezium, _) => return self.debezium(event),
             _ if event.is_tombstone => false,
@@ -66,6 +74,8 @@ impl ChangeDecoder {
             }
             let kind = if adds { ChangeKind::Insert } else { ChangeKind::UpdateBefore };
             Change { kind, row: self.checked(read(&self.whole, event, event.data)?)? }
+        } else if adds && event.data.trim_ascii() == b"null" {
+            return Err(format!("the data is the text `null`; {TOMBSTONE}"));
         } else if adds {
             self.upsert(event, event.data)?
         } else {

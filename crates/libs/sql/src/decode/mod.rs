@@ -56,6 +56,8 @@ pub struct Event<'a> {
     pub data: &'a [u8],
     /// Whether it has a key and was appended without data. A redacted event is no tombstone.
     pub is_tombstone: bool,
+    /// Whether a redaction has removed its data.
+    pub is_redacted: bool,
 }
 
 /// Reads the fields of a source from events.

@@ -462,7 +462,9 @@ fn refusal(name: &str, arguments: &[Expr]) -> String {
             format!("{name} reads text, found {}; use {FROM_NUMBER}", number.ty)
         }
         ("-", [a, b]) if a.ty.places().and(b.ty.places()).is_some() => {
-            "cannot subtract timestamps; use TIMESTAMPDIFF(SECOND, from, to)".into()
+            "cannot subtract timestamps; for recent rows, write `ts > NOW() - INTERVAL '1' HOUR`, \
+             and for a difference, TIMESTAMPDIFF(SECOND, from, to)"
+                .into()
         }
         _ if forms.is_empty() => {
             let others = [AGGREGATES, WINDOW_FUNCTIONS, &["PROCTIME", "GROUPING", "NOW"]].concat();

@@ -17,9 +17,14 @@ const ZONES: &str =
 const ATOMIC: &str = "each statement is atomic, and a STATEMENT SET starts several queries at once";
 
 /// The first words of statements, with commas between them, and the advice. The first match counts.
-const FOREIGN: [(&str, &str); 17] = [
+const FOREIGN: [(&str, &str); 20] = [
     ("CREATE TABLE,REPLACE TABLE,CREATE STREAM,CREATE SINK,CREATE EXTERNAL TABLE", SOURCE),
-    ("CREATE MATERIALIZED TABLE,REFRESH", "use CREATE MATERIALIZED VIEW, which is always current"),
+    ("CREATE MATERIALIZED TABLE", "use CREATE MATERIALIZED VIEW, which is always current"),
+    (
+        "REFRESH",
+        "a materialized view is always current; if it is paused, use RESUME MATERIALIZED VIEW",
+    ),
+    ("SUBSCRIBE", "use SELECT * FROM name EMIT CHANGES"),
     (
         "CREATE FUNCTION,CREATE SYSTEM FUNCTION,DROP FUNCTION,DROP SYSTEM FUNCTION,SHOW FUNCTIONS,\
          SHOW USER FUNCTIONS,ADD JAR,REMOVE JAR,SHOW JARS,LOAD MODULE,UNLOAD MODULE,USE MODULES,\
@@ -32,8 +37,9 @@ const FOREIGN: [(&str, &str); 17] = [
         NAMES,
     ),
     ("CREATE INDEX,DROP INDEX,ANALYZE", "use CREATE MATERIALIZED VIEW to look rows up by a key"),
-    ("DROP TABLE", "use DROP SOURCE"),
-    ("DROP STREAM,TRUNCATE", "use `quorate events delete`"),
+    ("DROP TABLE", "use DROP SOURCE, DROP VIEW or DROP MATERIALIZED VIEW"),
+    ("DROP STREAM", "use `quorate events delete`"),
+    ("TRUNCATE", "use `quorate events delete` for a stream, or DROP MATERIALIZED VIEW for a view"),
     ("SHOW TABLES,SHOW TOPICS", "use SHOW STREAMS, SHOW SOURCES or SHOW VIEWS"),
     ("SHOW CREATE TABLE,SHOW COLUMNS", "use DESCRIBE or SHOW CREATE SOURCE"),
     ("SHOW JOBS", "use SHOW QUERIES"),
@@ -143,6 +149,7 @@ impl Reader<'_> {
                 "write the name of a stream in backticks, and load a file with `quorate events append`"
             }
             (_, Text(_)) if follows(1, "AS") => "write an alias without quotes, or in backticks",
+            (_, Token::Mod) => "write a placeholder as ?, $1 or :name",
             (Word(_), Minus)
                 if follows(2, "FROM JOIN TABLE INTO STREAM DESCRIBE SOURCE VIEW QUERY") =>
             {

@@ -77,11 +77,24 @@ pub(super) fn find(tokens: &mut Vec<TokenWithSpan>) -> Result<Placeholders> {
 
 /// Checks that each placeholder has a valid value, and each value a placeholder.
 pub(super) fn check(placeholders: &Placeholders, parameters: &Parameters) -> Result<()> {
-    for (name, span) in placeholders {
-        parameters.get(name).map(drop).or_else(|message| fail(*span, message))?;
-    }
     let is_surplus = |given: &&str| placeholders.iter().all(|(name, _)| name != given);
-    match parameters.placeholders().find(is_surplus) {
+    let surplus = parameters.placeholders().find(is_surplus);
+    for (name, span) in placeholders {
+        let Err(message) = parameters.get(name) else { continue };
+        let is_missing = parameters.placeholders().all(|given| given != name);
+        let hint = match surplus.filter(|_| is_missing) {
+            Some(other) if other.starts_with('$') && name.starts_with(':') => {
+                " with that name; a value without a name is only for ? or $1".to_owned()
+            }
+            Some(other) if other.starts_with(':') && name.starts_with('$') => {
+                format!(" without a name; the value for {other:.130} has no placeholder")
+            }
+            Some(other) => format!("; the value for {other:.130} has no placeholder"),
+            None => String::new(),
+        };
+        return fail(*span, format!("{message}{hint}"));
+    }
+    match surplus {
         Some(name) => {
             fail(START, format!("the parameter {name:.130} has no placeholder; remove its value"))
         }

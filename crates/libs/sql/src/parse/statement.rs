@@ -241,9 +241,13 @@ impl Reader<'_> {
             }
             Syntax::Show(self.object("SHOW", ["SOURCES", "VIEWS", "QUERIES"])?)
         } else if self.eat("DESCRIBE") || self.skip("DESC") {
-            // Alone, STREAM is a name.
-            if !matches!(self.peek(1), Token::EOF | Token::SemiColon) && self.skip("STREAM") {
-                return self.label().map(Syntax::DescribeStream);
+            // Alone, each of these words is a name.
+            if !matches!(self.peek(1), Token::EOF | Token::SemiColon) {
+                if self.skip("STREAM") {
+                    return self.label().map(Syntax::DescribeStream);
+                } else if !self.skip("MATERIALIZED VIEW") && !self.skip("VIEW") {
+                    self.skip("SOURCE");
+                }
             }
             Syntax::Describe(self.label()?)
         } else if self.eat("PAUSE") {
@@ -255,8 +259,8 @@ impl Reader<'_> {
         } else {
             let (query, continuous) = (self.query()?, self.emit()?);
             if !continuous && self.sees_since() {
-                let message =
-                    "SINCE needs EMIT CHANGES; in a query that ends, filter by `record_time`";
+                let message = "SINCE needs EMIT CHANGES before it, as in EMIT CHANGES SINCE NOW(); \
+                    in a query that ends, filter by `record_time`";
                 return fail(self.span(), message);
             }
             Syntax::Select { query: self.since(query)?, continuous, explain: false }

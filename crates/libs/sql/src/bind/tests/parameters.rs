@@ -100,6 +100,11 @@ fn wrong_placeholders_and_values_are_refused_with_their_position() {
     for (sql, values, column, message) in [
         ("SELECT ?, ?", &["1"][..], 11, "the parameter $2 has no value"),
         ("SELECT 1 LIMIT :n", &[], 16, "the parameter :n has no value"),
+        ("SELECT ?", &["a=b"], 8, "pass one without a name; the value for :a has no placeholder"),
+        ("SELECT :c", &["ada"], 8, "pass one with that name; a value without a name is only for"),
+        ("SELECT :c", &["d=1"], 8, "pass one; the value for :d has no placeholder"),
+        ("SELECT 1 = %s", &["1"], 12, "write a placeholder as ?, $1 or :name"),
+        ("SELECT 1 = %(a)s", &["a=1"], 12, "write a placeholder as ?, $1 or :name"),
         ("SELECT $2", &["1", "2"], 1, "the parameter $1 has no placeholder"),
         ("SELECT '?' -- :a", &["a=1"], 1, "the parameter :a has no placeholder"),
         ("SHOW VIEWS", &["1"], 1, "the parameter $1 has no placeholder"),

@@ -74,6 +74,9 @@ fn what_is_not_supported_is_refused_by_name() {
         ("SHOW USER FUNCTIONS", "SHOW USER FUNCTIONS is not"),
         ("SHOW PARTITIONS t", "SHOW PARTITIONS is not"),
         ("BEGIN", "BEGIN is not"),
+        ("SUBSCRIBE v", "SUBSCRIBE is not supported; use SELECT * FROM name EMIT CHANGES"),
+        ("REFRESH MATERIALIZED VIEW v", "REFRESH is not supported; a materialized view is always"),
+        ("SELECT * FROM t SINCE NOW() EMIT CHANGES", "SINCE needs EMIT CHANGES before it"),
         ("EXPLAIN ANALYZE SELECT 1", "EXPLAIN ANALYZE is not"),
         ("INSERT OVERWRITE s SELECT 1", "INSERT OVERWRITE is not"),
         ("INSERT INTO t SELECT 1", "INSERT INTO the source or view `t` is not"),
@@ -92,4 +95,19 @@ fn a_persistent_query_without_a_source_is_noted() {
     let notes = |sql| catalog().query(sql).unwrap().notes().join("");
     assert!(notes("INSERT INTO m (a, b) VALUES (7, 'x')").contains("`quorate events append`"));
     assert_eq!(notes("INSERT INTO m SELECT * FROM v") + &notes("VALUES (7)"), "");
+}
+
+#[test]
+fn an_insert_with_the_name_of_a_source_is_advised_to_append_or_to_name_its_query() {
+    for sql in ["INSERT INTO t VALUES (1)", "INSERT INTO STREAM 't' (n) VALUES (1)"] {
+        let message = catalog().statement(sql).expect_err(sql).message;
+        assert!(message.contains("`quorate events append`"), "{message}");
+        assert!(message.contains("CREATE QUERY name AS"), "{message}");
+    }
+    // The name of a temporary view is free in the cluster.
+    for sql in
+        ["CREATE QUERY q AS INSERT INTO STREAM 't' VALUES (1)", "INSERT INTO STREAM 'v' VALUES (1)"]
+    {
+        catalog().statement(sql).expect(sql);
+    }
 }

@@ -121,6 +121,7 @@ fn the_statements_of_queries_also_apply_to_materialized_views() {
         ("DROP MATERIALIZED VIEW IF EXISTS m", "Drop { object: MaterializedView"),
         ("SHOW MATERIALIZED VIEWS", "Show(MaterializedView)"),
         ("SHOW CREATE MATERIALIZED VIEW m", "ShowCreate"),
+        ("DESCRIBE MATERIALIZED VIEW m", r#"Describe("m")"#),
         ("PAUSE MATERIALIZED VIEW m", "Pause"),
         ("RESUME MATERIALIZED VIEW m WITH ('a' = 'b')", "Resume"),
     ] {
@@ -138,7 +139,9 @@ fn the_statements_of_queries_also_apply_to_materialized_views() {
 #[test]
 fn a_view_that_cannot_be_kept_is_refused_with_what_to_write() {
     for (rest, advice) in [
-        ("v AS SELECT k FROM e", "`position BIGINT METADATA`, or declare them"),
+        ("v AS SELECT k FROM e", "give the source WITH ('format' = 'upsert')"),
+        ("v AS SELECT SUM(v) t FROM e GROUP BY k", "select all columns of GROUP BY"),
+        ("v AS SELECT x.v FROM e x JOIN e y ON x.k = y.k", "or declare them"),
         ("v AS SELECT * FROM sums ORDER BY s", "write ORDER BY in the SELECT that reads it"),
         ("v AS SELECT * FROM sums EMIT CHANGES", "leave EMIT CHANGES out"),
         ("v AS SELECT DISTINCT MAP[k, v] x FROM e", "select JSON_STRING(x) instead"),

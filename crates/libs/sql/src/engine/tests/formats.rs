@@ -27,6 +27,7 @@ fn run(columns: &str, format: &str, select: &str, events: &[&str]) -> Result<Str
                 key: (parts[1] != "-").then_some(parts[1].as_bytes()),
                 data: parts[2].trim_matches(['-', '?']).as_bytes(),
                 is_tombstone: parts[1] != "-" && parts[2] == "-",
+                is_redacted: parts[2] == "?",
                 record_time: at as i64,
                 ..Event::default()
             };
@@ -229,6 +230,9 @@ fn a_wrong_source_or_change_is_refused_with_its_reason() {
         (KEYED, "upsert", "E - {}", "the key `k` is null or missing, and the event has no key"),
         (KEYED, "upsert", r#"E {"id":1} -"#, "the event's key: it has no field `k`"),
         (KEYED, "upsert", "E x -", "the event's key: field `k`"),
+        (KEYED, "upsert", "E 1 ", "the data is empty; a row is a JSON object"),
+        (KEYED, "upsert", "E 1 null", "a deletion is a tombstone"),
+        (KEYED, "debezium-json", "E 1 ", "a deletion is a tombstone"),
         (pair, "upsert", "E 1 -", "expected a JSON object"),
         (KEYED, "debezium-json", r#"E - {"op":"t"}"#, r#"`op` is "t""#),
         (KEYED, "debezium-json", r#"E - {"k":1}"#, "use 'upsert'"),
