@@ -266,8 +266,17 @@ impl Printer {
             Some(live) => counted(live.count, "row"),
             None => counted(self.rows, if self.is_updating() { "change" } else { "row" }),
         };
-        let Some(Progress { events, late, skipped, .. }) = self.progress else { return rows };
-        format!("{rows} from {}, {late} late, {skipped} skipped", counted(events, "event"))
+        let Some(Progress { events, late, skipped, log_time, .. }) = self.progress else {
+            return rows;
+        };
+        // Only a query of materialized views has a log time, and `events` counts their rows too.
+        match log_time {
+            Some(_) if late == 0 && skipped == 0 => rows,
+            Some(_) => format!("{rows}, {late} late, {skipped} skipped"),
+            None => {
+                format!("{rows} from {}, {late} late, {skipped} skipped", counted(events, "event"))
+            }
+        }
     }
 
     /// Writes text in place of the frame.

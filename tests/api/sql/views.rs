@@ -437,11 +437,22 @@ async fn readers_keep_the_old_view_until_its_replacement_has_caught_up() {
         shown.iter().any(|view| view["state"] == "replacing, paused").then_some(())
     })
     .await;
+    let error = refused(&client, "SELECT more FROM `shop/totals`").await;
+    assert!(error.message().contains("has not taken over"), "{error}");
+    eventually("the problem of the new version", async || {
+        let listed = client.cluster().problems(ListProblemsRequest {}).await.ok()?.problems;
+        listed.iter().any(|problem| problem.summary.starts_with("the new version")).then_some(())
+    })
+    .await;
     let position = add(&client, [row("a", 5)]).await;
     assert_eq!(total(&client, "a", position).await, Some(7));
     live.reach(position).await.unwrap();
 
-    run(&client, &[&replace("COUNT(*)")]).await;
+    let answer = client.sql(&*replace("COUNT(*)")).await.unwrap().next().await.unwrap();
+    let Some(Part::Message(message)) = answer else { panic!("{answer:?}") };
+    // A slow machine may end the wait first.
+    let is_new = total(&client, "a", position).await == Some(3);
+    assert!(message.starts_with("replacing") || (message.starts_with("replaced") && is_new));
     eventually("the new version", async || {
         let found = total(&client, "a", position).await;
         assert!(matches!(found, Some(7 | 3)), "{found:?}");

@@ -100,7 +100,9 @@ function resultView({ columns, continuous, titles = {} }) {
     const all = rows.list();
     if (plot) plot.draw(all);
     table.draw(headings, continuous ? all.toReversed() : all, (row) => columns.map(({ name }) => row[name] ?? h('span', { class: 'muted' }, 'NULL')));
-    const read = progress ? ` from ${count(progress.events, 'event')}, ${progress.late ?? 0} late, ${progress.skipped ?? 0} skipped` : '';
+    // Only a query of materialized views has a log time, and `events` counts their rows too.
+    const from = progress && !progress.logTime ? ` from ${count(progress.events, 'event')}` : '';
+    const read = progress ? `${from}, ${progress.late ?? 0} late, ${progress.skipped ?? 0} skipped` : '';
     const dropped = rows.dropped > 0 ? ` The page has dropped ${count(rows.dropped, 'older row')}.` : '';
     text(totals, `${count(all.length, 'row')}${read}${continuous ? '; the latest change first' : ''}.${dropped}`);
   };

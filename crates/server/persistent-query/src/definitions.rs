@@ -462,7 +462,8 @@ pub fn message(
         Op::CreateDefinition(CreateDefinition { definition: Some(new), .. }) if replaced => {
             let name = &new.name;
             return format!(
-                "replacing materialized view {name}; readers keep the old one until the new one has caught up"
+                "replacing materialized view {name}; readers keep the old one until the new one has \
+                 caught up, which SHOW MATERIALIZED VIEWS shows"
             );
         }
         Op::CreateDefinition(CreateDefinition { definition: Some(new), or_replace, .. }) => (

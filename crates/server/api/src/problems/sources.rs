@@ -78,7 +78,14 @@ pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Er
     for (query, reason) in view.paused_queries()? {
         let (name, streams) = (&query.name, &query.streams);
         let kind = if query.is_view() { "materialized view" } else { "query" };
-        let summary = format!("{kind} {name:?} is paused");
+        let summary = match view.replacement(name)? {
+            Some(next) if next.id == query.id => {
+                format!(
+                    "the new version of {kind} {name:?} is paused, and readers keep the old one"
+                )
+            }
+            _ => format!("{kind} {name:?} is paused"),
+        };
         let finding = Finding::new(ProblemCode::QueryPaused, name, (Kind::Sql, name), summary);
         let exact = streams.inputs.iter().map(Names::exact);
         let inputs = exact.chain(streams.input_prefixes.iter().map(Names::prefix));

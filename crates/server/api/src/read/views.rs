@@ -1,5 +1,5 @@
 //! Waits until materialized views are ready and include a position (decision 78), and finds the lag and
-//! the log time that their readers get.
+//! the log time that their readers get. A statement that replaces a view waits in the same way.
 //!
 //! A waiting call holds no view of the state and no slot of overload control, but a permit for calls that
 //! wait. It checks the state again when the feed has moved.
@@ -10,6 +10,7 @@ use crate::{admission::release_slot, call::Call, node::Api};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
+    sql::v1::Definition,
 };
 use quorate_replica::{Needs, to_refusal};
 use quorate_sql::may_follow_time;
@@ -78,27 +79,62 @@ impl Api {
         request: &(impl Requires + Sync),
         call: &Call,
     ) -> Result<View, Refusal> {
+        let began = Instant::now();
+        let margin = |end: Instant| (end.saturating_duration_since(began) / 10).min(MARGIN_MAX);
+        let end = call.deadline.map_or(began + longest_wait(call), |end| end - margin(end));
+        let check = |view: View| -> Result<Option<View>, Refusal> {
+            match first_behind(&view, names, min_position)? {
+                None => Ok(Some(view)),
+                Some(_) if Instant::now() < end => Ok(None),
+                Some((name, id, state)) => {
+                    Err(behind(self, &view, (name, id), &state, min_position)?)
+                }
+            }
+        };
+        self.await_state(request, call, end, check).await
+    }
+
+    /// Waits briefly until the committed replacement `new` has taken over or is paused, and returns that
+    /// as a message. Otherwise it returns `pending`, also if the wait fails: the change has taken effect.
+    ///
+    /// The time counts from the beginning of the call, `began`.
+    pub(crate) async fn await_replacement(
+        &self,
+        (new, pending): (&Definition, String),
+        request: &(impl Requires + Sync),
+        call: &Call,
+        began: Instant,
+    ) -> String {
+        let allowed = call.deadline.map_or(WAIT_MAX, |end| end.saturating_duration_since(began));
+        // Either limit may be all the time that the client has, so a quarter is left for the response.
+        let end = began + longest_wait(call).min(allowed) * 3 / 4;
+        let check = |view: View| -> Result<Option<String>, Refusal> {
+            let message = replacement_result(&view, new)?;
+            Ok(message.or_else(|| (Instant::now() >= end).then(|| pending.clone())))
+        };
+        // The check may itself wait, for the repair of a damaged file.
+        let waited = timeout_at(end, self.await_state(request, call, end, check)).await;
+        waited.ok().and_then(Result::ok).unwrap_or(pending)
+    }
+
+    /// Repeats `check` on states that allow the request, until it returns a value or a refusal. It must
+    /// do so from `end` on.
+    async fn await_state<T: Send>(
+        &self,
+        request: &(impl Requires + Sync),
+        call: &Call,
+        end: Instant,
+        check: impl Fn(View) -> Result<Option<T>, Refusal> + Send + Sync,
+    ) -> Result<T, Refusal> {
         let _permit = call.quotas.wait_to_read(call.connection.as_ref(), call.tenant)?;
         release_slot();
         let began = Instant::now();
-        let margin = |end: Instant| (end.saturating_duration_since(began) / 10).min(MARGIN_MAX);
-        let longest = call.view_wait.map_or(WAIT_MAX, |wait| wait.min(WAIT_MAX));
-        let end = call.deadline.map_or(began + longest, |end| end - margin(end));
         let mut feed = self.node.feed().subscribe();
         let wait = async {
             loop {
-                let check = || {
-                    let view = self.authorized_view(self.node.view(), call, request)?;
-                    match first_behind(&view, names, min_position)? {
-                        None => Ok(Some(view)),
-                        Some(_) if Instant::now() < end => Ok(None),
-                        Some((name, id, state)) => {
-                            Err(behind(self, &view, (name, id), &state, min_position)?)
-                        }
-                    }
-                };
-                if let Some(view) = self.node.read_intact(call.deadline, check).await? {
-                    return Ok(view);
+                let read = || check(self.authorized_view(self.node.view(), call, request)?);
+                if let Some(found) = self.node.read_intact(call.deadline, read).await? {
+                    return Ok(found);
                 }
                 let waited = began.elapsed();
                 if waited >= EAGER_FOR {
@@ -112,6 +148,29 @@ impl Api {
         let stopping = || refusal(Reason::Draining, "this node is stopping; use another node");
         self.drain().run_until_cancelled(wait).await.ok_or_else(stopping)?.flatten()
     }
+}
+
+fn longest_wait(call: &Call) -> Duration {
+    call.view_wait.map_or(WAIT_MAX, |wait| wait.min(WAIT_MAX))
+}
+
+/// What has become of a committed replacement, for people; `None` while it is catching up.
+fn replacement_result(view: &View, new: &Definition) -> Result<Option<String>, Refusal> {
+    let name = &new.name;
+    let is_new = |stored: &Definition| stored.sql == new.sql;
+    if let Some(next) = view.replacement(name).map_err(to_refusal)?.filter(is_new) {
+        let paused = view.view_state(next.id).map_err(to_refusal)?.and_then(|state| state.paused);
+        return Ok(paused.map(|reason| {
+            format!(
+                "the new version of materialized view {name} is paused, and readers keep the old \
+                 one: {reason}"
+            )
+        }));
+    }
+    Ok(Some(match view.definition(name).map_err(to_refusal)?.filter(is_new) {
+        Some(_) => format!("replaced materialized view {name}"),
+        None => format!("another statement has replaced or dropped materialized view {name}"),
+    }))
 }
 
 /// The name, id and state of the first materialized view that is not readable.
@@ -145,6 +204,7 @@ fn behind(
     let last = view.head().map_err(to_refusal)?.position.value();
     let what = match state.is_ready {
         true => format!("does not include position {min_position} yet"),
+        false if state.paused.is_some() => "lacks events from before its creation".to_owned(),
         false => "is still reading the events from before its creation".to_owned(),
     };
     let next = match &state.paused {

@@ -1,11 +1,12 @@
 //! SQL statements, and the catalog.
 //!
 //! Every statement is checked against a state that includes all that was acknowledged before the
-//! call. A change is complete before its response begins.
+//! call. A change is complete before its response begins; only a materialized view may still be catching up.
 
 use std::{mem, sync::Arc};
 
 use prost::Message as _;
+use tokio::time::Instant;
 
 use crate::{
     call::Call,
@@ -20,7 +21,7 @@ use crate::{
     watch::Watch,
 };
 use quorate_proto::{
-    command::v1::{CatalogChanged, Reason, Refusal, outcome},
+    command::v1::{CatalogChanged, Reason, Refusal, command::Op, outcome},
     refusal,
     sql::v1::{
         ExecuteRequest, ExecuteResponse, ListDefinitionsRequest, ListDefinitionsResponse,
@@ -45,6 +46,7 @@ impl Watch for ExecuteRequest {
         api: &Arc<Api>,
         call: Call,
     ) -> Result<Updates<ExecuteResponse>, Refusal> {
+        let began = Instant::now();
         api.authorize(&call, &*self).await?;
         let lease = api.pool.interactive(call.connection.as_ref(), call.tenant)?;
         // A request that is too large is refused only after it has waited.
@@ -80,9 +82,15 @@ impl Watch for ExecuteRequest {
                     outcome::Result::CatalogChanged(done) => done,
                     _ => CatalogChanged::default(),
                 };
-                let part =
-                    Part::Message(quorate_persistent_query::message(&op, done, &api.node.view()));
-                vec![ExecuteResponse { notes, ..show::response(part) }]
+                let replaced = done.replaced;
+                let mut message = quorate_persistent_query::message(&op, done, &api.node.view());
+                if let Op::CreateDefinition(create) = &*op
+                    && let Some(new) = &create.definition
+                    && replaced
+                {
+                    message = api.await_replacement((new, message), &*self, &call, began).await;
+                }
+                vec![ExecuteResponse { notes, ..show::response(Part::Message(message)) }]
             }
             Planned::Streams => {
                 let api = Arc::clone(api);

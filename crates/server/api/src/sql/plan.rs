@@ -210,6 +210,9 @@ impl Planner<'_> {
                          DESCRIBE STREAM `{name}` prints"
                     );
                 }
+                if error.message.contains("unknown column") {
+                    error.message += &show::replacement_hint(self.view, &self.request.sql)?;
+                }
                 return Err(self.refuse(error));
             };
             if !self.streams.has(&name).map_err(to_refusal)? {

@@ -95,6 +95,20 @@ pub(crate) fn materialized_notes(
     Ok(notes.collect())
 }
 
+/// The end of an error about a column, if the statement names a view whose new version may have it.
+pub(crate) fn replacement_hint(view: &View, sql: &str) -> Result<String, Refusal> {
+    let page = view.queries(&pb::ListQueriesRequest::default()).map_err(to_refusal)?;
+    let found = page.queries.iter().find(|query| {
+        query.view.as_ref().is_some_and(|status| status.replacement) && sql.contains(&query.name)
+    });
+    Ok(found.map_or_else(String::new, |query| {
+        format!(
+            "; the new version of `{}` has not taken over yet: see SHOW MATERIALIZED VIEWS",
+            query.name
+        )
+    }))
+}
+
 fn state(query: &pb::QueryStatus) -> String {
     let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
     let is_running = query.state() == pb::QueryState::Running;

@@ -423,8 +423,16 @@ fn in_use(buffer: &WriteBuffer<'_>, name: &str, user: &Definition) -> Refusal {
             format!("a definition of another user reads \"{name}\": ask an administrator");
         return refusal(Reason::DefinitionInUse, message).with("name", name);
     }
+    let alternative = match user.kind() {
+        ObjectKind::MaterializedView => {
+            ", or create a definition with another name and switch the view to it with CREATE OR \
+             REPLACE MATERIALIZED VIEW"
+        }
+        _ => "",
+    };
     let (kind, user) = (kind_name(user.kind()), &user.name);
-    let message = format!("{kind} \"{user}\" reads \"{name}\": drop that {kind} first");
+    let message =
+        format!("{kind} \"{user}\" reads \"{name}\": drop that {kind} first{alternative}");
     refusal(Reason::DefinitionInUse, message).with("name", name).with("used_by", user)
 }
 

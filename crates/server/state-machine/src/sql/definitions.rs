@@ -31,6 +31,13 @@ impl View {
             .map_or(Ok(None), |()| write_buffer::load(self.reader().as_ref(), &key(name)))
     }
 
+    /// The next version of a materialized view, until it takes over.
+    pub fn replacement(&self, name: &str) -> Result<Option<Definition>, StoreError> {
+        check_name(name).map_or(Ok(None), |()| {
+            write_buffer::load(self.reader().as_ref(), &replacement_key(name))
+        })
+    }
+
     /// The definition of a query, also of a replacement that waits; `None` once it is dropped or replaced.
     pub fn definition_of_query(
         &self,
@@ -39,7 +46,7 @@ impl View {
         let current = self.definition(&query.name)?;
         let found = match current {
             Some(current) if current.id == query.id => Some(current),
-            _ => write_buffer::load(self.reader().as_ref(), &replacement_key(&query.name))?,
+            _ => self.replacement(&query.name)?,
         };
         Ok(found.filter(|found: &Definition| found.id == query.id))
     }

@@ -421,6 +421,7 @@ fn no_drop_or_replacement_breaks_a_reader_and_no_view_reads_itself() {
     let streams = materialized("", "in", &[]).streams;
     replace(&mut h, CreateDefinition { streams, ..replacement("v", "new", &[("source", source)]) });
     in_use(&mut h, remove(ObjectKind::View, "source"));
+    assert!(h.refused(remove(ObjectKind::View, "source")).message.contains("OR REPLACE"));
     in_use(&mut h, materialized("reader", "", &uses).into());
     for number in 2..100 {
         change(&mut h, materialized(&number.to_string(), "in", &[]).into());
