@@ -23,7 +23,7 @@ from ._runner import Runner, log, spawn
 from ._settings import Settings, Token
 from ._status import Code, is_fault, is_transient, settles_earlier_attempts
 from ._values import RequestIds, duration, now, seconds
-from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable
+from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable, ViewBehind
 from .generated import options_pb2
 
 P = ParamSpec("P")
@@ -175,6 +175,9 @@ class Core:
                     return
                 raise Unavailable("the stream ended", code=Code.UNAVAILABLE)
             except QuorateError as error:
+                if isinstance(error, ViewBehind):
+                    # The repetition must name this cluster, because a restore may follow.
+                    self.history.record(error._cluster, request)
                 if not is_transient(error) and not (has_snapshot and isinstance(error, Compacted)):
                     raise
                 if node:

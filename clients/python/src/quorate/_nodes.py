@@ -20,7 +20,7 @@ from ._runner import process, resolver, spawn
 from ._settings import Settings
 from ._status import Code, from_rpc
 from ._values import now
-from .errors import QuorateError, Unauthenticated, Unavailable
+from .errors import QuorateError, Unauthenticated, Unavailable, ViewBehind
 
 _NODES_MAX = 64
 _PROBE_PAUSE_SECONDS = 0.5
@@ -79,6 +79,8 @@ class Node:
         error, token = from_rpc(failure), self._nodes.settings.token
         if isinstance(error, Unauthenticated) and token:
             error._may_retry, error._awaits_token = token.may_retry(sent[0][1]), token.is_renewable
+        if isinstance(error, ViewBehind):
+            error._cluster = str(dict(failure.trailing_metadata() or ()).get(CLUSTER_KEY, ""))
         if not error.reason and error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
             self.is_ready = False
             self.error = str(error)

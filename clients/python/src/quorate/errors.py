@@ -221,6 +221,9 @@ class QueryFailed(FailedPrecondition):
 class ViewBehind(FailedPrecondition):
     """The materialized view has not reached the position in time. `metadata` has its `position` and `lag_ms`."""
 
+    # The cluster that has refused.
+    _cluster = ""
+
 
 class WrongExpectedVersion(Aborted):
     """The stream is at `actual_version` of `metadata`."""

@@ -125,7 +125,9 @@ impl Client {
         // The call has no deadline, because that would end its result. It is repeated after short waits
         // instead, so the view's lag is known well before the timeout.
         let wait = (self.timeout / 2).min(VIEW_WAIT_MAX);
+        let mut learned: Option<Box<Self>> = None;
         loop {
+            let client = learned.as_deref().unwrap_or(client);
             let started = Instant::now();
             let node = match client.pick(&attempts).await {
                 Ok(node) => node,
@@ -140,14 +142,19 @@ impl Client {
                 node.address().into(),
                 wait,
             );
-            let error = match timeout_at(deadline, opening).await {
+            let (metadata, error) = match timeout_at(deadline, opening).await {
                 Ok(Ok(result)) => return Ok(result),
-                Ok(Err(status)) => Error::from(status),
+                Ok(Err(status)) => (Box::new(status.metadata().clone()), Error::from(status)),
                 Err(_) => return Err(behind.unwrap_or_else(|| attempts.expired())),
             };
             // If the node has not waited for the view, a repetition would not either.
             if error.reason() == Some(Reason::ViewBehind) && started.elapsed() >= wait / 2 {
                 behind = Some(error);
+                // If this was the first response, the repetition must name its cluster: a restore may follow.
+                if naming.is_none() && learned.is_none() {
+                    self.history.responded(&metadata);
+                    learned = self.origins(&request).map(|origins| Box::new(self.naming(&origins)));
+                }
             } else {
                 attempts.failed(Some(node.address()), started, error).await?;
             }
