@@ -35,6 +35,9 @@ pub struct Batch {
     pub is_split: bool,
     /// No later event has an earlier record time; in milliseconds since 1970.
     pub log_time: Option<i64>,
+    /// If log time was ever repaired: the time of day of a state that has all of this batch, in
+    /// milliseconds since 1970. Only a time from before a repair can be later.
+    pub time_max: Option<i64>,
     /// Whether no later event was recorded yet, or the views do not include it yet.
     pub caught_up: bool,
     /// Whether the next batch can be read at once.

@@ -72,6 +72,11 @@ impl Definitions {
         self.catalog.set_now(millis);
     }
 
+    /// Plans a resumed query with the semantics that it began with, but no later ones than the cluster's.
+    pub fn resume_with(&mut self, semantics: u32) {
+        self.catalog.set_semantics(semantics.min(self.semantics));
+    }
+
     /// Sets the values of the next statement's placeholders.
     ///
     /// # Errors

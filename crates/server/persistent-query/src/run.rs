@@ -43,6 +43,8 @@ pub(crate) struct Run {
     pub(crate) views: ViewReader,
     /// The log time at which the result held, in milliseconds since 1970.
     log_time: i64,
+    /// The last [`Batch::time_max`].
+    time_max: i64,
     pub(crate) caught_up: bool,
     /// Whether all input is processed that could be read.
     pub(crate) is_drained: bool,
@@ -71,6 +73,7 @@ impl Run {
             position: row.progress.position,
             open: None,
             log_time: row.progress.log_time.map_or(i64::MIN, convert::millis),
+            time_max: i64::MAX,
             caught_up: false,
             is_drained: false,
             batch: None,
@@ -102,10 +105,20 @@ impl Run {
         Ok(Ok(()))
     }
 
-    /// Takes the next batch, unless events before it are missing. The run stays usable.
+    /// Takes the next batch, unless events before it are missing or the query is ahead of the time. The
+    /// run stays usable.
     pub(crate) fn accept(&mut self, batch: Batch) -> Result<(), Failure> {
         if let Some(gap) = &batch.gap {
             return Err(Failure { after: 0, reason: format!("{gap}; {}", self.again("the same")) });
+        }
+        if let Some(now) = batch.time_max {
+            self.engine.limit_time(now);
+            (self.time_max, self.log_time) = (now, self.log_time.min(now));
+        }
+        if self.engine.is_future(self.engine.log_time().max(self.query.began().unwrap_or(0))) {
+            let why =
+                "log time was repaired, and the query has already followed it into the future";
+            return Err(Failure { after: 0, reason: format!("{why}; {}", self.again("the same")) });
         }
         // A query that copies the rows of a view has not begun with its events.
         let has_started = self.has_started && (self.position > 0 || !self.views.is_partial());
@@ -177,7 +190,7 @@ impl Run {
         };
         let Some(time) = log_time else { return Ok(false) };
         if self.engine.slide(time).map_err(|error| self.failure(&error, None))? {
-            self.log_time = self.log_time.max(self.engine.log_time());
+            self.reach(self.engine.log_time());
             return self.take_output(self.position, None).map(|()| true);
         } else if batch.events.is_empty() && !batch.is_empty() {
             // The changes of a view have no time of their own.
@@ -201,8 +214,15 @@ impl Run {
             return Ok(());
         }
         self.advance(batch.log_time)?;
-        self.log_time = self.log_time.max(batch.log_time.unwrap_or(i64::MIN));
+        self.reach(batch.log_time.unwrap_or(i64::MIN));
         Ok(())
+    }
+
+    /// Notes that the result holds at a time, unless a repair has left that in the future.
+    fn reach(&mut self, time: i64) {
+        if time <= self.time_max {
+            self.log_time = self.log_time.max(time);
+        }
     }
 
     fn advance(&mut self, log_time: Option<i64>) -> Result<(), Failure> {
@@ -221,7 +241,7 @@ impl Run {
                 self.engine.push_view(view_id, change.position, &change.before, &change.after)?;
             }
             Item::Event(mut event) => {
-                self.log_time = self.log_time.max(event.record_time.map_or(0, convert::millis));
+                self.reach(event.record_time.map_or(0, convert::millis));
                 let pushed =
                     self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
                 if pushed == Pushed::Late && !self.of.streams.late.is_empty() {

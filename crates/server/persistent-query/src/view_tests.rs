@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::*;
 use quorate_proto::{
     command::v1::{
-        AssignQueries, CommitQuery, RaiseStateFormat, Reason, Refusal, ViewCursor, command::Op,
-        outcome,
+        AssignQueries, CommitQuery, RaiseStateFormat, Reason, Refusal, SetTimeOffset, ViewCursor,
+        command::Op, outcome,
     },
     event::v1::{AppendRequest, Event},
     sql::v1::{ListQueriesRequest, QueryStatus},
@@ -123,11 +123,14 @@ impl Node {
                     let streams = if owner.selections().is_empty() { &[][..] } else { &["in"] };
                     let page = view.merged_page(streams, &[], after, self.batch_bytes);
                     let page = page.expect("readable").expect("one stream");
-                    let end = view.head().expect("readable").position.value();
+                    let head = view.head().expect("readable");
+                    let (end, offset) = (head.position.value(), head.time_offset.as_millis());
+                    let now_ms = self.h.now_ms.cast_signed() - i64::try_from(offset).expect("fits");
                     let batch = Batch {
                         events: page.events.into(),
                         position: if page.more { page.through } else { end },
-                        log_time: (!page.more).then_some(self.h.now_ms.cast_signed()),
+                        log_time: (!page.more).then_some(now_ms),
+                        time_max: (offset > 0).then_some(now_ms),
                         caught_up: !page.more,
                         more: page.more,
                         ..Batch::default()
@@ -442,4 +445,36 @@ fn level_1_refuses_views_and_its_queries_keep_their_semantics() {
     assert_eq!((semantics("out"), semantics("new")), (0, 2));
     let results = |stream| node.h.view().events(stream, 0, 9, usize::MAX).unwrap().len();
     assert_eq!((results("out"), results("new")), (0, 1));
+}
+
+#[test]
+fn a_repair_of_log_time_pauses_the_views_that_followed_it_and_their_replacements_are_right() {
+    const DAY_MS: u64 = 86_400_000;
+    let recent = "CREATE OR REPLACE MATERIALIZED VIEW recent AS SELECT k, SUM(v) AS v FROM timed \
+                  WHERE ts > NOW() - INTERVAL '1' HOUR GROUP BY k";
+    let timed = "CREATE SOURCE timed (k BIGINT, v BIGINT, \
+                 ts TIMESTAMP(3) METADATA FROM 'record_time') FROM STREAM 'in'";
+    let mut node = Node::new(&[timed, recent, SUMS]);
+    node.append(1, 1);
+    node.h.now_ms += DAY_MS;
+    node.append(1, 2);
+    node.run();
+    assert_eq!((node.rows("recent"), node.state("recent").paused), (vec![(1, 2)], None));
+    node.h.apply(Op::SetTimeOffset(SetTimeOffset { expected_ms: 0, offset_ms: DAY_MS }));
+    node.append(1, 4);
+    node.run();
+    assert!(node.state("recent").paused.unwrap().contains("CREATE OR REPLACE"));
+    assert_eq!((node.rows("sums"), node.state("sums").paused), (vec![(1, 7)], None));
+    assert!(node.state("sums").log_time_ms <= node.h.now_ms - DAY_MS);
+    node.sql(recent).unwrap();
+    node.run();
+    // The next owner continues from a checkpoint.
+    node.session = 0;
+    node.append(1, 8);
+    node.run();
+    assert_eq!((node.rows("recent"), node.state("recent").paused), (vec![(1, 15)], None));
+    node.h.now_ms += DAY_MS / 2;
+    node.append(1, 16);
+    node.run();
+    assert_eq!(node.rows("recent"), [(1, 18)]);
 }

@@ -53,6 +53,8 @@ pub struct Engine {
     stages: Vec<usize>,
     limits: Limits,
     follows_log_time: bool,
+    /// As [`Engine::limit_time`]; `None` in version 1 of the semantics, which has no such limit.
+    time_max: Option<Time>,
     started: bool,
     /// The columns of the result, and the most rows that it can have.
     width: usize,
@@ -151,6 +153,7 @@ impl Engine {
                 work => matches!(work, Work::LogTime),
             }) && nodes.iter().any(|node| matches!(node.work, Work::Stage(_)))
                 || query.plan.slides(),
+            time_max: (query.semantics >= 2).then_some(Time::MAX),
             started: false,
             width: query.columns.len(),
             rows_max: table
@@ -263,6 +266,7 @@ impl Engine {
     /// # Errors
     /// If an expression fails, or a limit is exceeded.
     pub fn advance(&mut self, log_time: i64) -> Result<(), RunError> {
+        let log_time = self.reachable(log_time);
         while self.slide(log_time)? {}
         (self.out.work, self.measured) = (0, 0);
         let due = !self.started || self.follows_log_time && log_time > self.saved.log_time;

@@ -18,7 +18,7 @@ use quorate_proto::{
 };
 use quorate_replica::{Handle, streaming::catch_up, to_refusal};
 use quorate_sql::Selection;
-use quorate_state_machine::{Block, Error, EventPage, View};
+use quorate_state_machine::{Block, Error, EventPage, Head, View};
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, LogIndex, Position};
 
@@ -149,11 +149,15 @@ impl Input {
             sleep_until(until).await;
         }
         // Events after this head are recorded at its time or later.
-        let head =
-            self.node.read_intact(None, || self.node.view().head().map_err(to_refusal)).await?;
+        let head = self.head().await?;
         let (mut page, trimmed) = match self.live() {
             Some(page) => (page, 0),
             None => self.history().await?,
+        };
+        // The page may have events after the first head.
+        let time_max = match head.time_offset.is_zero() {
+            true => None,
+            false => i64::try_from(self.head().await?.time_of_day().as_millis()).ok(),
         };
         let mut read = Vec::new();
         for name in names(&self.selections, false) {
@@ -168,6 +172,7 @@ impl Input {
             events: page.events.into(),
             position: page.through,
             log_time: time.filter(|_| is_at_head),
+            time_max,
             // The events that the feed lacks may never wake an input that sleeps.
             caught_up: is_at_head || (self.sleeps && !page.more),
             more: page.more,
@@ -193,6 +198,10 @@ impl Input {
         self.scanned = Some(batch.position).filter(|&position| position >= page.through);
         (self.position, self.views) = (batch.position, batch.views.clone());
         Ok(batch)
+    }
+
+    async fn head(&self) -> Result<Head, Refusal> {
+        self.node.read_intact(None, || self.node.view().head().map_err(to_refusal)).await
     }
 
     /// Waits until the query has input, or its time is due. Other writes cost it nothing, unless it

@@ -293,9 +293,8 @@ impl Interactive {
                     break batch;
                 }
             };
-            match batch {
-                Ok(batch) => self.work().accept(batch),
-                Err(refusal) => break Err(refusal),
+            if let Err(refusal) = batch.and_then(|batch| self.work().accept(batch)) {
+                break Err(refusal);
             }
         };
         let progress = self.work.as_mut().map(|work| {
@@ -365,7 +364,15 @@ impl Drop for Interactive {
 }
 
 impl QueryState {
-    fn accept(&mut self, mut batch: Batch) {
+    fn accept(&mut self, mut batch: Batch) -> Result<(), Refusal> {
+        if let Some(now) = batch.time_max.filter(|_| self.end.is_none()) {
+            self.engine.limit_time(now);
+        }
+        if self.engine.is_future(self.engine.log_time()) {
+            let message = "log time was repaired, and the query has already followed it into the \
+                           future: start the query again";
+            return Err(refusal(Reason::QueryFailed, message));
+        }
         let end = self.end.unwrap_or(u64::MAX);
         batch.events.retain(|event| event.position <= end);
         self.log_time = batch.log_time.filter(|_| self.end.is_none());
@@ -375,6 +382,7 @@ impl QueryState {
         self.through = Some(batch.position.min(end));
         self.caught_up = batch.caught_up || batch.position >= end;
         self.batch = batch;
+        Ok(())
     }
 
     /// Works until a response is full, the time is up, or the input is used up.

@@ -67,9 +67,10 @@ pub(super) fn plan(
     let view = &api.authorized_view(api.node.view(), call, request)?;
     let mut definitions = Definitions::read(view).map_err(to_refusal)?.paced(lease.pace());
     // The last entry of an idle log is old, and this node's clock may be behind the log.
-    let now = view.head().map_err(to_refusal)?.time_of_day().max(api.node.time_of_day());
+    let head = view.head().map_err(to_refusal)?;
+    let now = head.time_of_day().max(api.node.time_of_day());
     let now = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
-    definitions.set_now(resume::began(&request.resume_token).unwrap_or(now));
+    resume::set_start(&mut definitions, &request.resume_token, now, !head.time_offset.is_zero());
     definitions.set_parameters(&request.parameters)?;
     temporaries::load(&mut definitions, request)?;
     let streams = Streams { view, proceed: &|| lease.yield_if_due() };

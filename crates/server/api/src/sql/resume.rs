@@ -10,7 +10,7 @@
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use quorate_persistent_query::{ViewReader, ViewUpdate, start_after};
+use quorate_persistent_query::{Definitions, ViewReader, ViewUpdate, start_after};
 use quorate_proto::{
     command::v1::{Reason, Refusal, ViewCursor},
     refusal,
@@ -22,6 +22,9 @@ use quorate_state_machine::View;
 
 /// The maximum size of a token, in bytes. Its decoded form can be many times larger.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
+
+/// The most by which the times of day of two nodes differ, in milliseconds (decision 62).
+const SKEW_MS_MAX: i64 = 10_000;
 
 /// What a client has received.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -47,12 +50,16 @@ struct ResumeToken {
     start_after: u64,
     #[prost(uint64, repeated, tag = "8")]
     start_versions: Vec<u64>,
+    /// The version of the semantics with which it began; 0 for the first, as in a token of release 0.1.
+    #[prost(uint32, tag = "9")]
+    semantics: u32,
 }
 
 impl ResumeToken {
     /// The token of a query that has sent nothing.
     fn new(view: &View, query: &Query) -> Result<Self, Refusal> {
-        let mut token = Self { began: query.began(), ..Self::default() };
+        let mut token =
+            Self { began: query.began(), semantics: semantics(query), ..Self::default() };
         if query.since().is_some() {
             token.start_after = start_after(view, query, "").map_err(to_refusal)?;
             for stream in named(query) {
@@ -73,9 +80,20 @@ impl ResumeToken {
     }
 }
 
-/// The present time with which the query of a token was first planned.
-pub(super) fn began(token: &[u8]) -> Option<i64> {
-    ResumeToken::parse(token)?.began
+/// What a token records of a query's semantics.
+const fn semantics(query: &Query) -> u32 {
+    if query.semantics() > 1 { query.semantics() } else { 0 }
+}
+
+/// Sets the present time and the semantics with which the query of a token was first planned. Without a
+/// token, the time is `now`. So it is if a repair has left the first in the future; the replay then shows
+/// whether the rows are the same.
+pub(super) fn set_start(definitions: &mut Definitions, token: &[u8], now: i64, is_repaired: bool) {
+    definitions.set_now(now);
+    let Some(sent) = ResumeToken::parse(token).filter(|_| !token.is_empty()) else { return };
+    definitions.resume_with(sent.semantics);
+    let is_past = |began: &i64| !is_repaired || *began <= now.saturating_add(SKEW_MS_MAX);
+    definitions.set_now(sent.began.filter(is_past).unwrap_or(now));
 }
 
 /// The number and a hash of the first changes of a result.
@@ -188,6 +206,9 @@ impl Delivery {
         };
         if sent.cluster != 0 && sent.cluster != cluster {
             return Err(cannot_resume(Reason::QueryFailed, "the cluster was restored or replaced"));
+        }
+        if sent.semantics != semantics(query) {
+            return Err(foreign());
         }
         if sent.plan != plan {
             return Err(cannot_resume(
@@ -344,5 +365,39 @@ impl Delivery {
     pub(super) fn token(&mut self, last_late: Option<u64>) -> Vec<u8> {
         self.sent.last_late = last_late.unwrap_or(self.sent.last_late);
         self.sent.encode_to_vec()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::command::v1::{RaiseStateFormat, command::Op};
+    use quorate_state_machine::testing::Harness;
+
+    /// Plans a live query as a node does, and returns it with its next token.
+    fn start(h: &Harness, token: &[u8], now: i64) -> Result<(Query, Vec<u8>), Refusal> {
+        let (view, sql) = (h.view(), "SELECT k FROM s EMIT CHANGES");
+        let mut definitions = Definitions::read(&view).expect("readable");
+        set_start(&mut definitions, token, now, true);
+        definitions.add_local("CREATE SOURCE s (k INT) FROM STREAM 's'").expect("valid");
+        let query = definitions.catalog().query(sql).expect("valid");
+        let resume_token = token.to_vec().into();
+        let request = ExecuteRequest { sql: sql.into(), resume_token, ..Default::default() };
+        let token = Delivery::new(&view, &request, &query)?.token(None);
+        Ok((query, token))
+    }
+
+    #[test]
+    fn a_resumed_query_keeps_its_semantics_and_never_exceeds_those_of_the_cluster() {
+        let mut h = Harness::new();
+        let (_, old) = start(&h, &[], 0).unwrap();
+        let first = ResumeToken::parse(&old).unwrap();
+        assert_eq!(first.semantics, 0);
+        let later = ResumeToken { semantics: 2, ..first }.encode_to_vec();
+        assert!(start(&h, &later, 0).is_err());
+        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+        let (_, new) = start(&h, &[], 0).unwrap();
+        let resumed = [old, new].map(|token| start(&h, &token, 0).unwrap().0.semantics());
+        assert_eq!(resumed, [1, 2]);
     }
 }

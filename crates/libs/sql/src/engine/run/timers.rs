@@ -17,6 +17,7 @@ impl Engine {
     /// # Errors
     /// If an expression fails, or a limit is exceeded.
     pub fn slide(&mut self, log_time: i64) -> Result<bool, RunError> {
+        let log_time = self.reachable(log_time);
         let Some((time, _)) = self.due(log_time.max(self.saved.log_time)) else { return Ok(false) };
         (self.out.work, self.measured, self.propagating) = (0, 0, true);
         self.saved.log_time = self.saved.log_time.max(time);
@@ -33,6 +34,28 @@ impl Engine {
     /// The latest log time that the engine has reached, in milliseconds since 1970.
     pub const fn log_time(&self) -> i64 {
         self.saved.log_time
+    }
+
+    /// Sets the cluster's time of day after a repair has moved it back. If the query follows log time, an
+    /// event with a later record time then passes no time, because the engine's time cannot go back.
+    pub fn limit_time(&mut self, now: i64) {
+        if self.follows_log_time {
+            self.time_max = self.time_max.and(Some(now));
+        }
+    }
+
+    /// Whether a time is beyond [`Engine::limit_time`]. If the engine has reached it, its result is wrong.
+    pub fn is_future(&self, time: i64) -> bool {
+        !self.is_done() && self.time_max.is_some_and(|now| time > now)
+    }
+
+    /// The time to pass in place of `time`. It is not the limit, which would differ in a replay.
+    pub(super) fn reachable(&self, time: Time) -> Time {
+        match self.time_max.filter(|&now| time > now) {
+            None => time,
+            Some(now) if self.saved.log_time == 0 => self.out.began.min(now),
+            Some(_) => self.saved.log_time,
+        }
     }
 
     /// Whether [`Engine::slide`] has given only some changes of an instant.
