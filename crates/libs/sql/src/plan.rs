@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::expr::Expr;
-use crate::source::{Selection, Source};
+use crate::source::{Format, Selection, Source};
 use crate::value::{Column, Row, Type, Value};
 
 /// The latest version of the semantics. A stored query keeps the plan and the results of its version.
@@ -108,6 +108,13 @@ impl Query {
     /// The events that the query reads, without duplicates.
     pub fn selections(&self) -> Vec<Selection> {
         self.plan.selections()
+    }
+
+    /// Whether a tombstone deletes a row of one of its sources. Never in version 1 of the semantics.
+    pub fn reads_tombstones(&self) -> bool {
+        self.plan.operators().any(
+            |plan| matches!(&plan.step, Step::Scan { source, .. } if source.format != Format::Json),
+        )
     }
 
     /// The names of the sources and views that the query uses, directly or not.

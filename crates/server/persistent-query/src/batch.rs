@@ -45,6 +45,8 @@ pub struct Batch {
     /// [`View::query_trimmed`] of the state that the events were read from; 0 if they come from the
     /// feed, which retention does not affect.
     pub trimmed: u64,
+    /// [`View::query_removed_tombstone`], in the same way.
+    pub removed_tombstone: u64,
     /// The reader that continues after this batch.
     pub views: ViewReader,
     /// Why the changes of a view cannot be read. The rest of the batch is then empty.

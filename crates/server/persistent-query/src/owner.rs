@@ -137,7 +137,9 @@ impl Owner {
             let state = view.view_state(self.of.id)?;
             let is_behind = state.is_some_and(|of| !of.is_ready || of.position < run.position);
             is_behind.then_some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
-        } else if view.query_trimmed(self.of.id)? > row.progress.position {
+        } else if view.query_trimmed(self.of.id)? > row.progress.position
+            || run.lacks_tombstone(row.removed_tombstone, row.progress.position)
+        {
             // The next owner could not know that the deleted events were of other types.
             Some(COMMIT_INTERVAL)
         } else {

@@ -133,9 +133,26 @@ impl Run {
             );
             return Err(Failure { after: self.open.map_or(self.position, |_| 0), reason });
         }
+        if needs_all && self.lacks_tombstone(batch.removed_tombstone, self.position) {
+            let reason = format!(
+                "compaction removed the tombstone at position {}, but the query has read only to {}, \
+                 so it may keep deleted rows; {}; to continue with those rows, run {} ('on-trimmed' = \
+                 'skip')",
+                batch.removed_tombstone,
+                self.position,
+                self.again("the same"),
+                self.resume()
+            );
+            return Err(Failure { after: self.open.map_or(self.position, |_| 0), reason });
+        }
         (self.has_started, self.batch) = (true, Some(batch));
         (self.caught_up, self.is_drained) = (false, false);
         Ok(())
+    }
+
+    /// Whether the query may keep a deleted row if it continues after `position` without this tombstone.
+    pub(crate) fn lacks_tombstone(&self, removed: u64, position: u64) -> bool {
+        removed > position && self.engine.counts().events > 0 && self.query.reads_tombstones()
     }
 
     /// Processes some events of the batch, but none after the position `until`. After a failure the

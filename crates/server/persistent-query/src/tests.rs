@@ -96,6 +96,7 @@ impl Node {
                         log_time: Some(self.h.now_ms.cast_signed()),
                         caught_up: true,
                         trimmed: view.query_trimmed(self.id).unwrap(),
+                        removed_tombstone: view.query_removed_tombstone(self.id).unwrap(),
                         ..Batch::default()
                     });
                     has_read = true;

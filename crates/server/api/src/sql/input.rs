@@ -41,6 +41,13 @@ const TIME_DELAY: Duration = Duration::from_millis(250);
 /// busy log, they do so only this often in each interval.
 const VIEW_CHECKS: (u32, Duration) = (5, Duration::from_millis(100));
 
+/// [`Batch::trimmed`] and [`Batch::removed_tombstone`].
+#[derive(Default)]
+struct Removed {
+    trimmed: u64,
+    tombstone: u64,
+}
+
 /// The position of a query in the log.
 #[derive(Debug)]
 pub struct Input {
@@ -150,8 +157,8 @@ impl Input {
         }
         // Events after this head are recorded at its time or later.
         let head = self.head().await?;
-        let (mut page, trimmed) = match self.live() {
-            Some(page) => (page, 0),
+        let (mut page, removed) = match self.live() {
+            Some(page) => (page, Removed::default()),
             None => self.history().await?,
         };
         // The page may have events after the first head.
@@ -176,7 +183,8 @@ impl Input {
             // The events that the feed lacks may never wake an input that sleeps.
             caught_up: is_at_head || (self.sleeps && !page.more),
             more: page.more,
-            trimmed,
+            trimmed: removed.trimmed,
+            removed_tombstone: removed.tombstone,
             ..Batch::default()
         };
         if !self.views.is_empty() {
@@ -316,8 +324,8 @@ impl Input {
         Some(page)
     }
 
-    /// The next events of the selected streams from the state, with [`Batch::trimmed`].
-    async fn history(&mut self) -> Result<(EventPage, u64), Refusal> {
+    /// The next events of the selected streams from the state, and what is missing there.
+    async fn history(&mut self) -> Result<(EventPage, Removed), Refusal> {
         let (node, selections) = (self.node.clone(), Arc::clone(&self.selections));
         let (after, mut versions) = (self.position, self.versions.clone());
         let query = self.query;
@@ -326,7 +334,11 @@ impl Input {
             let view = node.view();
             let page = read_page(&view, &selections, after)?;
             if let Some(query) = query {
-                return Ok((page, versions, ends, view.query_trimmed(query)?));
+                let removed = Removed {
+                    trimmed: view.query_trimmed(query)?,
+                    tombstone: view.query_removed_tombstone(query)?,
+                };
+                return Ok((page, versions, ends, removed));
             }
             for name in names(&selections, false) {
                 let bounds = view.stream_bounds(name)?;
@@ -348,11 +360,11 @@ impl Input {
                     versions.insert(name.to_owned(), bounds.last);
                 }
             }
-            Ok((page, versions, ends, 0))
+            Ok((page, versions, ends, Removed::default()))
         };
-        let (page, versions, ends, trimmed) = catch_up(&self.node, read).await?;
+        let (page, versions, ends, removed) = catch_up(&self.node, read).await?;
         (self.versions, self.ends) = (versions, ends);
-        Ok((page, trimmed))
+        Ok((page, removed))
     }
 }
 

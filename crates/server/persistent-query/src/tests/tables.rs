@@ -1,6 +1,9 @@
 //! The events of a query whose result updates.
 
-use quorate_proto::command::v1::RaiseStateFormat;
+use quorate_proto::{
+    command::v1::{AdvanceTime, RaiseStateFormat},
+    event::v1::{SetStreamLimitsRequest, StreamLimits},
+};
 
 use super::*;
 
@@ -54,4 +57,55 @@ fn a_key_that_no_event_can_hold_pauses_the_query() {
     assert!(lines(&mut node, "new").is_empty());
     node.follow_advice("more than the 16384 bytes");
     assert_eq!(lines(&mut node, "new"), ["INSERT {x:x} {x:x,c:1}"]);
+}
+
+#[test]
+fn a_removed_tombstone_pauses_only_a_query_that_may_have_its_row() {
+    let upsert = "CREATE SOURCE u (n INT, PRIMARY KEY (n)) FROM STREAM 'in' \
+        WITH ('format' = 'upsert')";
+    let append = |node: &mut Node, n: u64, has_data: bool| {
+        let row = bytes::Bytes::from(format!("{{\"n\":{n}}}"));
+        let data = has_data.then(|| row.clone());
+        let events = vec![Event { r#type: "E".into(), key: Some(row), data, ..Event::default() }];
+        node.h.apply(AppendRequest { stream: "in".into(), events, ..Default::default() }.into());
+    };
+    let wait = |node: &mut Node| {
+        for _ in 0..15 {
+            node.h.now_ms += 1_000;
+            node.h.apply(Op::AdvanceTime(AdvanceTime {}));
+        }
+        node.restart();
+    };
+    for (source, is_created_later) in [("u", false), ("u", true), ("t", false)] {
+        let select = format!("SELECT n FROM {source}");
+        let mut node = raised(COUNTS);
+        node.sql(upsert).unwrap();
+        create_again(&mut node, &select);
+        append(&mut node, 1, true);
+        assert_eq!(lines(&mut node, "new").len(), 1);
+        let limits = Some(StreamLimits {
+            compact: Some(true),
+            compaction_lag: Duration::from_secs(1).try_into().ok(),
+            tombstone_age: Duration::from_secs(20).try_into().ok(),
+            ..Default::default()
+        });
+        let compact = SetStreamLimitsRequest { stream: "in".into(), limits, ..Default::default() };
+        node.h.apply(Op::SetStreamLimits(compact));
+        append(&mut node, 1, false);
+        append(&mut node, 2, true);
+        // The first wait removes the row, and the second one its tombstone.
+        wait(&mut node);
+        if is_created_later {
+            create_again(&mut node, &select);
+        }
+        wait(&mut node);
+        let removed = node.h.view().query_removed_tombstone(node.id).unwrap();
+        assert_eq!(removed == 0, is_created_later);
+        node.run(1_000);
+        if source == "u" && !is_created_later {
+            node.follow_advice("removed the tombstone");
+            node.run(1_000);
+        }
+        assert_eq!(node.status().reason, "");
+    }
 }

@@ -69,6 +69,15 @@ impl Observer for Areas {
         sql::inputs::trimmed(buffer, stream, last)
     }
 
+    fn tombstones_removed(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        tombstones: &[(Position, u64)],
+    ) -> Result<(), StoreError> {
+        sql::inputs::tombstones_removed(buffer, stream, tombstones)
+    }
+
     fn removal_began(
         &self,
         buffer: &mut WriteBuffer<'_>,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    query_row::{MEMBER_SHIFT, QueryRow, query_key},
     roster::{Assignment, Roster},
     view_rows::ViewRow,
 };
@@ -13,6 +14,7 @@ use crate::core::{
     Key, Table, View, WriteBuffer,
     rows::write_buffer::{load, read_number},
 };
+use crate::event::sweep::spend;
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;
 
@@ -77,6 +79,29 @@ pub(crate) fn trimmed(
     Ok(())
 }
 
+/// Records removed tombstones for the queries that read a stream, each with the last entry before which
+/// an earlier event of its key was readable. A query that was created later never had the row.
+pub(crate) fn tombstones_removed(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    tombstones: &[(Position, u64)],
+) -> Result<(), StoreError> {
+    let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
+        return Ok(());
+    };
+    for id in readers(buffer, &lengths, stream)? {
+        let needed = tombstones.iter().filter(|(_, entry)| id % (1 << MEMBER_SHIFT) <= *entry);
+        if let Some(last) = needed.map(|(position, _)| position.value()).max()
+            && let Some(mut row) = buffer.load::<QueryRow>(&query_key(id))?
+        {
+            row.removed_tombstone = row.removed_tombstone.max(last);
+            buffer.save(query_key(id), &row);
+            spend(buffer, 0);
+        }
+    }
+    Ok(())
+}
+
 /// The queries that read a stream.
 fn readers(reader: &dyn Reader, lengths: &Numbers, stream: &str) -> Result<Vec<u64>, StoreError> {
     let (name, mut ids) = (stream.as_bytes(), Vec::new());
@@ -118,5 +143,11 @@ impl View {
     /// or since a pause that came before its first commit.
     pub fn query_trimmed(&self, query: u64) -> Result<u64, StoreError> {
         load_trimmed(self.reader().as_ref(), query)
+    }
+
+    /// [`QueryRow::removed_tombstone`]; 0 for a query that was dropped.
+    pub fn query_removed_tombstone(&self, query: u64) -> Result<u64, StoreError> {
+        let row = load::<QueryRow>(self.reader().as_ref(), &query_key(query))?;
+        Ok(row.map_or(0, |row| row.removed_tombstone))
     }
 }

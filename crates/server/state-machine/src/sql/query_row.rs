@@ -74,6 +74,10 @@ pub struct QueryRow {
     /// Whether it is a materialized view whose last commit is not folded into its rows yet.
     #[prost(bool, tag = "22")]
     pub(super) is_folding: bool,
+    /// The highest position of a tombstone that compaction has removed from its input, among those whose
+    /// key it may have read before.
+    #[prost(uint64, tag = "23")]
+    pub removed_tombstone: u64,
 }
 
 /// A commit whose last part is missing.

@@ -6,10 +6,14 @@
 use super::{
     query_row::{QueryRow, query_key},
     roster::Roster,
+    view_rows,
 };
 use crate::core::{
     TimerKind, WriteBuffer,
-    tenant::{rows::NamespaceRow, usage::save_namespace},
+    tenant::{
+        rows::NamespaceRow,
+        usage::{ask_to_raise, save_namespace},
+    },
 };
 use quorate_proto::command::v1::Refusal;
 use quorate_store::StoreError;
@@ -33,10 +37,20 @@ pub(super) fn wait(
     // The next owner sends the earlier parts of the commit again, so their deletion is no reason to resume.
     let needed = needed + row.discard_staged(buffer, id)?;
     row.awaits.clone_from(name);
+    let quota = refusal.metadata.get("quota").map_or("bytes", String::as_str);
+    // The advice of a refusal follows its last colon. No retention of its input makes a view smaller.
+    if view_rows::exists(buffer, id)?
+        && let Some((facts, _)) = refusal.message.rsplit_once(": ")
+    {
+        row.reason = format!(
+            "{facts}: store less with CREATE OR REPLACE or DROP MATERIALIZED VIEW, or {}",
+            ask_to_raise(quota)
+        );
+    }
     row.reason.push_str(RESUMES);
     buffer.save(query_key(id), &row);
-    let awaited = match refusal.metadata.get("quota").map(String::as_str) {
-        Some("non_event_bytes") => &mut namespace.awaited_non_event_bytes,
+    let awaited = match quota {
+        "non_event_bytes" => &mut namespace.awaited_non_event_bytes,
         _ => &mut namespace.awaited_bytes,
     };
     if *awaited == 0 || needed < *awaited {

@@ -284,6 +284,11 @@ impl View {
             let mut row = QueryRow::load(reader, query.id)?;
             hide_quotes(viewer, (query, &roster.queries), &mut row);
             let view = self.view_status(query.id, is_replacement)?;
+            if view.is_some() && row.reason.is_empty() {
+                // A view that runs may wait for a paused input.
+                row.reason =
+                    self.view_state(query.id)?.and_then(|of| of.paused).unwrap_or_default();
+            }
             let state = match query.node {
                 _ if query.is_stopped() => QueryState::Paused,
                 0 => QueryState::Starting,

@@ -3,7 +3,7 @@
 //! A view *includes* each position before the first input that it lacks, also through other views. So
 //! the events of other streams need no commit. No read here checks the grant on the view itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -14,7 +14,11 @@ use super::{
     view_rows::{ViewPage, ViewRow},
 };
 use crate::core::{Requirement, Requires as _, Rights, View, rows::block::Block};
-use quorate_proto::{auth::v1::Access, command::v1::ViewChange, sql::v1::ViewStatus};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    command::v1::ViewChange,
+    sql::v1::ViewStatus,
+};
 use quorate_store::StoreError;
 use quorate_types::Duration;
 
@@ -27,7 +31,7 @@ pub struct ViewState {
     pub log_time_ms: u64,
     /// Whether it has caught up with the events from before its creation.
     pub is_ready: bool,
-    /// Why it is paused, as far as the viewer may know that.
+    /// Why it is paused, or is behind a paused view of its input, as far as the viewer may know that.
     pub paused: Option<String>,
     /// The number of its oldest retained change.
     pub first_change: u64,
@@ -60,7 +64,9 @@ pub(super) fn hide_quotes(
         }
     }
     if query.is_view() && !row.awaits.is_empty() {
-        row.reason = "its namespace has reached a quota; it resumes once bytes are free".to_owned();
+        row.reason =
+            "its namespace has reached a quota; it resumes once that is raised, or bytes are free"
+                .to_owned();
     }
 }
 
@@ -78,19 +84,71 @@ impl View {
             let query = all.iter().find(|query| query.id == id);
             query.into_iter().for_each(|query| hide_quotes(viewer, (query, &all), &mut row));
         }
+        let is_ready = view.is_whole && position >= row.created_after;
+        if row.reason.is_empty() && (position < last || !is_ready) {
+            row.reason = self.paused_input(id, (&view, &row))?.unwrap_or_default();
+        }
         let time = row.progress.log_time.or(row.commit_time).unwrap_or_default();
         let millis =
             time.seconds.saturating_mul(1_000).saturating_add((time.nanos / 1_000_000).into());
         Ok(Some(ViewState {
             position,
             log_time_ms: millis.try_into().unwrap_or(0),
-            is_ready: view.is_whole && position >= row.created_after,
+            is_ready,
             paused: Some(row.reason).filter(|reason| !reason.is_empty()),
             first_change: view.first_change,
             next_change: view.totals.next_change,
             rows: view.totals.rows,
             bytes: view.totals.bytes,
         }))
+    }
+
+    /// Describes a paused view that a view reads, directly or not. Each view is visited once.
+    fn paused_input(
+        &self,
+        id: u64,
+        (view, row): (&ViewRow, &QueryRow),
+    ) -> Result<Option<String>, StoreError> {
+        let reader = self.reader().as_ref();
+        let mut all = None::<Vec<Assignment>>;
+        let mut inputs =
+            |id: u64, view: &ViewRow, row: &QueryRow| -> Result<Vec<u64>, StoreError> {
+                // The cursors save a lookup the read of the roster.
+                if view.is_whole && !view.lacks_cursor {
+                    return Ok(row.cursors.iter().map(|cursor| cursor.view_id).collect());
+                }
+                if all.is_none() {
+                    all = Some(roster::all(reader)?);
+                }
+                let query = all.iter().flatten().find(|query| query.id == id);
+                Ok(query.map(|query| query.streams.input_views.clone()).unwrap_or_default())
+            };
+        let mut pending = inputs(id, view, row)?;
+        let mut visited = BTreeSet::new();
+        while let Some(id) = pending.pop() {
+            if visited.insert(id)
+                && let Some(view) = ViewRow::find(reader, id)?
+            {
+                let row = QueryRow::load(reader, id)?;
+                if !row.reason.is_empty() {
+                    return self.describe_paused_input(id, row).map(Some);
+                }
+                pending.extend(inputs(id, &view, &row)?);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The name and the reason are only for a viewer that could get them from the input itself.
+    fn describe_paused_input(&self, id: u64, mut row: QueryRow) -> Result<String, StoreError> {
+        let all = roster::all(self.reader().as_ref())?;
+        let viewer = self.viewer().filter(|rights| rights.is_restricted());
+        let is_visible = |name: &str| viewer.is_none_or(|rights| rights.may_read(Kind::Sql, name));
+        let Some(query) = all.iter().find(|query| query.id == id && is_visible(&query.name)) else {
+            return Ok("it waits for a paused materialized view of its input".to_owned());
+        };
+        hide_quotes(viewer, (query, &all), &mut row);
+        Ok(format!("it waits for the paused materialized view {:?}: {}", query.name, row.reason))
     }
 
     /// The position that a view includes, at most `last`. `known` has those of the views that were

@@ -50,7 +50,9 @@ fn a_view_at_its_quota_pauses_notifies_its_readers_and_continues_by_itself() {
     // The deletion of its own first parts is no reason to try again.
     shop.wait(10_000);
     let ViewState { paused, rows, .. } = shop.view_for("shop", VIEW);
-    assert!(rows == 1 && paused.unwrap().contains("its quota is 65536"));
+    let reason = paused.unwrap();
+    assert!(rows == 1 && reason.contains("its quota is 65536"));
+    assert!(reason.contains("CREATE OR REPLACE") && !reason.contains("retention"), "{reason}");
     assert!(shop.view_for("guest", VIEW).paused.unwrap().contains("has reached a quota"));
 
     shop.h.ok(delete("shop/large", ""));
@@ -87,6 +89,9 @@ fn the_grant_on_a_view_reads_its_rows_and_nothing_of_its_input() {
         let found = view.authorize(&rights, &with!(GetRowsRequest { view: name.into() }), now);
         assert_eq!(matches!(found.unwrap(), Authorization::Allowed), is_allowed);
     }
+    shop.h.ok(with!(PauseQuery { name: VIEW.into(), reason: "a quote".into() }).into());
+    assert!(shop.view_for("shop", "shop/top").paused.unwrap().ends_with("\"shop/v\": a quote"));
+    assert!(shop.view_for("guest", "shop/top").paused.unwrap().ends_with("view of its input"));
     shop.h.ok(with!(PauseQuery { name: "shop/top".into(), reason: "a quote".into() }).into());
     assert_eq!(shop.view_for("shop", "shop/top").paused.unwrap(), "a quote");
     assert!(shop.view_for("guest", "shop/top").paused.unwrap().starts_with("hidden"));

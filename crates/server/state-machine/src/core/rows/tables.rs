@@ -241,7 +241,8 @@ declare! {
     LatestOfKey = 0x48: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, version` of an event to remove -> the time of the event that supersedes it.
     Superseded = 0x49: Internal, With(Table::Event), Free, Kept, [];
-    /// `stream id, version` of a tombstone that compaction has processed -> its time.
+    /// `stream id, version` of a tombstone that compaction has processed -> its time, and from level 2
+    /// on the number of an entry (`event/compact/keys.rs`).
     Tombstone = 0x4a: Internal, With(Table::Event), Free, Kept, [];
     /// One row: the running erasures, and the purges of the members (`erasure/rows.rs`).
     Erasures = 0x4d: Internal, Exempt, Free, Changed, [];

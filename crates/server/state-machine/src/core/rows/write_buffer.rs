@@ -7,16 +7,17 @@
 mod deletions;
 mod difference;
 mod growth;
+mod observer;
 mod overlay;
 pub(crate) mod timers;
 mod touched;
 
-use core::ops::RangeInclusive;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
 
+pub(crate) use self::observer::{Observer, RemovalObserver};
 use self::{overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
@@ -25,11 +26,10 @@ use crate::core::{
     request_id::{RequestKey, Requester, Requests},
     rows::{
         applied::Applied,
-        block::StoredEvent,
-        effect::{End, Keyspace},
+        effect::Keyspace,
         head::{self, Counters, Head, KvHead},
         sizes::Growth,
-        tables::{Fields, Key, Table},
+        tables::{Fields, Key},
     },
     settings::MachineConfig,
 };
@@ -42,7 +42,7 @@ use quorate_store::{
     Reader, Rows, StoreError,
     changes::{Changes, Value},
 };
-use quorate_types::{LogIndex, LogTime, Position, Revision, SessionId, Term};
+use quorate_types::{LogIndex, LogTime, Position, Revision, Term};
 
 /// The changes of a smaller command may always share its memory, in bytes.
 const SHARED_COMMAND_BYTES_MAX: usize = 1 << 10;
@@ -520,80 +520,6 @@ impl Reader for WriteBuffer<'_> {
 
 pub(crate) fn read_number(value: &[u8]) -> Result<u64, StoreError> {
     Fields::of_value(value).u64()
-}
-
-/// Receives what a lower area reports, so that it need not know the higher areas that must follow.
-///
-/// A report is handled at once, in the same unit of work. `machine/reports.rs` passes each on.
-pub(crate) trait Observer: Sync {
-    /// A row that counts against a quota is about to get this value; `None` deletes it.
-    fn row_changing(
-        &self,
-        buffer: &mut WriteBuffer<'_>,
-        table: Table,
-        key: &[u8],
-        value: Option<&[u8]>,
-    ) -> Result<(), StoreError>;
-
-    /// A session that may wait for locks has ended. It is reported again until this returns true.
-    fn waiter_ended(
-        &self,
-        buffer: &mut WriteBuffer<'_>,
-        session: SessionId,
-        why: End,
-    ) -> Result<bool, StoreError>;
-
-    /// The session that holds the grant in this row has ended.
-    fn holder_ended(
-        &self,
-        buffer: &mut WriteBuffer<'_>,
-        row: &[u8],
-        why: End,
-    ) -> Result<(), StoreError>;
-
-    /// The instance in this row was deleted because its session has expired.
-    fn instance_expired(&self, buffer: &mut WriteBuffer<'_>, row: &[u8]) -> Result<(), StoreError>;
-
-    /// A grant of this lock has ended, and no waiter has taken its place.
-    fn grant_ended(&self, buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<(), StoreError>;
-
-    /// Members have left the roster.
-    fn members_retired(&self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError>;
-
-    /// Readers no longer see these versions of a stream, the last of which has this position.
-    fn events_trimmed(
-        &self,
-        buffer: &mut WriteBuffer<'_>,
-        stream: &str,
-        versions: RangeInclusive<u64>,
-        last: Position,
-    ) -> Result<(), StoreError>;
-
-    /// A step begins to remove the rows of events. The result receives each of them.
-    fn removal_began(
-        &self,
-        buffer: &mut WriteBuffer<'_>,
-        stream: &str,
-    ) -> Result<Box<dyn RemovalObserver>, StoreError>;
-
-    /// The rows of these trimmed versions are gone.
-    fn events_swept(
-        &self,
-        buffer: &mut WriteBuffer<'_>,
-        stream: &str,
-        versions: RangeInclusive<u64>,
-    ) -> Result<(), StoreError>;
-}
-
-/// Receives the events that one step removes from one stream.
-pub(crate) trait RemovalObserver {
-    fn event_removed(
-        &mut self,
-        buffer: &mut WriteBuffer<'_>,
-        event: &StoredEvent,
-    ) -> Result<(), StoreError>;
-
-    fn removal_ended(self: Box<Self>, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError>;
 }
 
 #[cfg(test)]

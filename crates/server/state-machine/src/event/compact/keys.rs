@@ -112,8 +112,34 @@ pub(super) fn pass(
     buffer.put_copy(key, &event.version.to_be_bytes());
     if event.data().is_none() && !event.is_redacted() {
         Mark::Tombstone.set(buffer, row, event.version, time);
+        stamp(buffer, row, event.version)?;
     }
     Ok(())
+}
+
+/// If this version is a tombstone, records in its mark that an earlier event of its key may have been
+/// readable until the current entry. A reader that starts after the last such entry does not need it.
+fn stamp(buffer: &mut WriteBuffer<'_>, row: &StreamRow, version: u64) -> Result<(), StoreError> {
+    let key = Mark::Tombstone.key(row, version);
+    if row.first_tombstone > 0
+        && buffer.has_level(2)
+        && let Some(mark) = buffer.get(&key)?
+    {
+        let value = [Fields::of_value(&mark).u64()?, buffer.entry_number()].map(u64::to_be_bytes);
+        buffer.put_copy(key, value.as_flattened());
+    }
+    Ok(())
+}
+
+/// The entry that [`stamp`] has recorded for a tombstone. A mark of level 1 has none.
+pub(super) fn stamp_of(
+    buffer: &WriteBuffer<'_>,
+    row: &StreamRow,
+    version: u64,
+) -> Result<Option<u64>, StoreError> {
+    let mark = buffer.get(&Mark::Tombstone.key(row, version))?.unwrap_or_default();
+    let entry = mark.get(size_of::<u64>()..).filter(|rest| !rest.is_empty());
+    entry.map(|entry| Fields::of_value(entry).u64()).transpose()
 }
 
 /// Deletes the rows of an event that is about to be deleted.
@@ -126,7 +152,11 @@ pub(in crate::event) fn forget(
         return Ok(());
     }
     let Some(key) = event.key().map(|key| latest_key(row, key)) else { return Ok(()) };
-    let is_latest = latest(buffer, &key)? == Some(event.version);
+    let latest = latest(buffer, &key)?;
+    let is_latest = latest == Some(event.version);
+    if let Some(later) = latest.filter(|_| !is_latest) {
+        stamp(buffer, row, later)?;
+    }
     buffer.delete(if is_latest { key } else { Mark::Superseded.key(row, event.version) });
     if event.data().is_none() {
         buffer.delete(Mark::Tombstone.key(row, event.version));

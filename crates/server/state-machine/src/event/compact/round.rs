@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::LogTime;
+use quorate_types::{LogTime, Position};
 
 /// After this many marks, a round removes their events although it has not processed all events.
 const MARKS_MAX: u64 = if cfg!(test) { 8 } else { 100_000 };
@@ -56,8 +56,9 @@ fn advance(
     row.is_removing = true;
     let (mut report, stored) = (RemovalReport::default(), row.events_stored);
     // A tombstone must outlast the events that it supersedes, or their key would come back.
-    let is_done = remove(buffer, row, &mut report, Mark::Superseded, limits)?
-        && (row.first_superseded > 0 || remove(buffer, row, &mut report, Mark::Tombstone, limits)?);
+    let is_done = remove(buffer, (name, row), &mut report, Mark::Superseded, limits)?
+        && (row.first_superseded > 0
+            || remove(buffer, (name, row), &mut report, Mark::Tombstone, limits)?);
     report.finish(buffer)?;
     if row.events_stored < stored {
         removals::note(buffer, name, 0)?;
@@ -95,7 +96,7 @@ fn pass(
 /// Removes the events whose marks are due, a block at a time. Returns whether none are left.
 fn remove(
     buffer: &mut WriteBuffer<'_>,
-    row: &mut StreamRow,
+    (name, row): (&str, &mut StreamRow),
     report: &mut RemovalReport,
     mark: Mark,
     limits: LimitsRow,
@@ -110,6 +111,7 @@ fn remove(
         let marks = mark.list(buffer, row, first..row.version.min(span.last + 1), limits);
         let marks: Vec<(u64, LogTime)> = marks.collect::<Result<_, _>>()?;
         let mut removed = Vec::new();
+        let mut tombstones = Vec::new();
         for (version, _) in marks.into_iter().filter(|(_, due)| *due <= now) {
             // Many groups may make a single block too much for one entry.
             if is_spent(buffer) {
@@ -117,9 +119,17 @@ fn remove(
             }
             let event = block.at(span.position_of(version)).ok_or_else(|| miscounted("events"))?;
             report.add(buffer, &event)?;
+            if mark == Mark::Tombstone
+                && let Some(entry) = keys::stamp_of(buffer, row, version)?
+            {
+                tombstones.push((Position::new(event.position), entry));
+            }
             keys::forget(buffer, row, &event)?;
             spend(buffer, 0);
             removed.push(version);
+        }
+        if !tombstones.is_empty() {
+            buffer.observer.tombstones_removed(buffer, name, &tombstones)?;
         }
         spend(buffer, 4 * block.stored_bytes());
         let edit = |event: &StoredEvent| match removed.binary_search(&event.version) {

@@ -264,6 +264,28 @@ fn a_view_includes_each_position_before_the_first_input_that_it_lacks() {
 }
 
 #[test]
+fn the_views_behind_a_paused_view_name_it_until_it_resumes() {
+    let mut h = cluster(10);
+    let base = create(&mut h, "base", "in", &[]);
+    let middle = create(&mut h, "middle", "", &[("base", base)]);
+    let top = create(&mut h, "top", "", &[("middle", middle)]);
+    commit(&mut h, base, &[]);
+    read_to(&mut h, middle, base, 0);
+    read_to(&mut h, top, middle, 0);
+    change(&mut h, PauseQuery { name: "base".into(), ..Default::default() }.into());
+    append(&mut h, "in");
+    let filling = create(&mut h, "new", "", &[("top", top)]);
+    let reason = "it waits for the paused materialized view \"base\": paused";
+    for id in [middle, top, filling] {
+        assert_eq!(state(&h, id).paused.as_deref(), Some(reason));
+    }
+    let listed = h.view().queries(&ListQueriesRequest::default()).unwrap().queries;
+    assert_eq!(listed.iter().filter(|query| query.reason == reason).count(), 3);
+    change(&mut h, ResumeQuery { name: "base".into(), ..Default::default() }.into());
+    assert_eq!(state(&h, top).paused, None);
+}
+
+#[test]
 fn a_query_starts_after_a_position_that_exists() {
     let mut h = cluster(10);
     let last = append(&mut h, "in");
