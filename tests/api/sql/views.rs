@@ -365,7 +365,7 @@ async fn a_view_is_listed_described_paused_and_dropped() {
     let later = add(&client, [row("a", 1)]).await;
     // A query that starts during the pause reports how far its rows are.
     let mut held = Live::start(&client).await.result;
-    while !held.progress().is_some_and(|at| (at.position, at.rows) == (position, 2)) {
+    while held.progress().is_none_or(|at| (at.position, at.rows) != (position, 2)) {
         timeout(LIMIT, held.next()).await.unwrap().unwrap();
     }
     assert!(!held.progress().unwrap().caught_up && held.notes().concat().contains("is paused"));
