@@ -2,18 +2,31 @@
 //!
 //! It keeps no rows. `Step::Upsert` turns these changes into exact ones, and documents their kinds.
 
-use std::collections::BTreeMap;
-
 use quorate_dataflow::{Change, ChangeKind};
 use serde_json::value::RawValue;
 
+use super::connect::{Message, is_placeholder, members, unchanged};
 use super::{Decoder, Event};
 use crate::source::{Field, Format, Origin, Source};
-use crate::value::{Row, Type, Value};
+use crate::value::{Column, Row, Type, Value};
 
 /// The advice for an event that was probably meant as a deletion.
 const TOMBSTONE: &str = "a row is a JSON object, and a deletion is a tombstone: a key without data, \
     which is a null value in Kafka (kcat -Z)";
+
+/// The JSON of a column that a deletion does not know, without quotes.
+const ZEROS: [&str; 10] = [
+    "null",
+    "",
+    "0",
+    "0.0",
+    "0.00",
+    "false",
+    "AA==",
+    "[]",
+    "1970-01-01T00:00:00.000000Z",
+    "00000000-0000-0000-0000-000000000000",
+];
 
 /// What one event changes, in order.
 pub(crate) type Changes = [Option<Change<Row>>; 2];
@@ -21,12 +34,35 @@ pub(crate) type Changes = [Option<Change<Row>>; 2];
 #[derive(Debug)]
 pub(crate) struct ChangeDecoder {
     format: Format,
+    fields: Vec<Field>,
     /// The columns of the primary key.
     key: Vec<(usize, Field)>,
     /// Reads a row, whose key may be missing.
-    whole: Decoder,
+    whole: Reader,
     /// Reads only the key and the metadata.
-    bare: Decoder,
+    bare: Reader,
+}
+
+#[derive(Debug)]
+struct Reader {
+    decoder: Decoder,
+    /// A ROW of the columns that come from the data.
+    ty: Type,
+}
+
+impl Reader {
+    fn new(fields: &[Field], used: &[bool]) -> Self {
+        let data = fields.iter().filter(|field| field.origin == Origin::Data);
+        let ty = Type::Row(data.map(|field| field.column.clone()).collect());
+        Self { decoder: Decoder::new(fields, used), ty }
+    }
+
+    fn columns(&self) -> &[Column] {
+        match &self.ty {
+            Type::Row(columns) => columns,
+            _ => &[],
+        }
+    }
 }
 
 impl ChangeDecoder {
@@ -40,14 +76,15 @@ impl ChangeDecoder {
         for &at in &source.primary_key {
             (fields[at].not_null, used[at]) = (false, true);
         }
-        let whole = Decoder::new(&fields, &used);
+        let whole = Reader::new(&fields, &used);
         for (at, field) in fields.iter_mut().enumerate() {
             if field.origin == Origin::Data && !source.primary_key.contains(&at) {
                 // A decoder ignores this metadata if it is not used.
                 (field.origin, used[at]) = (Origin::Stream, false);
             }
         }
-        Some(Self { format: source.format, key, whole, bare: Decoder::new(&fields, &used) })
+        let bare = Reader::new(&fields, &used);
+        Some(Self { format: source.format, fields: source.fields.clone(), key, whole, bare })
     }
 
     pub(crate) fn decode(&self, event: &Event<'_>) -> Result<Changes, String> {
@@ -68,39 +105,56 @@ impl ChangeDecoder {
                 ));
             }
         };
+        let data = match self.format {
+            Format::Upsert => Message::of_row(event.data, &self.fields),
+            _ => Message::plain(event.data),
+        };
         let change = if self.format == Format::Changes && event.key.is_none() {
             if event.data.is_empty() {
                 return Err("it has neither a key nor data, so its row is unknown".into());
             }
             let kind = if adds { ChangeKind::Insert } else { ChangeKind::UpdateBefore };
-            Change { kind, row: self.checked(read(&self.whole, event, event.data)?)? }
+            Change { kind, row: self.checked(self.read(&self.whole, event, data)?)? }
+        } else if data.schema.is_some() && data.payload == b"null" {
+            self.delete(event, Message::plain(b""))?
         } else if adds && event.data.trim_ascii() == b"null" {
             return Err(format!("the data is the text `null`; {TOMBSTONE}"));
         } else if adds {
-            self.upsert(event, event.data)?
+            self.upsert(event, data)?
         } else {
-            self.delete(event, event.data)?
+            self.delete(event, data)?
         };
         Ok([Some(change), None])
     }
 
     fn debezium(&self, event: &Event<'_>) -> Result<Changes, String> {
-        let data = payload(event.data);
-        if event.is_tombstone || data == b"null" {
+        let message = Message::new(event.data);
+        let data = message.payload;
+        // The tombstones of a table without a primary key have no key.
+        if data == b"null" || (data.is_empty() && !event.is_redacted) {
             // It repeats a deletion, so it is no error if its key is not the declared one.
-            return Ok([self.delete(event, b"").ok(), None]);
+            return Ok([self.delete(event, Message::plain(b"")).ok(), None]);
         } else if data.is_empty() {
-            return Ok([Some(self.upsert(event, data)?), None]);
+            return Ok([Some(self.upsert(event, message)?), None]);
         }
         let envelope = members(data).ok_or("the data is not a JSON object")?;
         let part =
             |name: &str| envelope.get(name).map(|raw| raw.get()).filter(|raw| *raw != "null");
         let before = part("before").unwrap_or_default().as_bytes();
+        let schema = if before.is_empty() { None } else { message.field("before") };
+        let before = Message { schema, payload: before };
         match (part("op"), part("after")) {
-            (Some(r#""d""#), _) => Ok([Some(self.delete(event, before)?), None]),
-            (Some(r#""c""# | r#""r""# | r#""u""#), Some(after)) => {
-                let new = self.upsert(event, after.as_bytes())?;
-                let old = read(&self.bare, event, before)?;
+            (Some(r#""d""#), _) => {
+                self.check_identity(event, before.payload)?;
+                Ok([Some(self.delete(event, before)?), None])
+            }
+            (Some(op @ (r#""c""# | r#""r""# | r#""u""#)), Some(after)) => {
+                if op == r#""u""# {
+                    self.check_identity(event, before.payload)?;
+                }
+                let after = Message { schema: message.field("after"), payload: after.as_bytes() };
+                let new = self.upsert(event, after)?;
+                let old = self.read(&self.bare, event, before)?;
                 let is_moved =
                     self.has_key(&old) && self.key.iter().any(|(at, _)| old[*at] != new.row[*at]);
                 Ok([is_moved.then_some(Change { kind: ChangeKind::Delete, row: old }), Some(new)])
@@ -113,14 +167,56 @@ impl ChangeDecoder {
         }
     }
 
-    fn upsert(&self, event: &Event<'_>, data: &[u8]) -> Result<Change<Row>, String> {
-        let row = self.keyed(event, read(&self.whole, event, data)?)?;
+    /// If the declared key is not the table's, only a complete `before` identifies the old row.
+    fn check_identity(&self, event: &Event<'_>, before: &[u8]) -> Result<(), String> {
+        let Some(key) = event.key.and_then(|key| members(Message::new(key).payload)) else {
+            return Ok(());
+        };
+        let Some(column) = self.bare.columns().iter().find(|of| !key.contains_key(&of.name)) else {
+            return Ok(());
+        };
+        // Without the old row, Debezium fills the NOT NULL columns of a deletion with zeros.
+        let is_known = members(before).unwrap_or_default().iter().any(|(name, raw)| {
+            !key.contains_key(name) && !ZEROS.contains(&raw.get().trim_matches('"'))
+        });
+        if is_known {
+            return Ok(());
+        }
+        Err(format!(
+            "the key `{}` is not in the event's key, and `before` lacks its old value; \
+            declare the table's PRIMARY KEY, or set REPLICA IDENTITY FULL on the table",
+            column.name
+        ))
+    }
+
+    fn upsert(&self, event: &Event<'_>, data: Message<'_>) -> Result<Change<Row>, String> {
+        let mut row = self.keyed(event, self.read(&self.whole, event, data)?)?;
+        for (at, (value, field)) in row.iter_mut().zip(&self.fields).enumerate() {
+            if self.format != Format::Changes
+                && field.origin == Origin::Data
+                && is_placeholder(value)
+                && self.key.iter().all(|(key, _)| *key != at)
+            {
+                *value = unchanged(&field.column.name);
+            }
+        }
         Ok(Change { kind: ChangeKind::UpdateAfter, row })
     }
 
-    fn delete(&self, event: &Event<'_>, data: &[u8]) -> Result<Change<Row>, String> {
-        let row = self.keyed(event, read(&self.bare, event, data)?)?;
+    fn delete(&self, event: &Event<'_>, data: Message<'_>) -> Result<Change<Row>, String> {
+        let row = self.keyed(event, self.read(&self.bare, event, data)?)?;
         Ok(Change { kind: ChangeKind::Delete, row })
+    }
+
+    fn read(&self, reader: &Reader, event: &Event<'_>, data: Message<'_>) -> Result<Row, String> {
+        let (json, mut row) = (data.converted(&reader.ty)?, Row::new());
+        match reader.decoder.decode(&Event { data: &json, ..*event }, &mut row) {
+            Ok(()) => Ok(row),
+            Err(why) if data.schema.is_none() && self.format != Format::Changes => {
+                Err(advised(why))
+            }
+            Err(why) => Err(why),
+        }
     }
 
     fn has_key(&self, row: &[Value]) -> bool {
@@ -136,7 +232,7 @@ impl ChangeDecoder {
         let key = event.key.ok_or_else(|| {
             format!("the key `{name}` is null or missing, and the event has no key")
         })?;
-        let found = self.key_object(payload(key)).and_then(|json| read(&self.bare, event, &json));
+        let found = self.read_key(event, Message::new(key));
         let mut found = found.map_err(|why| format!("the event's key: {why}"))?;
         for (at, _) in &self.key {
             if row[*at] == Value::Null {
@@ -155,42 +251,39 @@ impl ChangeDecoder {
         }
     }
 
-    /// An event's key as a JSON object with the columns of the primary key.
-    fn key_object(&self, key: &[u8]) -> Result<Vec<u8>, String> {
-        let fields = self.key.iter().map(|(_, field)| field);
-        let columns: Vec<_> = fields
-            .filter(|field| field.origin == Origin::Data)
-            .map(|field| &field.column)
-            .collect();
-        if let Some(object) = members(key) {
+    /// Reads the columns of the primary key from an event's key.
+    fn read_key(&self, event: &Event<'_>, key: Message<'_>) -> Result<Row, String> {
+        let columns = self.bare.columns();
+        if let Some(object) = members(key.payload) {
             return match columns.iter().find(|column| !object.contains_key(&column.name)) {
                 Some(column) => Err(format!("it has no field `{}`", column.name)),
-                None => Ok(key.to_vec()),
+                None => self.read(&self.bare, event, key),
             };
         }
-        let [column] = columns[..] else {
+        let [column] = columns else {
             return Err("expected a JSON object with the columns of the PRIMARY KEY".into());
         };
-        let text = str::from_utf8(key).map_err(|_| "it is not UTF-8; read it FROM 'key_hex'")?;
+        let key = key.converted(&column.ty)?;
+        let text = str::from_utf8(&key).map_err(|_| "it is not UTF-8; read it FROM 'key_hex'")?;
         let quoted = |text: &str| serde_json::Value::from(text).to_string();
         let is_json = (column.ty != Type::String || text.starts_with('"'))
             && serde_json::from_str::<&RawValue>(text).is_ok();
         let value = if is_json { text.to_owned() } else { quoted(text) };
-        Ok(format!("{{{}:{value}}}", quoted(&column.name)).into_bytes())
+        let json = format!("{{{}:{value}}}", quoted(&column.name));
+        self.read(&self.bare, event, Message::plain(json.as_bytes()))
     }
 }
 
-fn read(decoder: &Decoder, event: &Event<'_>, data: &[u8]) -> Result<Row, String> {
-    let mut row = Row::new();
-    decoder.decode(&Event { data, ..*event }, &mut row).map(|()| row)
-}
-
-fn members(json: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
-    serde_json::from_slice(json).ok()
-}
-
-/// Removes what Kafka Connect's JSON converter adds with `schemas.enable`.
-fn payload(json: &[u8]) -> &[u8] {
-    let wrapper = members(json).filter(|object| object.len() == 2 && object.contains_key("schema"));
-    wrapper.and_then(|mut object| object.remove("payload")).map_or(json, |raw| raw.get().as_bytes())
+/// Adds the remedy to an error about a type that Debezium encodes in a way that only the schema explains.
+fn advised(why: String) -> String {
+    let advice = if why.contains(" DECIMAL(") {
+        "set decimal.handling.mode=string"
+    } else if why.contains(" TIMESTAMP(") {
+        "declare microseconds as BIGINT and use TO_TIMESTAMP_LTZ(t, 6)"
+    } else if why.ends_with(" DATE") || why.contains(" TIME(") {
+        "declare days and times of day as BIGINT"
+    } else {
+        return why;
+    };
+    format!("{why}; for Debezium's events without a schema, {advice}")
 }

@@ -14,12 +14,14 @@ use serde::de::{
 use serde_json::value::RawValue;
 
 pub(crate) use self::changes::{ChangeDecoder, Changes};
+pub(crate) use self::connect::{Message, unavailable, unchanged_column};
 use self::plain::{Scalar, Scanner};
 use crate::expr::{fit_integer, hex, json_text, map, parse_value, parse_whole};
 use crate::source::{Binary, Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
 mod changes;
+mod connect;
 mod plain;
 #[cfg(test)]
 mod tests;

@@ -65,7 +65,7 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
     let deferred = query.table.is_some() && !query.plan.operators().any(needs_changes);
     let mut builder =
         Builder { nodes: Vec::new(), built: Vec::new(), deferred, semantics: query.semantics };
-    let root = builder.add(&query.plan);
+    let root = builder.add(&query.plan, false);
     if let Some(table) = &query.table
         && (query.plan.updating || !table.order.is_empty())
     {
@@ -107,8 +107,10 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn add(&mut self, plan: &'a Plan) -> usize {
-        let inputs: Vec<_> = plan.inputs.iter().map(|input| self.add(input)).collect();
+    fn add(&mut self, plan: &'a Plan, feeds_upsert: bool) -> usize {
+        let feeds_upsert = feeds_upsert || matches!(plan.step, Step::Upsert { .. });
+        let inputs: Vec<_> =
+            plan.inputs.iter().map(|input| self.add(input, feeds_upsert)).collect();
         let known =
             self.built.iter().position(|(other, its_inputs)| match (&plan.step, &other.step) {
                 (Step::Scan { source, .. }, Step::Scan { source: other, .. }) => source == other,
@@ -122,7 +124,10 @@ impl<'a> Builder<'a> {
         });
         let node = &mut self.nodes[index];
         match (&plan.step, &mut node.work) {
-            (Step::Scan { used, .. }, Work::Scan(scan)) => scan.also_read(used),
+            (Step::Scan { used, .. }, Work::Scan(scan)) => {
+                scan.is_read_directly |= !feeds_upsert;
+                scan.also_read(used);
+            }
             (Step::Join { timing: Timing::Latest | Timing::Recorded, .. }, _) => {
                 node.clocks.truncate(1)
             }

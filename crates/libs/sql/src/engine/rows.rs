@@ -6,7 +6,8 @@ use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time, Wei
 use super::calls::items;
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Port, Stage, Stop};
-use crate::expr::TIMES;
+use crate::decode::{unavailable, unchanged_column};
+use crate::expr::{EvalError, TIMES};
 use crate::plan::Stamp;
 use crate::value::{Row, Value};
 
@@ -157,7 +158,7 @@ impl Upsert {
 
 impl Stage for Upsert {
     fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
-        let Change { kind, row } = change;
+        let Change { kind, mut row } = change;
         if !self.is_primary && matches!(kind, ChangeKind::Insert | ChangeKind::UpdateBefore) {
             let content: Row = self.content.iter().map(|&at| row[at].clone()).collect();
             if kind.adds() {
@@ -170,6 +171,14 @@ impl Stage for Upsert {
         }
         let key = self.writer.of(&row, &self.key).key();
         let old = self.keyed.remove(&key);
+        for (at, value) in row.iter_mut().enumerate() {
+            let Some(column) = unchanged_column(value) else { continue };
+            let Some((old, _)) = &old else {
+                let why = unavailable(column, "but the query has no earlier row with that key");
+                return Err(Stop::Evaluation(EvalError(why.into())));
+            };
+            *value = old[at].clone();
+        }
         let equal =
             old.as_ref().filter(|(old, _)| self.content.iter().all(|&at| old[at] == row[at]));
         let new = match (kind, equal) {

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use quorate_dataflow::{Change, Time, Weigh};
 
 use super::stage::{Out, Stop};
-use crate::decode::{ChangeDecoder, Changes, Decoder, Event};
+use crate::decode::{ChangeDecoder, Changes, Decoder, Event, unavailable, unchanged_column};
+use crate::expr::EvalError;
 use crate::source::Source;
 use crate::value::{Row, Value};
 
@@ -15,6 +16,8 @@ pub(super) struct Scan {
     decoder: Decoder,
     /// Replaces `decoder` if the source has a format.
     changes: Option<ChangeDecoder>,
+    /// Whether a reader takes its rows without `Step::Upsert`, as a temporal join does.
+    pub(super) is_read_directly: bool,
     /// The watermark that the times of the events give, and the log time of the last event, or else
     /// of the first event of the query.
     pub(super) last: (Time, Time),
@@ -42,7 +45,7 @@ impl Scan {
             .for_each(|expr| expr.read_fields(&mut |field, _| used[field] = true));
         let (decoder, changes) =
             (Decoder::new(&source.fields, &used), ChangeDecoder::new(&source, &used));
-        Self { decoder, changes, source, used, last: (Time::MIN, 0) }
+        Self { decoder, changes, source, used, is_read_directly: false, last: (Time::MIN, 0) }
     }
 
     /// Adds the columns of another reader, so that an event is decoded once for all.
@@ -81,6 +84,7 @@ impl Scan {
         // A new row comes last, and gives its time to the deletion before it.
         for Change { kind, row } in changes.iter_mut().rev().flatten() {
             if kind.adds() {
+                self.check_unchanged(row)?;
                 self.complete(row, log_time, out)?;
                 continue;
             }
@@ -93,6 +97,27 @@ impl Scan {
             }
         }
         Ok(changes)
+    }
+
+    /// Only `Step::Upsert` knows the value of an unchanged column, so nothing may read it earlier.
+    fn check_unchanged(&self, row: &[Value]) -> Result<(), Unread> {
+        let Some(first) = row.iter().find_map(unchanged_column) else { return Ok(()) };
+        let mut computed = None;
+        for expr in &self.source.computed {
+            expr.read_fields(&mut |field, _| {
+                computed = computed.or(row.get(field).and_then(unchanged_column));
+            });
+        }
+        if let Some(column) = computed {
+            return Err(Unread::Invalid(unavailable(
+                column,
+                "which a computed column cannot read",
+            )));
+        } else if self.is_read_directly {
+            let why = unavailable(first, "which a temporal join cannot read");
+            return Err(Unread::Stopped(Stop::Evaluation(EvalError(why.into()))));
+        }
+        Ok(())
     }
 
     fn observe(&mut self, watermark: Time, log_time: Time) {

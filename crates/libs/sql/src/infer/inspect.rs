@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use super::averages::truncated;
 use super::json::{Form, children, form, object};
 use super::sample::quoted;
-use crate::decode::Event;
+use crate::decode::{Event, Message};
 use crate::parse::MAX_NAME_BYTES;
 use crate::plan::{Query, Step};
 use crate::source::{Format, Origin, Source};
@@ -116,7 +116,11 @@ impl Inspector {
         let selects = |source: &Source| source.selection.matches(event.stream, event.event_type);
         self.declared.retain_mut(|check| {
             if selects(&check.source) {
-                check.inspect(event.data);
+                let data = match check.source.format {
+                    Format::Upsert => Message::of_row(event.data, &check.source.fields).payload,
+                    _ => event.data,
+                };
+                check.inspect(data);
             }
             !check.absent.is_empty()
         });

@@ -96,6 +96,86 @@ fn debezium_needs_no_old_row_and_may_repeat_its_events() {
 }
 
 #[test]
+fn an_unchanged_large_value_is_kept_or_else_an_error() {
+    let text = r#""__debezium_unavailable_value""#;
+    let update = |v: &str| {
+        format!(r#"E {{"k":1}} {{"before":null,"after":{{"k":1,"n":1,"v":{v}}},"op":"u"}}"#)
+    };
+    for (ty, old, placeholder) in [
+        ("STRING", r#""long""#, text),
+        ("BYTES", r#""AP8=""#, r#""X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==""#),
+        ("ARRAY<STRING>", r#"["long"]"#, r#"["__debezium_unavailable_value"]"#),
+    ] {
+        let columns = format!("k INT, n INT, v {ty}, PRIMARY KEY (k)");
+        let events = [update(old), update(placeholder)];
+        let events = events.each_ref().map(String::as_str);
+        let rows = run(&columns, "debezium-json", "SELECT v FROM t", &events);
+        assert_eq!(rows.unwrap(), format!("+{{v:{}}}", old.replace('"', "")));
+        let error = run(&columns, "debezium-json", "SELECT v FROM t", &events[1..]).unwrap_err();
+        assert!(error.contains("REPLICA IDENTITY FULL"), "{error}");
+    }
+    let join = "SELECT v FROM o JOIN t FOR SYSTEM_TIME AS OF PROCTIME() ON o.k = t.k EMIT CHANGES";
+    let events = [update(r#""long""#), update(text)];
+    for (computed, select) in [("", join), ("w AS UPPER(v),", "SELECT w FROM t")] {
+        let columns = format!("k INT, v STRING, {computed} PRIMARY KEY (k)");
+        let rows = run(&columns, "debezium-json", select, &events.each_ref().map(String::as_str));
+        assert!(rows.unwrap_err().contains("REPLICA IDENTITY FULL"));
+    }
+}
+
+#[test]
+fn values_and_keys_with_a_schema_are_read_by_their_logical_types() {
+    let micros = r#""io.debezium.time.MicroTimestamp""#;
+    let decimal = r#""org.apache.kafka.connect.data.Decimal","parameters":{"scale":"2"}"#;
+    let variable = r#""io.debezium.data.VariableScaleDecimal""#;
+    for (ty, name, value, expected) in [
+        ("TIMESTAMP(6)", micros, "63072000000001", "1972-01-01 00:00:00.000001"),
+        ("TIMESTAMP(6)", micros, "-1", "1969-12-31 23:59:59.999999"),
+        ("BIGINT", micros, "63072000000001", "63072000000001"),
+        ("DATE", r#""io.debezium.time.Date""#, "20484", "2026-01-31"),
+        ("TIME(3)", r#""io.debezium.time.MicroTime""#, "3600500000", "01:00:00.5"),
+        ("DECIMAL(10, 2)", decimal, r#""BBo=""#, "10.50"),
+        ("DECIMAL(10, 2)", decimal, r#""1234""#, "-26588.24"),
+        ("DECIMAL(10, 2)", variable, r#"{"scale":3,"value":"BBo="}"#, "1.05"),
+    ] {
+        let columns = format!("v {ty}, PRIMARY KEY (v)");
+        let fields = format!(r#""type":"struct","fields":[{{"name":{name},"field":"v"}}]"#);
+        let row = format!(r#"{{"schema":{{{fields}}},"payload":{{"v":{value}}}}}"#);
+        let schema = format!(r#"{{"type":"struct","fields":[{{{fields},"field":"after"}}]}}"#);
+        let payload = format!(r#"{{"before":null,"after":{{"v":{value}}},"op":"c"}}"#);
+        let envelope = format!(r#"{{"schema":{schema},"payload":{payload}}}"#);
+        let deletion = format!(r#"E {row} {{"schema":{{{fields}}},"payload":null}}"#);
+        for (format, data) in [("upsert", &row), ("debezium-json", &envelope)] {
+            let seen = changes(&columns, format, &[&format!("E {row} {data}"), &deletion]);
+            assert_eq!(seen, format!("+{{v:{expected}}} -{{v:{expected}}}"));
+        }
+    }
+    let columns = "k INT, payload ROW<v INT>, PRIMARY KEY (k)";
+    let wrapper = changes(columns, "upsert", &[r#"E 1 {"schema":{},"payload":{"v":2}}"#]);
+    assert_eq!(wrapper, "+{k:1,payload:{v:2}}");
+}
+
+#[test]
+fn debezium_needs_the_old_row_if_the_declared_key_is_not_that_of_the_table() {
+    let columns = "id INT, email STRING, PRIMARY KEY (email)";
+    let full = [
+        r#"E {"id":1} {"before":null,"after":{"id":1,"email":"a"},"op":"c"}"#,
+        r#"E {"id":1} {"before":{"id":1,"email":"a"},"after":{"id":1,"email":"c"},"op":"u"}"#,
+        // A table without a primary key, and its tombstone.
+        r#"E - {"before":{"id":1,"email":"c"},"after":null,"op":"d"}"#,
+        "E - -",
+    ];
+    assert_eq!(run(columns, "debezium-json", "SELECT * FROM t", &full).unwrap(), "");
+    for event in [
+        r#"E {"id":1} {"before":null,"after":{"id":1,"email":"c"},"op":"u"}"#,
+        r#"E {"id":1} {"before":{"id":1,"email":""},"after":null,"op":"d"}"#,
+    ] {
+        let error = run(columns, "debezium-json", "SELECT * FROM t", &[event]).unwrap_err();
+        assert!(error.contains("REPLICA IDENTITY FULL"), "{error}");
+    }
+}
+
+#[test]
 fn results_of_a_query_are_read_with_and_without_keys_and_without_their_history() {
     let unkeyed = [
         r#"DELETE - {"k":9,"v":1}"#,
@@ -236,6 +316,8 @@ fn a_wrong_source_or_change_is_refused_with_its_reason() {
         (pair, "upsert", "E 1 -", "expected a JSON object"),
         (KEYED, "debezium-json", r#"E - {"op":"t"}"#, r#"`op` is "t""#),
         (KEYED, "debezium-json", r#"E - {"k":1}"#, "use 'upsert'"),
+        ("k DECIMAL(9, 2), PRIMARY KEY (k)", "upsert", r#"E - {"k":"BBo="}"#, "mode=string"),
+        ("k TIMESTAMP(6), PRIMARY KEY (k)", "upsert", "E 1664267577140960 -", "TO_TIMESTAMP_LTZ"),
         (KEYED, "changes", "Sold - {}", "its type is Sold"),
         (KEYED, "changes", "INSERT - ?", "neither a key nor data"),
     ] {
