@@ -1,6 +1,7 @@
 """SQL from programs: parameters, materialized views, and the connection of DB-API."""
 
 import asyncio
+import uuid
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 
@@ -29,6 +30,10 @@ def test_a_parameter_keeps_its_value_and_its_type(client: quorate.Client) -> Non
     for value in [*values, timedelta(seconds=-1.5)]:
         assert list(client.sql("SELECT ? AS v", [value])) == [{"v": value}]
     assert list(client.sql("SELECT :a + :a AS n, :b IS NULL AS b", {"a": 2, "b": None})) == [{"n": 4, "b": True}]
+    half, true = pandas.Series([0.5], dtype="float32").iloc[0], pandas.Series([True]).iloc[0]
+    for given, seen in [(uuid.UUID(int=1), str(uuid.UUID(int=1))), (half, 0.5), (true, True)]:
+        assert list(client.sql("SELECT ? AS v", [given])) == [{"v": seen}]
+    assert list(client.sql("SELECT ? IS NULL AND ? IS NULL AS v", [pandas.NA, pandas.NaT])) == [{"v": True}]
     with pytest.raises(ValueError, match="no time zone"):
         client.sql("SELECT ?", [NOON.replace(tzinfo=None)])
     for wrong in ("ada", [object()]):

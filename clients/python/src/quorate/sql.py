@@ -8,6 +8,7 @@ import base64
 import json
 import operator
 import re
+import uuid
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -109,12 +110,16 @@ def _value(value: Any) -> pb.sql.Value:
     match value:
         case None:
             pass
+        case _ if type(value).__name__ in ("NAType", "NaTType"):
+            pass  # The missing values of pandas. Its NaT is also a datetime.
         case bool():
             result.bool_value = value
         case float():
             result.double_value = value
         case str():
             result.string_value = value
+        case uuid.UUID():
+            result.string_value = str(value)
         case bytes() | bytearray() | memoryview():
             result.bytes_value = bytes(value)
         case Decimal():
@@ -129,6 +134,9 @@ def _value(value: Any) -> pb.sql.Value:
             result.time_value = value.isoformat()
         case timedelta():
             result.interval_value.FromTimedelta(value)
+        case _ if getattr(value, "shape", None) == () and getattr(value.dtype, "kind", None) in ("b", "f"):
+            # The integers of numpy have `__index__`.
+            return _value(bool(value) if value.dtype.kind == "b" else float(value))
         case _ if not hasattr(value, "__index__"):
             raise TypeError(f"SQL has no value for the {type(value).__name__} {value!r:.100}")
         case _ if -(2**63) <= operator.index(value) < 2**63:
