@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    query_row::{MEMBER_SHIFT, QueryRow, query_key},
+    query_row::{MEMBER_SHIFT, QueryRow, query_key, trimmed_key},
     roster::{Assignment, Roster},
     view_rows::ViewRow,
 };
@@ -53,10 +53,6 @@ pub(super) fn index(
         buffer.save(Key::of(Table::QueryPrefixes), &Numbers { all: Vec::from_iter(lengths) });
     }
     Ok(())
-}
-
-pub(super) fn trimmed_key(query: u64) -> Key {
-    Key::of(Table::QueryTrimmed).u64(query)
 }
 
 fn load_trimmed(reader: &dyn Reader, query: u64) -> Result<u64, StoreError> {

@@ -4,10 +4,7 @@
 
 use core::ops::Range;
 
-use super::{
-    inputs::trimmed_key,
-    view_rows::{self, ViewRow},
-};
+use super::view_rows::{self, ViewRow};
 use crate::core::{
     Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::write_buffer, tenant::payers,
 };
@@ -131,6 +128,10 @@ impl QueryRow {
     pub(super) fn load(reader: &dyn Reader, id: u64) -> Result<Self, StoreError> {
         write_buffer::load(reader, &query_key(id))?.ok_or_else(|| miscounted("queries"))
     }
+}
+
+pub(super) fn trimmed_key(query: u64) -> Key {
+    Key::of(Table::QueryTrimmed).u64(query)
 }
 
 pub(super) fn query_key(id: u64) -> Key {

@@ -6,8 +6,7 @@
 
 use super::{
     catalog::{check_name, not_found},
-    inputs::trimmed_key,
-    query_row::{QueryRow, query_key},
+    query_row::{QueryRow, query_key, trimmed_key},
     quota,
     roster::{self, Assignment, Roster},
     view_state::hide_quotes,

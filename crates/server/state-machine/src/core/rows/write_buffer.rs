@@ -7,17 +7,17 @@
 mod deletions;
 mod difference;
 mod growth;
-mod observer;
 mod overlay;
+mod revisions;
 pub(crate) mod timers;
 mod touched;
 
+use core::ops::RangeInclusive;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
 
-pub(crate) use self::observer::{Observer, RemovalObserver};
 use self::{overlay::Overlay, touched::Touched};
 use crate::core::{
     access::rights::{AuthHead, Rights},
@@ -26,10 +26,11 @@ use crate::core::{
     request_id::{RequestKey, Requester, Requests},
     rows::{
         applied::Applied,
-        effect::Keyspace,
+        block::StoredEvent,
+        effect::End,
         head::{self, Counters, Head, KvHead},
         sizes::Growth,
-        tables::{Fields, Key},
+        tables::{Fields, Key, Table},
     },
     settings::MachineConfig,
 };
@@ -42,7 +43,7 @@ use quorate_store::{
     Reader, Rows, StoreError,
     changes::{Changes, Value},
 };
-use quorate_types::{LogIndex, LogTime, Position, Revision, Term};
+use quorate_types::{LogIndex, LogTime, Position, Revision, SessionId, Term};
 
 /// The changes of a smaller command may always share its memory, in bytes.
 const SHARED_COMMAND_BYTES_MAX: usize = 1 << 10;
@@ -411,62 +412,6 @@ impl WriteBuffer<'_> {
     }
 }
 
-/// Revisions. All changes of a unit share one of each counter, which the first change takes, unless
-/// the unit ends it earlier ([`WriteBuffer::end_revision`]). Only a row that changes twice takes
-/// another revision. So (row, revision) identifies one version, and a lock that changes hands twice
-/// in one entry gets two tokens.
-impl WriteBuffer<'_> {
-    /// The revision of the unit's changes in a part, or the one that its first change would take.
-    pub(crate) fn next_revision(&self, keyspace: Keyspace) -> Revision {
-        let newest = self.head.revision_of(keyspace);
-        if self.unit.touched[Self::counter(keyspace)].is_empty() { newest.next() } else { newest }
-    }
-
-    /// The revision that a change of this row would take now.
-    pub(crate) fn revision_for(&self, keyspace: Keyspace, key: &[u8]) -> Revision {
-        if self.unit.touched[Self::counter(keyspace)].contains(keyspace, key) {
-            self.head.revision_of(keyspace).next()
-        } else {
-            self.next_revision(keyspace)
-        }
-    }
-
-    /// Takes the revision for a change of this row; returns it with the number of the change within
-    /// the revision.
-    pub(crate) fn take_revision(&mut self, keyspace: Keyspace, key: &[u8]) -> (Revision, u32) {
-        let revision = self.revision_for(keyspace, key);
-        if revision > self.head.revision_of(keyspace) {
-            self.head.set_revision(keyspace, revision);
-            self.end_revision(keyspace);
-        }
-        assert_eq!(revision, self.head.revision_of(keyspace), "a change has the newest revision");
-        let touched = &mut self.unit.touched[Self::counter(keyspace)];
-        let sub = touched.count();
-        touched.insert(keyspace, key);
-        (revision, sub)
-    }
-
-    /// Takes the revision for so many changes of users' keys, which are written later. Returns it
-    /// with the number of the first one.
-    pub(crate) fn reserve_changes(&mut self, count: u32) -> (Revision, u32) {
-        let revision = self.next_revision(Keyspace::User);
-        self.head.set_revision(Keyspace::User, revision);
-        let touched = &mut self.unit.touched[Self::counter(Keyspace::User)];
-        let first = touched.count();
-        touched.reserve(count);
-        (revision, first)
-    }
-
-    /// Makes the unit's next change in a part take a new revision.
-    pub(crate) fn end_revision(&mut self, keyspace: Keyspace) {
-        self.unit.touched[Self::counter(keyspace)].clear();
-    }
-
-    fn counter(keyspace: Keyspace) -> usize {
-        usize::from(keyspace == Keyspace::User)
-    }
-}
-
 /// Calls and timers.
 impl WriteBuffer<'_> {
     /// Completes a call; with sequence 0, no call waits.
@@ -520,6 +465,89 @@ impl Reader for WriteBuffer<'_> {
 
 pub(crate) fn read_number(value: &[u8]) -> Result<u64, StoreError> {
     Fields::of_value(value).u64()
+}
+
+/// Receives what a lower area reports, so that it need not know the higher areas that must follow.
+///
+/// A report is handled at once, in the same unit of work. `machine/reports.rs` passes each on.
+pub(crate) trait Observer: Sync {
+    /// A row that counts against a quota is about to get this value; `None` deletes it.
+    fn row_changing(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        table: Table,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), StoreError>;
+
+    /// A session that may wait for locks has ended. It is reported again until this returns true.
+    fn waiter_ended(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        session: SessionId,
+        why: End,
+    ) -> Result<bool, StoreError>;
+
+    /// The session that holds the grant in this row has ended.
+    fn holder_ended(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        row: &[u8],
+        why: End,
+    ) -> Result<(), StoreError>;
+
+    /// The instance in this row was deleted because its session has expired.
+    fn instance_expired(&self, buffer: &mut WriteBuffer<'_>, row: &[u8]) -> Result<(), StoreError>;
+
+    /// A grant of this lock has ended, and no waiter has taken its place.
+    fn grant_ended(&self, buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<(), StoreError>;
+
+    /// Members have left the roster.
+    fn members_retired(&self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError>;
+
+    /// Readers no longer see these versions of a stream, the last of which has this position.
+    fn events_trimmed(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        versions: RangeInclusive<u64>,
+        last: Position,
+    ) -> Result<(), StoreError>;
+
+    /// Compaction has removed tombstones of a stream. Each has its position, and the number of the last
+    /// entry before which an earlier event of its key may have been readable.
+    fn tombstones_removed(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        tombstones: &[(Position, u64)],
+    ) -> Result<(), StoreError>;
+
+    /// A step begins to remove the rows of events. The result receives each of them.
+    fn removal_began(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+    ) -> Result<Box<dyn RemovalObserver>, StoreError>;
+
+    /// The rows of these trimmed versions are gone.
+    fn events_swept(
+        &self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        versions: RangeInclusive<u64>,
+    ) -> Result<(), StoreError>;
+}
+
+/// Receives the events that one step removes from one stream.
+pub(crate) trait RemovalObserver {
+    fn event_removed(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        event: &StoredEvent,
+    ) -> Result<(), StoreError>;
+
+    fn removal_ended(self: Box<Self>, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError>;
 }
 
 #[cfg(test)]
