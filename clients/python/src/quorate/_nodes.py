@@ -80,7 +80,8 @@ class Node:
         if isinstance(error, Unauthenticated) and token:
             error._may_retry, error._awaits_token = token.may_retry(sent[0][1]), token.is_renewable
         if isinstance(error, ViewBehind):
-            error._cluster = str(dict(failure.trailing_metadata() or ()).get(CLUSTER_KEY, ""))
+            trailers: Any = failure.trailing_metadata()
+            error._cluster = str(dict(trailers or ()).get(CLUSTER_KEY, ""))
         if not error.reason and error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
             self.is_ready = False
             self.error = str(error)
