@@ -42,11 +42,11 @@ const PAGES: &[&str] = &[
     "docs/guides/flags.md",
     "docs/guides/cloudevents.md",
     "docs/guides/spring.md",
+    "docs/reference/sql-changes.md",
     "docs/guides/kafka.md",
     "docs/reference/event.md",
     "docs/reference/eventsourcing.md",
     "docs/guides/sql-views.md",
-    "docs/reference/sql-changes.md",
 ];
 
 /// The other pages for users that have commands, with the reason.
