@@ -110,6 +110,17 @@ impl Node {
         }
     }
 
+    /// Replaces the client's connection for an RPC. h2 closes one as a flood if more than 50 large
+    /// requests a second are refused before their end, which a fast machine reaches here.
+    async fn reconnect(&mut self, rpc: &Rpc) {
+        let addresses = self.server.addresses();
+        match rpc.area() {
+            "raft" => {}
+            "etcd" => self.etcd = connect(addresses.etcd.expect("it is turned on")).await,
+            _ => self.client = connect(addresses.client).await,
+        }
+    }
+
     /// Makes a call, and records a fault if its peak exceeds the bound. Returns its status.
     async fn measure(&mut self, rpc: &Rpc, what: &str, message: &[u8], read: usize) -> Status {
         let length = u32::try_from(message.len()).expect("it is small").to_be_bytes();
@@ -389,6 +400,7 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
         };
         let valid = node.encode(&protos, rpc, case, 1);
         for extreme in protos.extremes(&rpc.request) {
+            node.reconnect(rpc).await;
             for size in extreme.sizes {
                 let (what, message) = (format!("{} x {size}", extreme.what), extreme.encode(*size));
                 let status = node.measure(rpc, &what, &[&valid[..], &message].concat(), 1).await;
