@@ -58,7 +58,7 @@ async fn the_client_binds_values_reads_by_key_and_waits_for_its_timeout() {
     assert_eq!(found.one().unwrap(), Some(json!({"who": "ada", "n": 1, "c": 2})));
     assert!(found.position >= position && found.log_time.is_some() && found.notes.is_empty());
     assert_eq!(client.sql_get(ada.clone().key(9)).await.unwrap().one::<Value>().unwrap(), None);
-    let found = client.sql_get(ada).await.unwrap();
+    let found = client.sql_get(ada.clone()).await.unwrap();
     assert!(found.all::<Value>().unwrap().len() == 2 && found.one::<Value>().is_err());
 
     append(&client, "orders", (0..1_000).map(|n| json!({"who": "bob", "n": n}))).await;
@@ -66,6 +66,17 @@ async fn the_client_binds_values_reads_by_key_and_waits_for_its_timeout() {
     let first = client.sql_get(all.clone()).await.unwrap();
     assert!(first.all::<Value>().is_err(), "a page must not pass for all rows");
     assert_eq!(client.sql_get(all.page(first.next_page_token)).await.unwrap().rows.len(), 4);
+
+    // The timeout is longer than a node's own wait for a SELECT without a deadline, which is 2 s.
+    let (slow, began) = (client.with_timeout(Duration::from_secs(3)), Instant::now());
+    let (selected, got) = tokio::join!(
+        slow.sql(Sql::new("SELECT * FROM totals").min_position(u64::MAX)),
+        slow.sql_get(ada.min_position(u64::MAX))
+    );
+    for error in [selected.unwrap_err(), got.unwrap_err()] {
+        assert_eq!(error.reason(), Some(Reason::ViewBehind), "{error}");
+    }
+    assert!(began.elapsed() >= Duration::from_millis(2_900));
 
     // The timeout is shorter than a node's own wait for a SELECT without a deadline.
     let (brief, began) = (client.with_timeout(Duration::from_millis(1_900)), Instant::now());
