@@ -4,8 +4,8 @@
 //! client has received. A token describes that, and nothing new is sent before the replay has matched
 //! it. A query without state starts at its last batch, any other at its first event. A materialized view
 //! does not keep its earlier rows, so only a query without state continues on one, after the last row or
-//! change of the view that it has delivered. Tokens come from clients: a forged one can only spoil the
-//! result of its own call.
+//! change of the view that it has delivered. Tokens come from clients: a forged one can spoil the
+//! result of its own call, or read the retained changes of a view that the caller may read.
 
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
