@@ -17,8 +17,6 @@
 pub(crate) mod quota;
 pub(crate) mod windows;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use prost::Message as _;
 use uuid::{Uuid, Variant};
@@ -149,13 +147,13 @@ pub(crate) fn refuse_forgotten(
 /// Reads the numbers of the remembered UUIDs from a store.
 pub(crate) fn load(reader: &dyn Reader) -> Result<Requests, StoreError> {
     let range = Key::of(Table::Request).prefix();
-    let mut numbers = BTreeMap::new();
+    let mut requests = Requests::default();
     for row in reader.scan(&range.start, range.end.as_deref()) {
         let (key, row) = row?;
         let row: RequestRow = decode(row)?;
-        numbers.insert(RequestKey::new(row.uuid()?, row.user), Fields::of_key(&key).u64()?);
+        requests.set(RequestKey::new(row.uuid()?, row.user), Some(Fields::of_key(&key).u64()?));
     }
-    Ok(Requests::new(numbers))
+    Ok(requests)
 }
 
 /// What is known of a request: the outcome to repeat, or `None` if it is not remembered.

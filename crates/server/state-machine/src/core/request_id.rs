@@ -14,6 +14,9 @@ use quorate_types::{LogTime, SessionId};
 /// How far a session's sequence may be ahead of its low-water mark.
 const SEQUENCES_MAX: u64 = 1_024;
 
+/// A chunk of [`Requests`] is split when it has this many.
+const CHUNK_REQUESTS_MAX: usize = 128;
+
 /// A request id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestId {
@@ -103,26 +106,92 @@ impl RequestKey {
 /// The numbers under which UUIDs are remembered (`dedup.rs`), in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    numbers: BTreeMap<RequestKey, u64>,
+    /// Sorted chunks, each by a lower bound of its keys. UUIDv7s ascend, so they would leave the
+    /// nodes of a plain tree half empty.
+    chunks: BTreeMap<RequestKey, Vec<(RequestKey, u64)>>,
     /// For each window, the number last found to be the oldest, and when it was remembered.
     pub(crate) oldest: BTreeMap<u32, (u64, LogTime)>,
 }
 
 impl Requests {
-    pub(crate) const fn new(numbers: BTreeMap<RequestKey, u64>) -> Self {
-        Self { numbers, oldest: BTreeMap::new() }
-    }
-
     /// The number of a user's UUID; `None` if it is not remembered.
     pub(crate) fn number(&self, uuid: Uuid, user: u64) -> Option<u64> {
-        self.numbers.get(&RequestKey::new(uuid, user)).copied()
+        let key = RequestKey::new(uuid, user);
+        let (_, chunk) = self.chunks.range(..=key).next_back()?;
+        chunk.binary_search_by_key(&key, |pair| pair.0).ok().map(|at| chunk[at].1)
     }
 
     /// Sets or removes the number of a UUID; returns the previous one.
     pub(crate) fn set(&mut self, key: RequestKey, number: Option<u64>) -> Option<u64> {
-        match number {
-            Some(number) => self.numbers.insert(key, number),
-            None => self.numbers.remove(&key),
+        let Some((&bound, chunk)) = self.chunks.range_mut(..=key).next_back() else {
+            self.chunks.insert(RequestKey((0, 0), 0), vec![(key, number?)]);
+            return None;
+        };
+        match (chunk.binary_search_by_key(&key, |pair| pair.0), number) {
+            (Ok(at), Some(number)) => Some(core::mem::replace(&mut chunk[at].1, number)),
+            (Ok(at), None) => {
+                let (_, before) = chunk.remove(at);
+                if chunk.is_empty() {
+                    self.chunks.remove(&bound);
+                } else if chunk.len() < chunk.capacity() / 3 {
+                    chunk.shrink_to_fit();
+                }
+                Some(before)
+            }
+            (Err(at), Some(number)) => {
+                if chunk.len() == chunk.capacity() {
+                    chunk.reserve_exact(chunk.len() / 8 + 1);
+                }
+                chunk.insert(at, (key, number));
+                if chunk.len() == CHUNK_REQUESTS_MAX {
+                    // A copy, because the allocator may keep all of a block that shrinks.
+                    let upper = chunk.split_off(CHUNK_REQUESTS_MAX / 2);
+                    *chunk = chunk.to_vec();
+                    self.chunks.insert(upper[0].0, upper);
+                }
+                None
+            }
+            (Err(_), None) => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_types::Rng;
+
+    #[test]
+    fn the_numbers_agree_with_a_map_and_take_little_more_space_than_their_pairs() {
+        let (mut requests, mut model, mut rng) =
+            (Requests::default(), BTreeMap::new(), Rng::new(1));
+        let capacity =
+            |requests: &Requests| -> usize { requests.chunks.values().map(Vec::capacity).sum() };
+        for step in 0..20_000_u64 {
+            // Most ids nearly ascend.
+            let time = if rng.below(8) == 0 { rng.below(step + 1) } else { step + rng.below(200) };
+            let (uuid, user) = (Uuid::from_u64_pair(time, 0), rng.below(2));
+            let key = RequestKey::new(uuid, user);
+            assert_eq!(requests.number(uuid, user), model.get(&key).copied());
+            if rng.below(8) == 0 {
+                assert_eq!(requests.set(key, None), model.remove(&key));
+            } else {
+                assert_eq!(requests.set(key, Some(step)), model.insert(key, step));
+            }
+        }
+        assert!(capacity(&requests) < model.len() * 5 / 4);
+        let mut left = Vec::new();
+        for (key, number) in model {
+            if number.is_multiple_of(50) {
+                left.push((key, number));
+            } else {
+                assert_eq!(requests.set(key, None), Some(number));
+            }
+        }
+        assert!(capacity(&requests) < left.len() * 5);
+        for (key, number) in left {
+            assert_eq!(requests.set(key, None), Some(number));
+        }
+        assert!(requests.chunks.is_empty());
     }
 }

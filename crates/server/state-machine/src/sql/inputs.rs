@@ -65,7 +65,7 @@ pub(crate) fn trimmed(
     stream: &str,
     position: Position,
 ) -> Result<(), StoreError> {
-    let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
+    let Some(lengths) = buffer.load_single::<Numbers>(Table::QueryPrefixes)? else {
         return Ok(());
     };
     for query in readers(buffer, &lengths, stream)? {
@@ -82,7 +82,7 @@ pub(crate) fn tombstones_removed(
     stream: &str,
     tombstones: &[(Position, u64)],
 ) -> Result<(), StoreError> {
-    let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
+    let Some(lengths) = buffer.load_single::<Numbers>(Table::QueryPrefixes)? else {
         return Ok(());
     };
     for id in readers(buffer, &lengths, stream)? {
@@ -111,13 +111,13 @@ fn readers(reader: &dyn Reader, lengths: &Numbers, stream: &str) -> Result<Vec<u
 /// Records the events of an entry for the materialized views that read them. So a view that lacks no
 /// input is current without a commit. The entry's blocks are those of the run from `first_block` on.
 pub(crate) fn appended(buffer: &mut WriteBuffer<'_>, first_block: usize) -> Result<(), StoreError> {
-    let blocks = buffer.applied.events.get(first_block..).unwrap_or_default();
-    if blocks.is_empty() || !buffer.has_level(2) {
+    if buffer.applied.events.len() <= first_block || !buffer.has_level(2) {
         return Ok(());
     }
-    let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
+    let Some(lengths) = buffer.load_single::<Numbers>(Table::QueryPrefixes)? else {
         return Ok(());
     };
+    let blocks = &buffer.applied.events[first_block..];
     let mut new = BTreeMap::new();
     for run in blocks.chunk_by(|one, next| one.stream() == next.stream()) {
         let (first, last) = (*run[0].positions().start(), *run[run.len() - 1].positions().end());

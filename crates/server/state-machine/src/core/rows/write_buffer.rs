@@ -340,6 +340,20 @@ impl WriteBuffer<'_> {
         self.get(key)?.map(decode).transpose()
     }
 
+    /// The message in a table of a single row, which is usually absent. The run remembers that, so
+    /// a chore after each entry needs no search.
+    pub(crate) fn load_single<M: Message + Default>(
+        &mut self,
+        table: Table,
+    ) -> Result<Option<M>, StoreError> {
+        if self.overlay.absent == Some(table as u8) {
+            return Ok(None);
+        }
+        let row = self.load(&Key::of(table))?;
+        self.overlay.absent = row.is_none().then_some(table as u8);
+        Ok(row)
+    }
+
     /// Writes a row.
     pub(crate) fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
         self.set(key.as_ref(), Value::Owned(value.into()));

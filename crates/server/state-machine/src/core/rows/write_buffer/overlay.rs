@@ -15,10 +15,13 @@ pub(super) struct Overlay {
     /// For each change since the mark: the start of its key in `keys`, and the change that it replaced.
     undo: Vec<(usize, Option<Option<Bytes>>)>,
     keys: Vec<u8>,
+    /// A table whose single row is absent. Any change of that table and any undo reset it.
+    pub(super) absent: Option<u8>,
 }
 
 impl Overlay {
     pub(super) fn set(&mut self, key: &[u8], value: Value<'_>) {
+        self.absent.take_if(|table| key.first() == Some(&*table));
         let mut replaced = None;
         self.changes.insert(key, value, |old| replaced = Some(old.map(Bytes::copy_from_slice)));
         self.undo.push((self.keys.len(), replaced));
@@ -40,6 +43,7 @@ impl Overlay {
 
     /// Undoes the changes since the mark.
     pub(super) fn undo(&mut self) {
+        self.absent = None;
         while let Some((start, replaced)) = self.undo.pop() {
             match replaced {
                 Some(value) => self.changes.insert(&self.keys[start..], value.into(), |_| {}),

@@ -18,7 +18,7 @@ use crate::{
     testing::MapStore,
 };
 use quorate_store::{Batch, Reader, Store as _};
-use quorate_types::{LogTime, Revision, SessionId};
+use quorate_types::{LogTime, Revision, Rng, SessionId};
 
 type Rows = Vec<(u8, Option<u8>)>;
 
@@ -175,4 +175,26 @@ fn timers_fire_in_the_order_of_their_deadlines() {
     buffer.clear_timer(at(10), TimerKind::EventAge, b"a");
     assert_eq!(buffer.due_timer().unwrap(), None);
     assert_eq!(first_timer(&buffer, LogTime::ZERO).unwrap().unwrap().deadline, at(20));
+}
+
+#[test]
+fn a_single_row_reads_as_if_it_were_searched_each_time() {
+    let (store, config) = (MapStore::default(), MachineConfig::default());
+    let state = (Head::default(), Counters::default());
+    let mut buffer = WriteBuffer::new(&store, &config, &Areas, state, Requests::default());
+    let mut rng = Rng::new(1);
+    buffer.begin();
+    for step in 0..5_000_u64 {
+        let table = [Table::QueryPrefixes, Table::QueryInput][rng.below(2) as usize];
+        match rng.below(8) {
+            0 => buffer.save(Key::of(table), &step),
+            1 => buffer.delete(Key::of(table)),
+            2 => buffer.begin(),
+            3 => buffer.rollback(),
+            _ => {
+                let searched = buffer.load::<u64>(&Key::of(table)).unwrap();
+                assert_eq!(buffer.load_single::<u64>(table).unwrap(), searched, "step {step}");
+            }
+        }
+    }
 }
