@@ -96,6 +96,13 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// If the store cannot be synced.
     fn persist(&self) -> Result<(), StoreError>;
 
+    /// Whether persists since the last call have worked on a large deletion. The caller then persists
+    /// again, also without new batches, and soon replaces the retained checkpoints, which keep the
+    /// deleted rows. The call is cheap.
+    fn take_reclaiming(&self) -> bool {
+        false
+    }
+
     /// How many bytes the store can write before its files take more disk space. It first frees what
     /// it can of deleted rows, also in memory. That may rewrite a large part, so call it rarely.
     ///

@@ -14,9 +14,10 @@
 //! Release 0.1 ignores the retained checkpoints, and may overwrite their pages. That looks like damage
 //! of them, and its first checkpoint drops them.
 
+use core::ops::Bound;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 
 use bytes::{Buf as _, BufMut as _};
@@ -122,7 +123,28 @@ pub(super) struct Manifest {
 }
 
 /// By the offsets of their segments.
-type Parts = BTreeMap<Vec<u64>, Arc<Stored>>;
+type Parts = BTreeMap<Arc<[u64]>, Listed>;
+
+/// A part in the file.
+#[derive(Clone)]
+struct Listed {
+    stored: Arc<Stored>,
+    /// Only their addresses are used. So a checkpoint recognises a part without visiting its segments.
+    segments: Arc<[Weak<Segment>]>,
+}
+
+impl Listed {
+    fn new(stored: Arc<Stored>, segments: &[Arc<Segment>]) -> Self {
+        Self { stored, segments: segments.iter().map(Arc::downgrade).collect() }
+    }
+
+    /// Whether these are its segments, followed by at least one more.
+    fn begins(&self, segments: &[Arc<Segment>]) -> bool {
+        let mut pairs = self.segments.iter().zip(segments);
+        self.segments.len() < segments.len()
+            && pairs.all(|(own, other)| core::ptr::eq(own.as_ptr(), Arc::as_ptr(other)))
+    }
+}
 
 /// Reads a manifest. Several checkpoints may have a part or a segment, so it remembers them by offset.
 struct Loader<'a> {
@@ -166,7 +188,7 @@ impl Loader<'_> {
             for pointer in run.parts {
                 let (stored, part) = self.list(pointer)?;
                 let part = self.segments(part)?;
-                self.manifest.parts.insert(offsets(&part), stored);
+                self.manifest.parts.insert(offsets(&part), Listed::new(stored, &part));
                 segments.extend(part);
             }
             segments.extend(self.segments(run.tail)?);
@@ -177,7 +199,7 @@ impl Loader<'_> {
     }
 }
 
-fn offsets(segments: &[Arc<Segment>]) -> Vec<u64> {
+fn offsets(segments: &[Arc<Segment>]) -> Arc<[u64]> {
     segments.iter().map(|segment| segment.extent.offset()).collect()
 }
 
@@ -247,8 +269,10 @@ impl Manifest {
 
     /// All space that it keeps, except for the segments of retained checkpoints.
     pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
-        let lists = self.parts.values().chain(&self.root).map(|stored| &stored.extent);
-        all_segments(&self.tables).map(|segment| &segment.extent).chain(lists)
+        let lists = self.parts.values().map(|part| &part.stored).chain(&self.root);
+        all_segments(&self.tables)
+            .map(|segment| &segment.extent)
+            .chain(lists.map(|stored| &stored.extent))
     }
 
     /// Whether the disk fails all reads, not only those of some sectors. Such an outage may end.
@@ -269,7 +293,7 @@ impl Manifest {
                 context.report_rewritten([flaw.message().into()]);
             }
         }
-        for stored in self.parts.values().chain(&self.root) {
+        for stored in self.parts.values().map(|part| &part.stored).chain(&self.root) {
             stored.extent.drop_cache();
             match stored.read() {
                 Err(StoreError::Corrupt(flaw)) if self.flaws.contains(&flaw) => {}
@@ -307,32 +331,56 @@ impl Manifest {
     /// The runs of a checkpoint. It adds their parts to `parts`, and writes the new ones.
     fn describe(&self, context: &Context, tables: &Tables, parts: &mut Parts) -> Result<Root> {
         let mut root = Root::default();
+        for (id, table) in tables {
+            for run in &table.runs {
+                let (mut rest, mut pointers) = (&*run.segments, Vec::new());
+                while let Some((offsets, listed)) = self.first_part(context, rest, parts)? {
+                    pointers.push(listed.stored.pointer());
+                    rest = &rest[offsets.len()..];
+                    parts.insert(offsets, listed);
+                }
+                root.runs.push(RunRecord {
+                    table: (*id).into(),
+                    parts: pointers,
+                    tail: part(rest),
+                });
+            }
+        }
+        Ok(root)
+    }
+
+    /// The part with which the rest of a run begins; `None` if that rest is its tail. The part is
+    /// written unless it is in the last checkpoint or among the `new` ones.
+    fn first_part(
+        &self,
+        context: &Context,
+        rest: &[Arc<Segment>],
+        new: &Parts,
+    ) -> Result<Option<(Arc<[u64]>, Listed)>> {
+        let Some(first) = rest.first() else { return Ok(None) };
+        let (intact, start) =
+            (self.flaws.is_empty().then_some(&self.parts), [first.extent.offset()]);
+        let from: (Bound<&[u64]>, Bound<&[u64]>) = (Bound::Included(&start[..]), Bound::Unbounded);
+        let nearest = intact.and_then(|parts| parts.range::<[u64], _>(from).next());
+        if let Some((offsets, listed)) = nearest.filter(|(_, listed)| listed.begins(rest)) {
+            return Ok(Some((Arc::clone(offsets), listed.clone())));
+        }
         // Where a part ends depends on the content, so a change does not move later parts.
         let is_long = |segment: &Arc<Segment>| segment.long_key_bytes() > 0;
         let ends = |segment: &Arc<Segment>| {
             is_long(segment) || segment.meta.checksum.is_multiple_of(context.options.part)
         };
-        for (id, table) in tables {
-            for run in &table.runs {
-                let mut slices = run.segments.split_inclusive(ends);
-                // Each checkpoint writes the root again, so that has no long key.
-                let has_tail = !run.segments.last().is_some_and(is_long);
-                let tail = if has_tail { slices.next_back() } else { None };
-                let tail = part(tail.unwrap_or_default());
-                let mut record = RunRecord { table: (*id).into(), parts: Vec::new(), tail };
-                for slice in slices {
-                    let offsets = offsets(slice);
-                    let intact = self.parts.get(&offsets).filter(|_| self.flaws.is_empty());
-                    let known = parts.get(&offsets).or(intact).cloned();
-                    let write = || Stored::write(&context.space, &part(slice));
-                    let stored = known.map_or_else(write, Ok)?;
-                    record.parts.push(stored.pointer());
-                    parts.insert(offsets, stored);
-                }
-                root.runs.push(record);
-            }
+        let slice = rest.split_inclusive(ends).next().unwrap_or_default();
+        // Each checkpoint writes the root again, so that has no long key.
+        if slice.len() == rest.len() && !slice.last().is_some_and(is_long) {
+            return Ok(None);
         }
-        Ok(root)
+        let offsets = offsets(slice);
+        let listed = match new.get(&offsets).or_else(|| intact?.get(&offsets)) {
+            Some(known) => known.clone(),
+            None => Listed::new(Stored::write(&context.space, &part(slice))?, slice),
+        };
+        Ok(Some((offsets, listed)))
     }
 }
 

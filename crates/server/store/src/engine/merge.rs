@@ -4,7 +4,7 @@
 //! A run is merged into the one before it when it weighs a third of what it overlaps there. A deletion
 //! weighs as much as the row that it hides. So a table has a logarithmic number of runs, and about
 //! half as much garbage as rows at most. A merge advances in steps, in the order of keys, at a pace
-//! that follows the writes (Sears and Ramakrishnan, "bLSM", 2012).
+//! that follows the writes (Sears and Ramakrishnan, "bLSM", 2012), except after a large deletion.
 //!
 //! Weights and work count uncompressed bytes, so a step writes no more than its budget.
 //!
@@ -41,7 +41,7 @@ fn weight(segments: &[Arc<Segment>]) -> u64 {
 }
 
 fn rows_of(segment: &Arc<Segment>) -> Result<Cursor> {
-    Cursor::new([Arc::clone(segment)].into(), (&[], None), false, true)
+    Cursor::new(vec![Arc::clone(segment)].into(), (&[], None), false, true)
 }
 
 /// The rows of a small segment, if all of them can be read.
@@ -115,7 +115,7 @@ impl Table {
         }
         let in_table = |change: &Change<'_>| table_of(change.0) == id;
         let top = self.runs.iter().filter_map(|run| Some(&*run.segments.last()?.meta.last)).max();
-        let mut writer = Writer::new(context, Some(&self.runs[0].segments));
+        let mut writer = Writer::new(context, Some(&*self.runs[0].segments));
         while let Some(change) = changes.change().filter(|change| Some(change.0) <= top) {
             writer.push(change)?;
             changes.advance();
@@ -201,7 +201,7 @@ impl Table {
         assert!(budget > 0, "a merge advances");
         let Run { segments, merged_below, is_stale } = self.runs[upper].clone();
         let from = (merged_below.as_deref().unwrap_or_default(), None);
-        let mut newer = Cursor::new(Arc::clone(&segments), from, false, true)?;
+        let mut newer = Cursor::new(segments.clone(), from, false, true)?;
         let writer = Writer::new(context, (upper > 1).then(|| &*self.runs[0].segments));
         let (merged, work) = overlay(&mut newer, &self.runs[upper - 1].segments, writer, budget)?;
         self.runs[upper - 1].segments = merged;
@@ -213,7 +213,7 @@ impl Table {
             }
             return Ok((work, true));
         };
-        let segments = segments[ending_below(&segments, next)..].into();
+        let segments = segments[ending_below(&segments, next)..].to_vec().into();
         let merged_below = Some(Bytes::copy_from_slice(next));
         self.runs[upper] = Run { segments, merged_below, is_stale };
         Ok((work, false))

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, Weak},
 };
 
 use bytes::Bytes;
@@ -60,26 +60,40 @@ pub(super) fn is_rewritable(segment: &Arc<Segment>) -> bool {
     segment.is_flawed() && !segment.is_damaged()
 }
 
-/// Reads about `bytes` of segments from the disk, and returns the offset of the next one. A segment
-/// never moves, so no merge makes a pass in the order of offsets miss one.
-pub(super) fn verify(
-    checkpoints: impl Iterator<Item = Arc<Tables>>,
-    from: u64,
-    bytes: u64,
-) -> Result<Option<u64>> {
-    let checkpoints = Vec::from_iter(checkpoints);
-    let segments = checkpoints.iter().flat_map(|tables| all_segments(tables));
-    let segments = BTreeMap::from_iter(segments.map(|segment| (segment.extent.offset(), segment)));
-    let mut read = 0;
-    for (offset, segment) in segments.range(from..) {
-        if read >= bytes.max(1) {
-            return Ok(Some(*offset));
+/// The segments that a pass of verification reads, by their offsets. They are listed once, so a step
+/// does not depend on their number, and a pass ends although the file grows. A segment never moves, so
+/// no merge makes a pass miss one. Nor does a second pass, whose list replaces that of the first.
+#[derive(Default)]
+pub(super) struct Pass(Mutex<Arc<BTreeMap<u64, Weak<Segment>>>>);
+
+impl Pass {
+    /// Reads about `bytes` of segments from the disk, and returns the offset of the next one.
+    pub(super) fn verify(
+        &self,
+        checkpoints: &[Arc<Tables>],
+        from: u64,
+        bytes: u64,
+    ) -> Result<Option<u64>> {
+        let mut listed = lock(&self.0);
+        if from == 0 || listed.is_empty() {
+            let all = checkpoints.iter().flat_map(|tables| all_segments(tables));
+            let all = all.map(|segment| (segment.extent.offset(), Arc::downgrade(segment)));
+            *listed = Arc::new(all.collect());
         }
-        segment.extent.drop_cache();
-        segment.find_flaws()?;
-        read += segment.extent.len() as u64;
+        let segments = Arc::clone(&listed);
+        drop(listed);
+        let mut read = 0;
+        for segment in segments.range(from..).filter_map(|(_, segment)| segment.upgrade()) {
+            if read >= bytes.max(1) {
+                return Ok(Some(segment.extent.offset()));
+            }
+            segment.extent.drop_cache();
+            segment.find_flaws()?;
+            read += segment.extent.len() as u64;
+        }
+        *lock(&self.0) = Arc::default();
+        Ok(None)
     }
-    Ok(None)
 }
 
 /// Looks for the right bytes of the flaws in a range, in the file itself.
@@ -250,7 +264,8 @@ fn copy(segment: &Arc<Segment>, range: &KeyRange, writer: &mut Writer<'_>) -> Re
 }
 
 fn copy_rows(segment: &Arc<Segment>, range: &KeyRange, writer: &mut Writer<'_>) -> Result<()> {
-    let mut rows = Cursor::new([Arc::clone(segment)].into(), (&range.start, None), false, true)?;
+    let mut rows =
+        Cursor::new(vec![Arc::clone(segment)].into(), (&range.start, None), false, true)?;
     while let Some(change) = rows.change().filter(|change| range.contains(change.0)) {
         writer.push(change)?;
         rows.advance()?;

@@ -1,8 +1,9 @@
 //! Tables on disk as runs of segments, and a cursor over a run.
 
+use core::ops::Deref;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
@@ -10,15 +11,88 @@ use bytes::Bytes;
 use super::{
     block::{self, Row},
     segment::{Loaded, Segment, detach},
-    space::Result,
+    space::{PAGE, Result},
 };
 use crate::changes::Change;
 
 /// The tables that have rows on disk.
 pub(super) type Tables = BTreeMap<u8, Table>;
 
-/// Segments in the order of their keys, without overlaps.
-pub(super) type Segments = Arc<[Arc<Segment>]>;
+/// What a row takes in a snapshot beyond its size in a block, in bytes.
+const SNAPSHOT_ROW_BYTES: u64 = 5;
+
+/// Segments in the order of their keys, without overlaps. Clones share them, and their sizes.
+#[derive(Clone, Default)]
+pub(super) struct Segments(Arc<List>);
+
+#[derive(Default)]
+struct List {
+    segments: Vec<Arc<Segment>>,
+    /// A persist needs them several times, and a large run has many thousands of segments.
+    sizes: OnceLock<Sizes>,
+}
+
+/// Sums over segments, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sizes {
+    /// The memory of the index when all of it is loaded, and that of long keys.
+    pub(super) index: u64,
+    /// The approximate size of a snapshot.
+    pub(super) state: u64,
+    /// The pages in the file.
+    pub(super) file: u64,
+    /// The estimated size of the rows that deletions hide.
+    hidden: u64,
+}
+
+impl Sizes {
+    pub(super) fn of(tables: &Tables) -> Self {
+        let runs = tables.values().flat_map(|table| &table.runs);
+        runs.map(|run| run.segments.sizes()).fold(Self::default(), Self::plus)
+    }
+
+    fn of_segment(segment: &Arc<Segment>, is_index: bool) -> Self {
+        Self {
+            index: segment.long_key_bytes() + if is_index { segment.resident_bytes() } else { 0 },
+            state: segment.decoded_bytes() + segment.meta.rows * SNAPSHOT_ROW_BYTES,
+            file: (segment.extent.len() as u64).next_multiple_of(PAGE),
+            hidden: segment.meta.hidden_bytes,
+        }
+    }
+
+    const fn plus(self, other: Self) -> Self {
+        Self {
+            index: self.index + other.index,
+            state: self.state + other.state,
+            file: self.file + other.file,
+            hidden: self.hidden + other.hidden,
+        }
+    }
+}
+
+impl Segments {
+    fn sizes(&self) -> Sizes {
+        *self.0.sizes.get_or_init(|| {
+            let is_index = self.first().is_some_and(|segment| segment.is_index());
+            let sizes = self.iter().map(|segment| Sizes::of_segment(segment, is_index));
+            sizes.fold(Sizes::default(), Sizes::plus)
+        })
+    }
+}
+
+impl From<Vec<Arc<Segment>>> for Segments {
+    fn from(segments: Vec<Arc<Segment>>) -> Self {
+        Self(Arc::new(List { segments, sizes: OnceLock::new() }))
+    }
+}
+
+impl Deref for Segments {
+    type Target = [Arc<Segment>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.0.segments
+    }
+}
 
 pub(super) fn table_of(key: &[u8]) -> u8 {
     key.first().copied().unwrap_or(0)
@@ -57,6 +131,11 @@ pub(super) fn all_segments(tables: &Tables) -> impl Iterator<Item = &Arc<Segment
 impl Table {
     pub(super) fn segments(&self) -> impl Iterator<Item = &Arc<Segment>> {
         self.runs.iter().flat_map(|run| run.segments.iter())
+    }
+
+    /// The estimated size of the deleted rows that are not merged away yet.
+    pub(super) fn hidden_bytes(&self) -> u64 {
+        self.runs.iter().map(|run| run.segments.sizes().hidden).sum()
     }
 
     /// The segments whose range has a key, newest first.

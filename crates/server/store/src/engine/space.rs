@@ -79,6 +79,9 @@ pub(super) struct Space {
     free: Mutex<Free>,
     /// Data is not split to fill a hole of fewer bytes.
     piece_min: u64,
+    /// How often the offset of an extent was looked up.
+    #[cfg(test)]
+    pub(super) visits: Mutex<usize>,
 }
 
 #[derive(Default)]
@@ -113,7 +116,15 @@ pub(super) struct Extent {
 impl Space {
     pub(super) fn new(path: String, [reader, writer]: [Box<dyn File>; 2], piece_min: u64) -> Self {
         let free = Mutex::new(Free { end: DATA_START, ..Free::default() });
-        Self { path, reader, writer: Mutex::new(writer), free, piece_min }
+        Self {
+            path,
+            reader,
+            writer: Mutex::new(writer),
+            free,
+            piece_min,
+            #[cfg(test)]
+            visits: Mutex::default(),
+        }
     }
 
     pub(super) fn error(&self, what: impl fmt::Display) -> StoreError {
@@ -352,6 +363,10 @@ impl Extent {
 
     /// The offset of the first byte, which identifies the extent.
     pub(super) fn offset(&self) -> u64 {
+        #[cfg(test)]
+        {
+            *lock(&self.space.visits) += 1;
+        }
         self.pieces.first().map_or(0, |piece| piece.offset)
     }
 

@@ -15,7 +15,7 @@ use std::{
     path::Path,
     sync::{
         Arc, Condvar, Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -27,14 +27,14 @@ use super::{
     manifest::{Manifest, Retained},
     options::EngineOptions,
     repair,
-    run::{Tables, all_segments},
+    run::{Sizes, Tables, all_segments},
     segment::Context,
     space::{DATA_START, Result, Space},
     view::View,
 };
 use crate::files::{DiskFiles, File, Files};
 use crate::{
-    Batch, Checkpoint, Damage, INDEX_TABLE, Reader, Replacement, Rows, Store, StoreError,
+    Batch, Checkpoint, Damage, Reader, Replacement, Rows, Store, StoreError,
     changes::{Changes, Value},
 };
 use quorate_types::{KeyRange, lock, plant};
@@ -47,8 +47,6 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 const BUFFER_DIVISOR: u64 = 4;
 /// A step of a purge writes zeroes of about this many segments.
 const WIPE_SEGMENTS: u64 = 128;
-/// What a row takes in a snapshot beyond its size in a block, in bytes.
-const SNAPSHOT_ROW_BYTES: u64 = 5;
 
 /// A store in one file. It has no threads, and is deterministic if one thread uses it.
 pub struct Engine {
@@ -62,6 +60,9 @@ pub struct Engine {
     durable: Mutex<Result<Manifest>>,
     /// The number of the last purge, and how far it is; locked before `durable`.
     purge: Mutex<Option<(u64, Purge)>>,
+    pass: repair::Pass,
+    /// See [`Store::take_reclaiming`].
+    is_reclaiming: AtomicBool,
     index_bytes: AtomicU64,
     state_bytes: AtomicU64,
     /// The space that was left after the last checkpoint, in bytes.
@@ -144,10 +145,21 @@ impl Engine {
         let manifest = Manifest::open(&context)?;
         let (tables, retained) = (Arc::clone(&manifest.tables), manifest.retained.clone());
         let live = Live { retained, ..Live::default() }.into();
-        let (persisted, purge, index_bytes, state_bytes, available) = Default::default();
+        let (persisted, purge, pass, is_reclaiming, index_bytes, state_bytes, available) =
+            Default::default();
         let durable = Ok(manifest).into();
-        let engine =
-            Self { context, live, persisted, durable, purge, index_bytes, state_bytes, available };
+        let engine = Self {
+            context,
+            live,
+            persisted,
+            durable,
+            purge,
+            pass,
+            is_reclaiming,
+            index_bytes,
+            state_bytes,
+            available,
+        };
         engine.publish(tables);
         engine.reserve_space(false)?;
         Ok(engine)
@@ -177,14 +189,9 @@ impl Engine {
 
     /// Replaces everything below the active write buffer.
     fn publish(&self, tables: Arc<Tables>) {
-        let index = tables.get(&INDEX_TABLE).into_iter().flat_map(|table| table.segments());
-        let long_keys = all_segments(&tables).map(|segment| segment.long_key_bytes());
-        let resident = index.map(|segment| segment.resident_bytes()).chain(long_keys);
-        self.index_bytes.store(resident.sum(), Relaxed);
-        let segments = all_segments(&tables);
-        let bytes = segments
-            .map(|segment| segment.decoded_bytes() + segment.meta.rows * SNAPSHOT_ROW_BYTES);
-        self.state_bytes.store(bytes.sum(), Relaxed);
+        let sizes = Sizes::of(&tables);
+        self.index_bytes.store(sizes.index, Relaxed);
+        self.state_bytes.store(sizes.state, Relaxed);
         let mut live = lock(&self.live);
         let view = View {
             active: mem::take(&mut Arc::make_mut(&mut live.view).active),
@@ -357,6 +364,10 @@ impl Store for Engine {
         self.persist_and_merge(Merges::Due)
     }
 
+    fn take_reclaiming(&self) -> bool {
+        self.is_reclaiming.swap(false, Relaxed)
+    }
+
     fn purge(&self, number: u64) -> Result<bool> {
         let mut last = lock(&self.purge);
         let purge = self.merge_stale(&mut last, number)?;
@@ -387,7 +398,9 @@ impl Store for Engine {
             })?;
         }
         let retained = lock(&self.live).retained.clone().into_iter().map(|one| one.tables);
-        let next = repair::verify([self.tables()].into_iter().chain(retained), from, bytes)?;
+        let checkpoints = Vec::from_iter([self.tables()].into_iter().chain(retained));
+        let next = self.pass.verify(&checkpoints, from, bytes)?;
+        drop(checkpoints);
         self.persist_for_flaws().map(|()| next)
     }
 

@@ -170,7 +170,7 @@ impl Scan {
                 if self.back { self.unopened.next_back() } else { self.unopened.next() }
         {
             for index in (0..self.tables.get(&id).map_or(0, |table| table.runs.len())).rev() {
-                let segments = Arc::clone(&self.tables[&id].runs[index].segments);
+                let segments = self.tables[&id].runs[index].segments.clone();
                 let range = (&*self.start, self.end.as_deref());
                 match run::Cursor::new(segments, range, self.back, false).map(Source::Run) {
                     Ok(source) if self.is_inside(&source) => self.sources.push(source),

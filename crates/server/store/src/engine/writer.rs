@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     block::{self, Row},
     compression, filter,
+    run::Segments,
     segment::{Context, Description, Segment},
     space::Result,
     summary::Summary,
@@ -108,7 +109,7 @@ impl<'a> Writer<'a> {
         self.reuse(&[Segment::new(self.context, meta, self.context.space.write(&mut bytes)?)])
     }
 
-    pub(super) fn finish(mut self) -> Result<Arc<[Arc<Segment>]>> {
+    pub(super) fn finish(mut self) -> Result<Segments> {
         self.end_segment()?;
         Ok(self.segments.into())
     }

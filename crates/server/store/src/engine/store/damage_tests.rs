@@ -3,7 +3,7 @@
 use super::tests::{Model, all, key, open, persist, random_key, tiny};
 use super::*;
 use crate::{
-    Found, HEAD_TABLE, Overlay, conformance,
+    Found, HEAD_TABLE, INDEX_TABLE, Overlay, conformance,
     engine::{read_only, repair::ALL, segment::Segment, space::PAGE},
     files::{Fault, MemoryFiles},
     scan_readable,

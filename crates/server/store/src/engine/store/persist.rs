@@ -15,14 +15,18 @@ use crate::{
         manifest::{Manifest, Retained},
         merge::{flush, flush_view},
         repair,
-        run::{Tables, all_segments},
-        space::{PAGE, Result, unless_damaged},
+        run::{Sizes, Tables, all_segments},
+        space::{Result, unless_damaged},
     },
 };
 use quorate_types::lock;
 
 /// The minimum and maximum by which one merge advances in a persist, in segments.
 const MERGE_SEGMENTS: (u64, u64) = (8, 512);
+/// From this many segments of deleted rows on, a table's merges do not wait for writes.
+const RECLAIM_FROM_SEGMENTS: u64 = 128;
+/// The minimum by which one of them then advances in a persist, in segments.
+const RECLAIM_SEGMENTS: u64 = 64;
 /// After merging this many segments, a checkpoint makes their space reusable. That bounds the extra
 /// space of a merge.
 const CHECKPOINT_SEGMENTS: u64 = 32;
@@ -141,9 +145,13 @@ impl Engine {
         thorough: bool,
     ) -> Result<bool> {
         let (context, segment) = (&self.context, self.context.options.segment as u64);
-        let (min_bytes, max_bytes) = (MERGE_SEGMENTS.0 * segment, MERGE_SEGMENTS.1 * segment);
+        let max_bytes = MERGE_SEGMENTS.1 * segment;
         let (step, mut unsaved, mut changed) = (CHECKPOINT_SEGMENTS * segment, 0, false);
         for (id, credit) in credits {
+            // Snapshots may keep what a merge replaces, so haste must not fill the disk.
+            let reclaims = tables[&id].hidden_bytes() >= RECLAIM_FROM_SEGMENTS * segment
+                && self.space_for_merges(tables)? >= RESERVE_SEGMENTS * segment;
+            let min_bytes = segment * if reclaims { RECLAIM_SEGMENTS } else { MERGE_SEGMENTS.0 };
             for upper in (1..tables[&id].runs.len()).rev() {
                 if context.has_flaws() && tables[&id].meets_damage(upper) {
                     // The merge begins again later, so that newer runs can be merged into this one.
@@ -167,6 +175,8 @@ impl Engine {
                     let Some((work, gone)) = unless_damaged(merged)? else { break };
                     left = if gone { 0 } else { left.saturating_sub(work) };
                     (unsaved, changed) = (unsaved + work, true);
+                    // Any persist may finish a merge of small new runs. That is no reason for another.
+                    self.is_reclaiming.fetch_or(reclaims && (upper == 1 || !gone), Relaxed);
                 }
             }
         }
@@ -191,9 +201,7 @@ impl Engine {
     fn space_for_merges(&self, tables: &Tables) -> Result<u64> {
         let space = &self.context.space;
         let available = space.file(|file| file.free_bytes())?.saturating_add(space.reusable()?);
-        let segments = all_segments(tables);
-        let current: u64 =
-            segments.map(|segment| (segment.extent.len() as u64).next_multiple_of(PAGE)).sum();
+        let current = Sizes::of(tables).file;
         let reserve = RESERVE_SEGMENTS * self.context.options.segment as u64;
         Ok(available.saturating_sub(space.used().saturating_sub(current).min(reserve)) / 2)
     }

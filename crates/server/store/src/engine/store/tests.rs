@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{EVENT_TABLE, Row, engine::budget::Budget};
+use crate::{EVENT_TABLE, INDEX_TABLE, Row, engine::budget::Budget};
 use crate::{
     conformance,
     files::{Fault, MemoryFiles},
@@ -188,6 +188,63 @@ fn ascending_rows_are_written_once() {
     (1..50).for_each(append);
     let runs = &engine.view().tables[&9].runs;
     assert!(runs.len() == 1 && Arc::ptr_eq(&runs[0].segments[0], &first));
+}
+
+/// An engine with about 2,000 segments, which a retained checkpoint also has.
+fn large() -> (Engine, usize) {
+    let engine = open(&MemoryFiles::new(), EngineOptions { part: 64, ..EngineOptions::tiny() });
+    persist(&engine, (0..20_000).map(|at| (key(9, at), Some(99))));
+    assert!(engine.retain(&Vec::from_iter(engine.checkpoint())));
+    engine.persist().unwrap();
+    let segments = all_segments(&engine.tables()).count();
+    assert!(segments > 1_500, "{segments}");
+    (engine, segments)
+}
+
+fn take_visits(engine: &Engine) -> usize {
+    mem::take(&mut *lock(&engine.context.space.visits))
+}
+
+#[test]
+fn a_checkpoint_recognises_unchanged_parts_without_their_segments() {
+    let (engine, segments) = large();
+    take_visits(&engine);
+    persist(&engine, [(key(9, 20_000), Some(99))]);
+    let visits = take_visits(&engine);
+    assert!(visits < segments / 4, "{visits} visits of {segments} segments");
+}
+
+#[test]
+fn a_pass_of_verification_lists_the_segments_once_and_ends_although_the_file_grows() {
+    let (engine, segments) = large();
+    let (mut next, mut steps, mut visits) = (engine.verify(0, 100_000).unwrap(), 0, 0);
+    while let Some(from) = next {
+        steps += 1;
+        assert!(steps < 100, "the pass follows the new rows");
+        let first = 20_000 + steps * 1_000;
+        persist(&engine, (first..first + 1_000).map(|at| (key(9, at), Some(99))));
+        take_visits(&engine);
+        next = engine.verify(from, 100_000).unwrap();
+        visits += take_visits(&engine);
+    }
+    assert!(steps > 10 && visits < segments, "{visits} visits in {steps} steps");
+}
+
+#[test]
+fn a_large_deletion_asks_for_persists_until_it_is_merged_away() {
+    let engine = open(&MemoryFiles::new(), EngineOptions::tiny());
+    persist(&engine, (0..20_000).map(|at| (key(9, at), Some(99))));
+    persist(&engine, (0..100).map(|at| (key(9, at), None)));
+    assert!(!engine.take_reclaiming(), "a small deletion waits for further writes");
+    let (full, mut persists) = (stored_bytes(&engine), 0);
+    persist(&engine, (100..20_000).map(|at| (key(9, at), None)));
+    assert!(stored_bytes(&engine) > full / 2, "the work of one persist is bounded");
+    while engine.take_reclaiming() {
+        persists += 1;
+        assert!(persists < 100, "the merge advances, and ends");
+        engine.persist().unwrap();
+    }
+    assert!(stored_bytes(&engine) < full / 10, "{} of {full} bytes", stored_bytes(&engine));
 }
 
 #[test]
