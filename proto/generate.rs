@@ -15,8 +15,9 @@ use prost_types::FileDescriptorSet;
 
 use options::{Reason, Rpc};
 
-const AREAS: [&str; 17] = [
+const AREAS: [&str; 18] = [
     "auth",
+    "batch",
     "cluster",
     "command",
     "config",

@@ -12,7 +12,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 HERE = Path(__file__).resolve().parent
 PROTO = HERE.parent.parent / "proto"
 GENERATED = HERE / "src/quorate/generated"
-INTERNAL = {"command", "raft"}
+INTERNAL = {"batch", "command", "raft"}
 
 
 def protoc(*arguments: str) -> None:

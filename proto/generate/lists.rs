@@ -9,11 +9,12 @@ pub(super) fn requests(rpcs: &[Rpc]) -> String {
     lines(rpcs, |rpc| {
         let (request, response) = (local(&rpc.method.input()), local(&rpc.method.output()));
         let method = format!(
-            "const METHOD: Method = Method {{ service: {:?}, name: {:?}, path: {:?}, effect: Effect::{} }};",
+            "const METHOD: Method = Method {{ service: {:?}, name: {:?}, path: {:?}, effect: Effect::{}, is_small: {} }};",
             rpc.method.parent_service().full_name(),
             rpc.method.name(),
             rpc.path(),
             rpc.effect,
+            rpc.is_small(),
         );
         if !rpc.is_unary() {
             return format!("impl {request} {{\n    /// Its method.\n    pub {method}\n}}");

@@ -59,6 +59,12 @@ impl Rpc {
         !self.method.is_client_streaming() && !self.method.is_server_streaming()
     }
 
+    /// Whether it returns at once, renews nothing and lists nothing.
+    pub(super) fn is_small(&self) -> bool {
+        matches!(self.kind.as_str(), "READ" | "CHANGE")
+            && matches!(self.class.as_deref(), Some("LOCKS" | "KEYS"))
+    }
+
     /// Whether its request has this field.
     pub(super) fn has_field(&self, name: &str) -> bool {
         self.method.input().get_field_by_name(name).is_some()

@@ -14,8 +14,9 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 13] = [
+const CLIENT_SERVICES: [&str; 14] = [
     "quorate.auth.v1.AuthService",
+    "quorate.batch.v1.BatchService",
     "quorate.cluster.v1.ClusterService",
     "quorate.config.v1.ConfigService",
     "quorate.discovery.v1.DiscoveryService",
@@ -142,6 +143,7 @@ async fn every_service_speaks_to_grpcurl_as_the_command_line_prints() {
     events(&grpcurl, &cli).await;
     keys(&grpcurl, &cli).await;
     put_stream(&grpcurl, &cli).await;
+    batch(&grpcurl, &cli).await;
     sessions(&grpcurl).await;
     transactions(&grpcurl, &cli).await;
     sql(&grpcurl, &cli).await;
@@ -399,6 +401,17 @@ async fn put_stream(grpcurl: &Grpcurl, cli: &Cli) {
     let (code, _) = grpcurl.stream(&[], method, &[bad]).await;
     assert_eq!(code, 64 + 3, "INVALID_ARGUMENT");
     assert_eq!(cli.run(&["kv", "get", "x"]).await.code, 69, "nothing of the message was applied");
+}
+
+async fn batch(grpcurl: &Grpcurl, cli: &Cli) {
+    // The request puts `2` at the key `b`.
+    let put = json!({"id": 7, "method": "/quorate.kv.v1.KvService/Put", "request": "CgFiEgEy"});
+    let method = "quorate.batch.v1.BatchService/Exchange";
+    let (code, responses) = grpcurl.messages(&[], method, json!({"calls": [put]})).await;
+    assert_eq!((code, responses.len()), (0, 2), "{responses:?}");
+    assert_eq!(responses[0]["answers"][0]["id"], "7");
+    assert_eq!(responses[1], json!({"closed": true}));
+    assert_eq!(cli.ok(&["kv", "get", "b"]).await, "2");
 }
 
 async fn sessions(grpcurl: &Grpcurl) {

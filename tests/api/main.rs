@@ -3,6 +3,7 @@
 //! All tests use real processes. They wait for conditions, with a time limit of ten times the
 //! expected duration, so that they also pass on a slow machine.
 
+mod batch;
 mod child;
 mod cli;
 mod command_line;

@@ -3,6 +3,7 @@
 use std::{env, sync::Arc, time::Duration};
 
 use quorate::{pb::cluster::v1::StateHashRequest, testing::Cluster};
+use quorate_harness::http::Request;
 use quorate_sim::history::{Answer, Call, Outcome};
 use quorate_types::Rng;
 
@@ -60,6 +61,7 @@ pub(crate) async fn run(
     cluster.heal_links().await;
     record.note(None, "the faults are over");
 
+    eventually("the load to use batches", async || has_batched(&cluster).await.then_some(())).await;
     load.stop();
     while let Some(ended) = clients.join_next().await {
         ended.expect("a client does not panic");
@@ -70,6 +72,19 @@ pub(crate) async fn run(
     let history = record.history();
     check::check_history(name, &history);
     check::lies_are_found(name, &history);
+}
+
+/// Whether a node has served a stream of batches to its end since it started.
+async fn has_batched(cluster: &Cluster) -> bool {
+    let is_counted =
+        |line: &str| line.contains(r#"method="Exchange",code="OK"}"#) && !line.ends_with(" 0");
+    for id in cluster.ids() {
+        let page = Request::new("GET /metrics").fetch(cluster.admin_address(id)).await;
+        if page.is_ok_and(|page| page.body.lines().any(is_counted)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Three processes that permit all kinds of faults.

@@ -3,6 +3,7 @@
 
 mod checks;
 mod damage;
+mod deferred_commits;
 mod disk;
 mod lag;
 mod members;

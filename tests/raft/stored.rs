@@ -63,8 +63,12 @@ impl Leader {
 
     fn matched(&mut self, index: u64) -> Ready {
         let result = AppendResult::Matched { match_index: i(index) };
-        let message =
-            Message::AppendResponse(AppendResponse { term: Term::new(2), round: 0, result });
+        let message = Message::AppendResponse(AppendResponse {
+            term: Term::new(2),
+            round: 0,
+            result,
+            defers_commit: false,
+        });
         self.step(Input::Message { from: n(2), message })
     }
 }

@@ -42,6 +42,10 @@ fn cases(method: &MethodDescriptor) -> (Vec<Value>, Reason) {
             vec![json!({"key": "aw=="}), json!({"key": "aw==", "startRevision": 1})]
         }
         "kv.v1.KvService.PutStream" => vec![json!({"puts": [{"key": "aw=="}]})],
+        "batch.v1.BatchService.Exchange" => {
+            let read = json!({"method": "/quorate.kv.v1.KvService/Range", "request": "CgFr"});
+            vec![json!({"calls": [read]})]
+        }
         "config.v1.ConfigService.Watch"
         | "lock.v1.LockService.Watch"
         | "shard.v1.ShardService.Watch"

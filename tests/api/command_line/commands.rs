@@ -23,7 +23,7 @@ async fn keys() {
     assert_eq!(ended.code, 0, "{ended:?}");
     assert_eq!(cli.ok(&["kv", "get", "b"]).await, "two\nlines\n");
     cli.ok(&["kv", "put", "c", "-7"]).await;
-    assert_eq!(cli.ok(&["kv", "get", "c", "--stale"]).await, "-7");
+    assert_eq!(cli.ok_at_last(&["kv", "get", "c", "--stale"]).await, "-7");
 
     let table = cli.ok(&["kv", "list"]).await;
     assert!(table.starts_with("KEY"), "{table}");

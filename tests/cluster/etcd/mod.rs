@@ -5,6 +5,7 @@
 mod accounts;
 mod auth;
 mod client;
+mod commits;
 mod failures;
 mod gateway;
 mod kv;

@@ -21,7 +21,7 @@ use tonic::{
 };
 use tonic_types::StatusExt as _;
 
-use super::gateway;
+use super::{batch, gateway};
 use crate::LIMIT;
 
 /// The RPCs of all listeners, by name.
@@ -79,6 +79,30 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    fn add(&mut self, rpc: &str, part: Part) {
+        match part {
+            Part::Metadata(text) => self.wire += &text,
+            Part::Message(bytes) => {
+                self.wire += &String::from_utf8_lossy(&bytes);
+                let message = DynamicMessage::decode(RPCS[rpc].output(), bytes);
+                self.messages.push(json(&message.expect("it fits the proto")));
+            }
+            Part::End(status) => {
+                let details = String::from_utf8_lossy(status.details());
+                self.wire += &format!("{}{details}{:?}", status.message(), status.metadata());
+                let info = status.get_details_error_info();
+                let metadata: BTreeMap<_, _> =
+                    info.iter().flat_map(|info| &info.metadata).collect();
+                self.error = format!("{} {metadata:?}", status.message());
+                if let Some(sentence) = status.metadata().get("quorate-message") {
+                    self.error += sentence.to_str().expect("it is printable");
+                }
+                let code = || format!("{:?}", status.code()).to_uppercase();
+                self.reason = info.map_or_else(code, |info| info.reason);
+            }
+        }
+    }
+
     /// Ends a call that is still open. etcd refuses a watch in a response.
     pub(super) fn conclude(mut self) -> Self {
         if let Some(last) = self.messages.last().filter(|last| last["canceled"] == true) {
@@ -119,27 +143,7 @@ impl Call {
             let Ok(part) = timeout(LIMIT, self.parts.recv()).await else {
                 panic!("{} is still open: {answer:?}", self.rpc);
             };
-            match part.expect("the task sends the end") {
-                Part::Metadata(text) => answer.wire += &text,
-                Part::Message(bytes) => {
-                    answer.wire += &String::from_utf8_lossy(&bytes);
-                    let message = DynamicMessage::decode(RPCS[&self.rpc].output(), bytes);
-                    answer.messages.push(json(&message.expect("it fits the proto")));
-                }
-                Part::End(status) => {
-                    let details = String::from_utf8_lossy(status.details());
-                    answer.wire += &format!("{}{details}{:?}", status.message(), status.metadata());
-                    let info = status.get_details_error_info();
-                    let metadata: BTreeMap<_, _> =
-                        info.iter().flat_map(|info| &info.metadata).collect();
-                    answer.error = format!("{} {metadata:?}", status.message());
-                    if let Some(sentence) = status.metadata().get("quorate-message") {
-                        answer.error += sentence.to_str().expect("it is printable");
-                    }
-                    let code = || format!("{:?}", status.code()).to_uppercase();
-                    answer.reason = info.map_or_else(code, |info| info.reason);
-                }
-            }
+            answer.add(&self.rpc, part.expect("the task sends the end"));
         }
         answer
     }
@@ -159,6 +163,8 @@ pub(crate) struct Caller {
     etcd: Option<(SocketAddr, Channel)>,
     /// Whether etcd's RPCs are sent through the JSON gateway.
     uses_gateway: bool,
+    /// Whether a call is sent in a batch, if a batch may carry it.
+    pub(super) uses_batch: bool,
     pub(super) token: Option<String>,
 }
 
@@ -166,17 +172,26 @@ impl Caller {
     /// A caller without a credential.
     pub(crate) fn new(endpoint: &str) -> Self {
         let endpoint = Channel::from_shared(format!("http://{endpoint}")).expect("an address");
-        Self { channel: endpoint.connect_lazy(), etcd: None, uses_gateway: false, token: None }
+        Self {
+            channel: endpoint.connect_lazy(),
+            etcd: None,
+            uses_gateway: false,
+            uses_batch: false,
+            token: None,
+        }
     }
 
     pub(crate) fn connect_etcd(&mut self, address: SocketAddr) {
         self.etcd = Some((address, Self::new(&address.to_string()).channel));
     }
 
-    /// This caller for each protocol that has an RPC: gRPC, and the JSON gateway.
+    /// This caller for each protocol that has an RPC: gRPC, the JSON gateway, and a batch.
     pub(super) fn in_each_protocol(&self, rpc: &str) -> Vec<Self> {
         let json = gateway::route(rpc).map(|_| Self { uses_gateway: true, ..self.clone() });
-        [self.clone()].into_iter().chain(json).collect()
+        let is_unary = !RPCS[rpc].is_client_streaming() && !RPCS[rpc].is_server_streaming();
+        let is_native = path(rpc).starts_with("/quorate.");
+        let batched = (is_unary && is_native).then(|| Self { uses_batch: true, ..self.clone() });
+        [self.clone()].into_iter().chain(json).chain(batched).collect()
     }
 
     /// The same credential at another node.
@@ -244,6 +259,11 @@ impl Caller {
         if let Some((address, _)) = self.etcd.as_ref().filter(|_| self.uses_gateway) {
             return gateway::send(*address, self.token.as_deref(), rpc, &request).await;
         }
+        if self.uses_batch
+            && let Some(answer) = self.attempt_in_batch(rpc, &request).await
+        {
+            return answer;
+        }
         let is_endless = rpc != "sql/Execute" || request.to_text_format().contains("EMIT CHANGES");
         let mut call = self.open(rpc, request);
         if rpc == "etcd/Watch" {
@@ -258,6 +278,22 @@ impl Caller {
         };
         call.until(|answer| answer.messages.last().is_some_and(has_caught_up)).await;
         call.answer.conclude()
+    }
+
+    /// `None` if no batch may carry the RPC.
+    async fn attempt_in_batch(&self, rpc: &str, request: &DynamicMessage) -> Option<Answer> {
+        let (channel, token) = (self.channel.clone(), self.token.as_deref());
+        let sent = batch::send(channel, token, path(rpc), request.encode_to_vec());
+        let mut answer = Answer::default();
+        match timeout(LIMIT, sent).await.expect("the batch ends") {
+            Ok((message, metadata)) => {
+                answer.add(rpc, Part::Metadata(format!("{metadata:?}")));
+                answer.add(rpc, Part::Message(message));
+            }
+            Err(status) if status.message().starts_with("a batch cannot carry") => return None,
+            Err(status) => answer.add(rpc, Part::End(status)),
+        }
+        Some(answer.conclude())
     }
 
     pub(crate) async fn call(&self, rpc: &str, text: &str) -> Answer {

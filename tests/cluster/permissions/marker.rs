@@ -175,7 +175,9 @@ impl Findings {
                 answer.error.replace("vague", "vault").replace(|c: char| c.is_ascii_hexdigit(), "");
             format!("{} {error}", answer.reason)
         };
-        for shop in shop.in_each_protocol(rpc) {
+        // To save time, batches carry only the attacks that name an object of the victim.
+        let callers = shop.in_each_protocol(rpc).into_iter();
+        for shop in callers.filter(|caller| is_forbidden || !caller.uses_batch) {
             let answer = self.send(&shop, rpc, &request).await;
             self.check(!is_forbidden || answer.reason != "OK", "allowed", &request, &answer);
             let Some(twin) = twin.clone().filter(|_| answer.reason != "OK") else { continue };

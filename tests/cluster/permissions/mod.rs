@@ -6,6 +6,7 @@
 
 mod administration;
 mod attacks;
+mod batch;
 pub(crate) mod caller;
 mod etcd;
 mod fields;

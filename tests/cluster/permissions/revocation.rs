@@ -13,8 +13,11 @@ use super::{
 };
 use crate::{CALM, LIMIT, PROGRAM, eventually, page};
 
+/// A batch that reads `shop/a`.
+const BATCH: &str = r"calls<method:'/quorate.kv.v1.KvService/Range' request:'\n\006shop/a'>";
+
 /// The calls that stay open.
-const OPEN: [(&str, &str); 12] = [
+const OPEN: [(&str, &str); 13] = [
     ("kv/Watch", "key:'shop/a'"),
     ("lock/Watch", "name:'shop/a'"),
     ("election/Observe", "name:'shop/a'"),
@@ -24,13 +27,14 @@ const OPEN: [(&str, &str); 12] = [
     ("sql/Execute", "sql:'SELECT n FROM `shop/a` EMIT CHANGES'"),
     ("kv/PutStream", "puts<key:'shop/streamed'>"),
     ("session/KeepAlive", "session_id:999999"),
+    ("batch/Exchange", BATCH),
     ("group/Fetch", "group:'shop/a' consumer:'c' wait<seconds:50>"),
     ("lock/Acquire", "name:'shop/a' ttl<seconds:600>"),
     ("election/Campaign", "name:'shop/a' ttl<seconds:600>"),
 ];
 
 /// How many of them respond immediately; the others wait.
-const STREAMS: usize = 9;
+const STREAMS: usize = 10;
 
 #[tokio::test]
 async fn a_revocation_holds_on_every_node_and_path() {
@@ -173,6 +177,13 @@ async fn open_calls_end_at_a_revocation_or_an_expiry_under_a_new_leader(tenants:
     }
     all_end(revoked, "UNAUTHENTICATED").await;
     all_end(deleted, "UNAUTHENTICATED").await;
+    // A batch needs no grant, but each of its calls does.
+    let position = demoted.iter().position(|call| call.rpc == "batch/Exchange");
+    let mut batch = demoted.remove(position.expect("it is open"));
+    batch.send(BATCH);
+    let answer = batch.until(|answer| answer.messages.len() == 2).await;
+    assert!(answer.wire.contains("PERMISSION_DENIED"), "{answer:?}");
+    assert!(answer.reason.is_empty() && !answer.wire.contains(MARKER), "{answer:?}");
     // A renewal needs no grant, and a put stream needs one only for its next put.
     demoted.retain(|call| call.rpc != "session/KeepAlive");
     let puts = demoted.iter().find(|call| call.rpc == "kv/PutStream").expect("it is open");

@@ -2,16 +2,24 @@
 
 use std::time::Duration;
 
-use quorate::testing::Cluster;
+use prost::Message as _;
+use quorate::{
+    pb::{
+        batch::v1::{Call, ExchangeRequest},
+        batching::CALLS_MAX,
+    },
+    testing::Cluster,
+};
 use quorate_net::Token;
 use tokio::time::interval;
 
 use super::{
     flood::attack,
-    http2::{DEFAULT_WINDOW, Http2},
-    listeners::{ADS, REFLECTION, Script, many_messages, unfinished_message},
+    http2::{DEFAULT_WINDOW, Http2, prefixed},
+    listeners::{ADS, EXCHANGE, REFLECTION, Script, many_messages, unfinished_message},
     target::{HOME, MIB, Target, must},
 };
+use crate::{eventually, page};
 
 const KEEP_ALIVE: &str = "/quorate.session.v1.SessionService/KeepAlive";
 
@@ -111,4 +119,29 @@ async fn idle_streams_of_a_stranger_leave_those_of_tenants() {
         sockets.push(attack(&target.listener("xds").port, HOME, &script, None).await);
     }
     must("the tenant's watch", async { target.tenant().await?.is_served().await }).await;
+}
+
+#[tokio::test]
+async fn unread_batches_of_a_user_take_bounded_memory_and_stall_no_other_tenant() {
+    let target = Target::start(Cluster::builder(1).auth().settings(SMALL_MEMORY)).await;
+    let token = target.user("reader", &["shop/reader"]).await;
+    target.cluster.client().kv().set("shop/large", vec![7; 200_000]).await.expect("written");
+    let (method, request) = ("/quorate.kv.v1.KvService/Range".into(), "\n\nshop/large".into());
+    let calls = vec![Call { method, request, ..Call::default() }; CALLS_MAX];
+    // The responses to one request have 51 MB.
+    let data = prefixed(&ExchangeRequest { calls }.encode_to_vec()).repeat(4);
+    let script = Script::Streams { paths: &[EXCHANGE], streams: 9, window: 0, data };
+    let (initial, mut sockets) = (target.reset_peak(), Vec::new());
+    for _ in 0..3 {
+        sockets.push(attack(&target.listener("client").port, HOME, &script, Some(&token)).await);
+    }
+    eventually("reads to be refused", async || {
+        let (_, text) = page(target.cluster.admin_address(1), "/metrics")?;
+        let refused = r#"method="Range",code="RESOURCE_EXHAUSTED"}"#;
+        text.lines().any(|line| line.contains(refused) && !line.ends_with(" 0")).then_some(())
+    })
+    .await;
+    must("the tenant's watch", async { target.tenant().await?.is_served().await }).await;
+    let growth = target.memory("VmHWM").saturating_sub(initial);
+    assert!(growth <= 160 * MIB, "the node has grown by {growth} bytes");
 }

@@ -18,6 +18,7 @@ pub(super) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/Server
 pub(super) const ADS: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
 pub(super) const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+pub(super) const EXCHANGE: &str = "/quorate.batch.v1.BatchService/Exchange";
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 const SYNC_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/SyncFlags";
 
@@ -104,6 +105,7 @@ pub(super) fn all(addresses: Addresses, tls: Option<&Arc<ClientConfig>>) -> Vec<
     let fetch_flags = "/flagd.sync.v1.FlagSyncService/FetchAllFlags";
     let rows = [
         ("client", client, tls, h2(&[REFLECTION, HEALTH_WATCH, HEALTH_CHECK], status)),
+        ("client, batches", client, tls, h2(&[EXCHANGE], status)),
         ("peer", peer, tls, h2(of_peers, if tls.is_some() { "" } else { HEALTH_CHECK })),
         ("admin, HTTP/1.1", admin, None, h1("/readyz", "/livez", "GET /metrics")),
         ("admin, HTTP/2", admin, None, h2(&[HEALTH_CHECK], "")),

@@ -28,6 +28,7 @@ func TestSoak(t *testing.T) {
 	random := rand.New(rand.NewPCG(uint64(seed), 0))
 	c := cluster.ForTest(t, cluster.Options{Nodes: 3, Kafka: true, Flags: []string{"--lab"}})
 	s := &soak{traffic.Connect(t, c, traffic.Direct), t, c}
+	s.UseBatches()
 	s.Start(max(length/12, 30*time.Second))
 	usage := s.startSampling()
 
@@ -43,5 +44,6 @@ func TestSoak(t *testing.T) {
 	}
 	usage.stop()
 	s.Finish()
+	t.Run("the native traffic has used batches", s.TestBatches)
 	t.Run("memory and disk stay flat", func(t *testing.T) { usage.testFlat(t, length) })
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	random "math/rand/v2"
 	"slices"
 	"testing"
 
@@ -32,6 +33,7 @@ const (
 	KVService    = "quorate.kv.v1.KvService"
 	LockService  = "quorate.lock.v1.LockService"
 	eventService = "quorate.event.v1.EventService"
+	batchService = "quorate.batch.v1.BatchService"
 )
 
 // Fields is a JSON object: a native request, or a line of a history.
@@ -60,6 +62,8 @@ type native struct {
 	connection *grpc.ClientConn
 	token      string
 	services   map[string]protoreflect.ServiceDescriptor
+	// batches takes half of the unary calls; nil if all are unary RPCs.
+	batches chan *batchedCall
 }
 
 func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
@@ -71,7 +75,7 @@ func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
 	connection, err := grpc.NewClient("passthrough:///"+s.cluster.Nodes[node].Client, append(s.dialOptions(node), grpc.WithTransportCredentials(security))...)
 	require.NoError(t, err)
 	t.Cleanup(func() { connection.Close() })
-	n := &native{connection, token, map[string]protoreflect.ServiceDescriptor{}}
+	n := &native{connection, token, map[string]protoreflect.ServiceDescriptor{}, nil}
 	stream, err := reflection.NewServerReflectionClient(connection).ServerReflectionInfo(t.Context())
 	require.NoError(t, err)
 	defer stream.CloseSend()
@@ -92,7 +96,7 @@ func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
 			fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileByFilename{FileByFilename: name}})
 		}
 	}
-	for _, service := range []string{KVService, LockService, eventService} {
+	for _, service := range []string{KVService, LockService, eventService, batchService} {
 		fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service}})
 		files, err := protodesc.NewFiles(&protos)
 		require.NoError(t, err)
@@ -103,14 +107,14 @@ func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
 	return n
 }
 
+func (n *native) method(service, name string) protoreflect.MethodDescriptor {
+	return n.services[service].Methods().ByName(protoreflect.Name(name))
+}
+
 // open sends a request, and returns a function that receives the next response.
 func (n *native) open(ctx context.Context, service, name string, request Fields) (func() (Response, error), error) {
-	method := n.services[service].Methods().ByName(protoreflect.Name(name))
-	input := dynamicpb.NewMessage(method.Input())
-	text, err := json.Marshal(request)
-	if err == nil {
-		err = protojson.Unmarshal(text, input)
-	}
+	method := n.method(service, name)
+	input, err := toMessage(method.Input(), request)
 	if err != nil {
 		return nil, err
 	}
@@ -127,15 +131,32 @@ func (n *native) open(ctx context.Context, service, name string, request Fields)
 		if err := stream.RecvMsg(output); err != nil {
 			return result, err
 		}
-		text, err := protojson.Marshal(output)
-		if err == nil {
-			err = json.Unmarshal(text, &result)
-		}
+		err = fromMessage(output, &result)
 		return result, err
 	}, nil
 }
 
+func toMessage(descriptor protoreflect.MessageDescriptor, fields Fields) (proto.Message, error) {
+	message := dynamicpb.NewMessage(descriptor)
+	text, err := json.Marshal(fields)
+	if err == nil {
+		err = protojson.Unmarshal(text, message)
+	}
+	return message, err
+}
+
+func fromMessage(message proto.Message, result any) error {
+	text, err := protojson.Marshal(message)
+	if err == nil {
+		err = json.Unmarshal(text, result)
+	}
+	return err
+}
+
 func (n *native) call(ctx context.Context, service, name string, request Fields) (Response, error) {
+	if n.batches != nil && random.IntN(2) == 0 && name != "Acquire" && name != "Renew" {
+		return n.callInBatch(ctx, service, name, request)
+	}
 	receive, err := n.open(ctx, service, name, request)
 	if err != nil {
 		return Response{}, err

@@ -743,6 +743,11 @@ pub struct AppendEntriesResponse {
     /// lead.
     #[prost(bool, tag = "13")]
     pub damaged: bool,
+    /// In the response to an append: whether the next append or heartbeat is early enough to report a
+    /// commit. A follower takes that back with a response to no request, which has only its term.
+    /// Release 0.1 never defers, and ignores this as a leader.
+    #[prost(bool, tag = "14")]
+    pub defers_commit: bool,
     /// In the response to a heartbeat: whether the follower has connections to no quorum.
     #[prost(bool, tag = "170")]
     pub reaches_no_quorum: bool,
@@ -1453,6 +1458,10 @@ pub mod forward_response {
         /// response to a later attempt.
         #[prost(uint64, tag = "7")]
         pub expected_term: u64,
+        /// With `read_index`: the leader's term. The sender may commit up to the index, as far as its log
+        /// is known to match that leader's. Release 0.1 sends none.
+        #[prost(uint64, tag = "8")]
+        pub read_term: u64,
         /// The result.
         #[prost(oneof = "answer::Result", tags = "2, 3, 4, 5, 6")]
         pub result: ::core::option::Option<answer::Result>,

@@ -1,6 +1,7 @@
 //! Quorate's protocol: the generated messages and stubs with one module per area, as in `proto/`,
 //! and the refusals, statuses and metadata that accompany them.
 
+pub mod batching;
 mod codec;
 #[cfg(test)]
 mod compatibility_tests;
@@ -89,6 +90,7 @@ macro_rules! area {
 }
 
 area!(auth);
+area!(batch);
 area!(cluster);
 area!(command);
 area!(config);

@@ -23,6 +23,8 @@ pub struct Method {
     pub path: &'static str,
     /// The effect of a call. It assumes that a request with a field for an id has an id.
     pub effect: Effect,
+    /// Whether it returns at once, renews nothing and lists nothing, so that it suits a batch.
+    pub is_small: bool,
 }
 
 /// The effect of a call, which determines whether it can be repeated.

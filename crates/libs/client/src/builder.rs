@@ -10,7 +10,9 @@ use tonic::{metadata::MetadataMap, service::Interceptor};
 use crate::{
     Client, Error, Tls,
     client::{
-        RegistryWatch, bounded,
+        RegistryWatch,
+        batch::Batching,
+        bounded,
         credential::{Connector, Credential, Source},
         request_ids::RequestIds,
         retries::{self, Retries},
@@ -288,6 +290,25 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets whether a busy client sends its small calls to a node on one stream. Calls that are waiting
+    /// leave together, and none waits for a timer. Each keeps its deadline, retries and outcome.
+    /// Default `true`. Disable it if a proxy must see each call.
+    ///
+    /// Unary RPCs still carry renewals, ranges of keys, long lists, calls that wait, requests above
+    /// 16 KiB, calls with metadata of your own, and all calls to nodes of release 0.1. If you drop
+    /// a call that has left in a batch, the node may work on it for up to another second.
+    ///
+    /// ```
+    /// use quorate_client::Client;
+    ///
+    /// let client = Client::builder().endpoints(["127.0.0.1:7401"]).batching(false).build()?;
+    /// # Ok::<(), quorate_client::Error>(())
+    /// ```
+    pub const fn batching(mut self, batching: bool) -> Self {
+        self.stack.batching = batching;
+        self
+    }
+
     /// Adds these entries to the metadata of all requests of the client, including those that it
     /// sends in the background; in place of others with the same keys. For single
     /// calls, see [`Client::with_metadata`].
@@ -396,6 +417,7 @@ impl ClientBuilder {
         if let Some(config) = tls {
             connect = connect.tls(config);
         }
+        let connect = Batching(connect);
         let credential = self.token.map(Credential::new).transpose()?.map(Arc::new);
         let balance = if credential.is_some() || has_tls {
             let connect = Connector { inner: connect, credential: credential.clone(), has_tls };

@@ -2,6 +2,7 @@
 //!
 //! The handles are in files of their own, each with the method of [`Client`] that creates it.
 
+pub(crate) mod batch;
 pub(crate) mod credential;
 pub(crate) mod history;
 pub(crate) mod request_ids;
@@ -181,8 +182,13 @@ impl Client {
     /// INVALID_ARGUMENT if the address is malformed.
     pub fn at(&self, address: &str) -> Result<Self, Error> {
         let endpoint = Endpoint::new(address)?;
-        let settings =
-            Settings { circuit_breaker: None, concurrency_limit: None, retry: None, hedge: false };
+        let settings = Settings {
+            circuit_breaker: None,
+            concurrency_limit: None,
+            retry: None,
+            hedge: false,
+            batching: false,
+        };
         Ok(Self {
             router: Arc::new(self.router.only(endpoint)),
             following: None,

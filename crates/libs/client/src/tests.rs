@@ -1,5 +1,6 @@
 //! Tests of the client with a misbehaving server: which requests are repeated, where, and how.
 
+mod batch;
 mod guards;
 mod ids;
 mod malformed;

@@ -25,6 +25,7 @@ methods! {
     rows::change("/quorate.auth.v1.AuthService/SetBinding", Class::Locks, OF_REQUEST),
     rows::change("/quorate.auth.v1.AuthService/DeleteBinding", Class::Locks, OF_REQUEST),
     rows::read("/quorate.auth.v1.AuthService/ListBindings", Class::Lists, OF_REQUEST),
+    rows::change_stream("/quorate.batch.v1.BatchService/Exchange", Class::Locks, CREDENTIAL),
     rows::read("/quorate.cluster.v1.ClusterService/Status", Class::Locks, CREDENTIAL),
     rows::read("/quorate.cluster.v1.ClusterService/ListProblems", Class::Locks, CREDENTIAL),
     rows::exempt("/quorate.cluster.v1.ClusterService/Observe", STATUS),

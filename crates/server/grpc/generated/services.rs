@@ -29,6 +29,10 @@ macro_rules! service {
             r#list_bindings(quorate_proto::auth::v1::ListBindingsRequest) => read,
         $($own)* } $($rest)* }
     };
+    (BatchService unary { $($own:tt)* } $($rest:tt)*) => {
+        $crate::services::translate::implement! { BatchService unary {
+        $($own)* } $($rest)* }
+    };
     (ClusterService unary { $($own:tt)* } $($rest:tt)*) => {
         $crate::services::translate::implement! { ClusterService unary {
             r#list_members(quorate_proto::cluster::v1::ListMembersRequest) => read,

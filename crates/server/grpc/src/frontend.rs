@@ -7,6 +7,7 @@ use tonic::{Status, body::Body, service::Routes};
 use tower::ServiceExt as _;
 
 use crate::{
+    batch::{Batches, Origin},
     methods::{self, METHODS},
     services::{Translator, reflection},
 };
@@ -18,6 +19,8 @@ use quorate_listener::{
 use quorate_net::Caller;
 use quorate_proto::{
     auth::v1::auth_service_server::AuthServiceServer,
+    batch::v1::{ExchangeRequest, batch_service_server::BatchServiceServer},
+    batching::REQUEST_BYTES_MAX,
     cluster::v1::cluster_service_server::ClusterServiceServer,
     config::v1::config_service_server::ConfigServiceServer,
     discovery::v1::discovery_service_server::DiscoveryServiceServer,
@@ -95,7 +98,11 @@ impl Handler for Frontend {
         false
     }
 
-    fn call(&self, connection: Caller, request: Request<Body>) -> ResponseFuture {
+    fn call(&self, connection: Caller, mut request: Request<Body>) -> ResponseFuture {
+        if request.uri().path() == ExchangeRequest::METHOD.path {
+            let origin = Origin::new(&self.requests, &connection, request.headers());
+            request.extensions_mut().insert(origin);
+        }
         self.requests.call(connection, request)
     }
 }
@@ -108,6 +115,7 @@ fn services(api: &Arc<Api>) -> Services {
                 .max_encoding_message_size(usize::MAX)
         };
     }
+    let batches = BatchServiceServer::new(Batches(Arc::clone(api)));
     Services::default()
         .with(server!(KvServiceServer))
         .with(server!(LockServiceServer))
@@ -122,4 +130,5 @@ fn services(api: &Arc<Api>) -> Services {
         .with(server!(SqlServiceServer))
         .with(server!(ClusterServiceServer))
         .with(server!(AuthServiceServer))
+        .with(batches.max_decoding_message_size(REQUEST_BYTES_MAX))
 }

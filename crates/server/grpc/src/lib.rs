@@ -3,6 +3,7 @@
 //! `quorate-listener` admits and measures each call, and `services/` has one file for each service.
 //! Nothing here decides whether a call is served, or reaches the replica.
 
+mod batch;
 mod frontend;
 mod methods;
 mod services;

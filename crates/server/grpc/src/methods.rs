@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 13, "{services:?}");
+        assert_eq!(services.len(), 14, "{services:?}");
         assert!(services.is_sorted());
     }
 }

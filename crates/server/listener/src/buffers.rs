@@ -22,6 +22,7 @@ use tonic::{Status, body::Body};
 
 use crate::{
     protocol::{Protocol, too_large},
+    responses::Pacing,
     shape::Scanner,
 };
 use quorate_api::{AdmittedCall, Kind, Memory, Refusal, Ticket, deadline_exceeded};
@@ -56,9 +57,13 @@ impl Buffers {
         }
     }
 
-    /// The quotas for a response whose parts wait for memory.
-    pub(crate) fn in_parts(self) -> Self {
-        Self { memory: self.memory.in_parts(), ..self }
+    /// The quotas for a response that is not paced like others of its kind.
+    pub(crate) fn paced(self, pacing: Option<&Pacing>) -> Self {
+        match pacing {
+            Some(Pacing::InParts) => Self { memory: self.memory.in_parts(), ..self },
+            Some(Pacing::Unpaced) => Self { memory: self.memory.unpaced(), ..self },
+            None => self,
+        }
     }
 
     /// Wraps a request so that its messages are checked and counted. Keep the second result as

@@ -34,7 +34,7 @@ pub use requests::{
     Reporters, Requests,
     plain::{Serve, http_code},
 };
-pub use responses::{Responses, StreamPart, streamed, streamed_parts};
+pub use responses::{Pacing, Responses, StreamPart, streamed, streamed_parts};
 pub use router::{Handler, ResponseFuture, Services, parts};
 pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
 pub use spans::Spans;

@@ -38,7 +38,7 @@ use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
 use quorate_proto::{
     CLUSTER_ID_KEY, TRACEPARENT, TraceParent, UNSAMPLED_KEY, VIEW_WAIT_KEY,
-    cluster::v1::ObservedRequest,
+    batch::v1::ExchangeRequest, cluster::v1::ObservedRequest,
 };
 use quorate_resilience::layers::{BoxFuture, code_in, timeout_in};
 use quorate_types::Duration;
@@ -146,6 +146,16 @@ impl Requests {
     /// Answers a call. Call it where hyper calls the service: the deadline counts from here. A
     /// [`Principal`] in the request's extensions stands for a caller without a credential.
     pub fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> ResponseFuture {
+        self.call_within(timeout_in(request.headers()), connection, request)
+    }
+
+    /// As [`Requests::call`], with a timeout in place of that in the headers.
+    pub fn call_within(
+        self: &Arc<Self>,
+        timeout: Option<Duration>,
+        connection: Caller,
+        request: Request<Body>,
+    ) -> ResponseFuture {
         let protocol = self.protocol;
         let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
             return Box::pin(ready(Ok((protocol.unknown)(request.uri().path()).into_http())));
@@ -164,7 +174,7 @@ impl Requests {
                 .cloned()
                 .unwrap_or(principal),
             connection: Some(connection),
-            timeout: timeout_in(request.headers()),
+            timeout,
         });
         let (admitted, mut ticket) = match admitted {
             Ok(admitted) => admitted,
@@ -219,8 +229,7 @@ impl Requests {
             let _held = (operation.kind == Kind::Stream).then_some(held);
             open.record_status(response.headers());
             let end = Box::pin(this.admission.drain().ends(operation));
-            let is_in_parts = response.extensions().get::<responses::InParts>().is_some();
-            let buffers = if is_in_parts { buffers.in_parts() } else { buffers };
+            let buffers = buffers.paced(response.extensions().get());
             Ok(response.map(|body| {
                 let body = Outgoing::of(buffers, body, permit);
                 Body::new(DrainingBody { protocol, body, end, is_finished: false, open, _held })
@@ -336,6 +345,8 @@ impl OpenRequest {
             Kind::Read if *code == Code::Cancelled => return,
             Kind::Read | Kind::Change => true,
             Kind::Wait => !trace.waited && trace.settled.is_some(),
+            // Its calls are observed.
+            Kind::Stream if method.name == ExchangeRequest::METHOD.path => return,
             // A cancellation is the normal end of a watch.
             Kind::Stream if *code != Code::Cancelled => false,
             Kind::Stream | Kind::Exempt | Kind::HealthWatch => return,

@@ -56,9 +56,14 @@ pub fn streamed_parts<R: Message>(
     response
 }
 
-/// Marks a response from [`in_parts`].
-#[derive(Clone, Copy)]
-pub(crate) struct InParts;
+/// In the extensions of a response: whether it waits for memory, if its kind does not decide that.
+#[derive(Clone, Copy, Debug)]
+pub enum Pacing {
+    /// The parts of a unary response wait like the responses of a stream.
+    InParts,
+    /// The responses of a stream never wait. Its service must bound and count them.
+    Unpaced,
+}
 
 /// The response of a unary service that encodes its message itself, with the prefix, while it is
 /// sent. An error ends the call, also within the message.
@@ -68,7 +73,7 @@ pub(crate) fn in_parts<R: Default>(
     let body = Body::new(Parts(Some(Box::pin(parts))));
     let mut response = Response::new(R::default());
     response.extensions_mut().insert(Replacement(Arc::new(Mutex::new(body))));
-    response.extensions_mut().insert(InParts);
+    response.extensions_mut().insert(Pacing::InParts);
     response
 }
 

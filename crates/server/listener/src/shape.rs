@@ -16,6 +16,7 @@ use http_body::{Body as HttpBody, Frame};
 use tonic::{Status, body::Body};
 
 use quorate_api::Refusal;
+pub use quorate_proto::batching::PREFIX_BYTES;
 use quorate_proto::{command::v1::Reason, refusal};
 
 mod schema;
@@ -24,9 +25,6 @@ mod tests;
 
 use schema::{Content, ELEMENTS_MAX, Field, Schema, Shape};
 pub use schema::{NATIVE_PROTOS, Protos};
-
-/// The prefix of a gRPC message: a compression flag and the length.
-pub const PREFIX_BYTES: usize = 5;
 
 /// A message up to this size is not scanned: it cannot have many elements.
 const UNSCANNED_BYTES_MAX: usize = 4 << 10;

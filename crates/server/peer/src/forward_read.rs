@@ -244,7 +244,8 @@ impl LocalResolver {
                     .revision_of(Keyspace::Instances);
                 let range = KeyRange::prefix(format!("{NODE_SERVICE}\0").as_bytes());
                 let changes = Changes::new(self.node.clone(), Keyspace::Instances, range);
-                let head = self.node.feed().subscribe();
+                // Every node always has this cursor, so no follower could defer commits otherwise.
+                let head = self.node.feed().subscribe_passively();
                 self.changes =
                     Some(Cursor::caught_up(changes, head, ChangePosition::after(revision)));
             }

@@ -88,6 +88,9 @@ impl Raft {
                 time: time.max(self.log.last_time()),
                 payload,
             };
+            if !matches!(entry.payload, Payload::Command(_)) {
+                leading.announce_commit(entry.index);
+            }
             leading.uncommitted_bytes += cost_bytes(&entry);
             self.write.entries.push(entry.clone());
             self.log.append(entry);
@@ -151,6 +154,7 @@ impl Raft {
         }
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(progress) = leading.progress.get_mut(&from) else { return };
+        progress.set_defers_commit(response.defers_commit, &self.log);
         match response.result {
             AppendResult::Matched { match_index } if match_index <= self.log.last_index() => {
                 progress.on_matched(match_index, self.round, &self.log, self.now);
@@ -273,11 +277,9 @@ impl Raft {
         ready: &mut Ready,
     ) {
         let AppendRequest { term, prev_index, prev_term, entries, commit, round } = request;
-        let response =
-            |term, result| Message::AppendResponse(AppendResponse { term, round, result });
         if !self.accept_leader_message(from, term, ready) {
             if term < self.hard.term {
-                ready.messages.push((from, response(self.hard.term, AppendResult::Stale)));
+                ready.messages.push((from, self.append_response(round, AppendResult::Stale)));
             }
             return;
         }
@@ -292,7 +294,7 @@ impl Raft {
         (self.is_lagging, self.known_commit) = (true, self.known_commit.max(commit));
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
-            ready.messages.push((from, response(term, result)));
+            ready.messages.push((from, self.append_response(round, result)));
             return;
         };
         // Committed entries are in the log of every later leader (Raft §5.4), so the response may
@@ -300,6 +302,7 @@ impl Raft {
         let match_index = last.max(self.hard.commit);
         self.accept_mark(LogMark { leader_term: term, index: match_index });
         self.commit_through(commit.min(last), ready);
+        self.commit_read_index(ready);
         self.is_lagging = commit > last;
         self.verify_log();
         // While committed entries exceed the limit, the ones after them are kept but not
@@ -307,7 +310,7 @@ impl Raft {
         // its own first entry, which may be behind many of them.
         let fits = self.fits_through();
         let match_index = if fits < self.hard.commit { match_index.min(fits) } else { match_index };
-        let message = response(term, AppendResult::Matched { match_index });
+        let message = self.append_response(round, AppendResult::Matched { match_index });
         plant!(AppendAcknowledgedEarly => return ready.messages.push((from, message)));
         let mark = LogMark { leader_term: term, index: match_index };
         self.send_when_durable(from, mark, message, ready);
@@ -507,7 +510,7 @@ impl AppendSender<'_> {
                 ProgressState::Replicate(inflight) if more && !inflight.is_full(self.config) => {
                     self.config.append_bytes_max
                 }
-                ProgressState::Replicate(_) if progress.commit_sent < self.commit => {
+                ProgressState::Replicate(_) if progress.awaits(self.commit) => {
                     self.send_commit(to, progress, ready);
                     return;
                 }

@@ -53,6 +53,12 @@ pub struct Raft {
     pub(crate) replication_step_downs: u32,
     /// The highest commit index in a message of a leader.
     pub(crate) known_commit: LogIndex,
+    /// The latest read index, with the term of its leader. Its entries may not have arrived yet.
+    pub(crate) read_index: LogMark,
+    /// Whether nothing on this member waits for commits.
+    pub(crate) defers_commits: bool,
+    /// The leader may withhold the commits up to this index, because this member has deferred them.
+    pub(crate) deferred: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.
     pub(crate) needed: Needed,
     /// When `needed` was last confirmed.

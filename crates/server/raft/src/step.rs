@@ -66,6 +66,9 @@ impl Raft {
             unheard: false,
             replication_step_downs: 0,
             known_commit: LogIndex::ZERO,
+            read_index: LogMark::default(),
+            defers_commits: false,
+            deferred: LogIndex::ZERO,
             needed: Needed::default(),
             needed_at: now,
             syncs: SyncTimes::default(),
@@ -94,6 +97,8 @@ impl Raft {
             Input::ForwardedRead { ticket, from, term } => {
                 self.on_forwarded_read(ticket, (from, term), ready)
             }
+            Input::ReadIndex { term, index } => self.on_read_index(term, index, ready),
+            Input::DeferCommits(defers) => self.defers_commits = defers,
             Input::Transfer { ticket, target } => self.on_transfer(ticket, target, ready),
             Input::ChangeMembers { voters, learners } => self.on_change_members(voters, &learners),
             Input::Persisted { hard, log } => self.on_persisted(hard, log, ready),
@@ -118,6 +123,7 @@ impl Raft {
         self.on_deadlines(ready);
         self.finish_joint();
         self.replicate(ready);
+        self.ask_for_commit(ready);
         self.emit_write(ready);
         self.emit_committed(ready);
     }

@@ -6,17 +6,25 @@
 
 mod intervals;
 mod sleepers;
+mod waiters;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, OnceLock, PoisonError, RwLock},
+    ops::{Deref, DerefMut},
+    sync::{
+        Arc, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use tokio::sync::watch;
 
-pub use self::sleepers::Sleeper;
 pub(crate) use self::sleepers::Topic;
-use self::sleepers::{Counters, Sleepers};
+pub use self::{sleepers::Sleeper, waiters::Waiting};
+use self::{
+    sleepers::{Counters, Sleepers},
+    waiters::Waiters,
+};
 use quorate_proto::kv::v1::KeyValue;
 use quorate_state_machine::{Block, Change, ChangeFilter, Keyspace, overlap};
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
@@ -25,6 +33,9 @@ use quorate_types::{KeyRange, LogIndex, Position, Revision};
 const BATCHES_MAX: usize = 4_096;
 /// The approximate number of bytes of keys, values and events that the ring keeps.
 const BYTES_MAX: usize = 8 << 20;
+/// The bytes that it keeps once no reader has read or was woken for [`BYTES_MAX`]. The full ring
+/// would have overtaken such a reader too.
+const UNREAD_BYTES_MAX: usize = 1 << 20;
 /// A batch with more changes is sorted by key for its readers.
 const SCANNED_MAX: usize = 256;
 
@@ -145,6 +156,34 @@ impl FeedHead {
     }
 }
 
+/// The position of the feed, with notifications of changes.
+#[derive(Debug)]
+pub struct HeadReceiver {
+    head: watch::Receiver<FeedHead>,
+    _waiting: Option<Waiting>,
+}
+
+/// A receiver that does not count as waiting.
+impl From<watch::Receiver<FeedHead>> for HeadReceiver {
+    fn from(head: watch::Receiver<FeedHead>) -> Self {
+        Self { head, _waiting: None }
+    }
+}
+
+impl Deref for HeadReceiver {
+    type Target = watch::Receiver<FeedHead>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.head
+    }
+}
+
+impl DerefMut for HeadReceiver {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.head
+    }
+}
+
 #[derive(Debug, Default)]
 struct Ring {
     batches: VecDeque<Arc<Published>>,
@@ -158,7 +197,10 @@ struct Ring {
 pub struct Feed {
     head: watch::Sender<FeedHead>,
     ring: RwLock<Ring>,
+    /// The bytes that were published since a reader last read the ring or was woken.
+    unread_bytes: AtomicUsize,
     sleepers: Sleepers,
+    pub(crate) waiters: Arc<Waiters>,
     permissions: watch::Sender<()>,
 }
 
@@ -170,7 +212,9 @@ impl Feed {
         Self {
             head: watch::Sender::new(head),
             ring: RwLock::default(),
+            unread_bytes: AtomicUsize::new(0),
             sleepers,
+            waiters: Arc::default(),
             permissions: watch::Sender::default(),
         }
     }
@@ -187,6 +231,7 @@ impl Feed {
     }
 
     /// Waits for a range of a topic after a revision or position; `None` if the head is past that.
+    /// Only cursors may call it, because their [`HeadReceiver`] counts them as waiting.
     pub(crate) fn sleep(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
         self.sleepers.add(topic, range, after)
     }
@@ -205,7 +250,9 @@ impl Feed {
     ) -> impl Future<Output = ()> + use<> {
         let sleep = |range| self.sleep(Topic::Events, range, after.value());
         let sleepers: Option<Vec<Sleeper>> = streams.iter().map(sleep).collect();
+        let waiting = self.begin_wait();
         async move {
+            let _waiting = waiting;
             let Some(sleepers) = sleepers else { return };
             let mut all: Vec<_> =
                 sleepers.iter().map(|sleeper| Box::pin(sleeper.woken())).collect();
@@ -217,10 +264,21 @@ impl Feed {
         }
     }
 
-    /// The position of the feed, with notifications of changes.
+    /// The position of the feed, with notifications of changes. The receiver counts as [`Waiting`].
     #[must_use]
-    pub fn subscribe(&self) -> watch::Receiver<FeedHead> {
+    pub fn subscribe(&self) -> HeadReceiver {
+        HeadReceiver { head: self.head.subscribe(), _waiting: Some(self.begin_wait()) }
+    }
+
+    /// Like [`Feed::subscribe`], but a change may arrive a heartbeat late, unless a read index covers it.
+    #[must_use]
+    pub fn subscribe_passively(&self) -> watch::Receiver<FeedHead> {
         self.head.subscribe()
+    }
+
+    /// Counts a reader as waiting that polls, or that waits for something else than the feed.
+    pub fn begin_wait(&self) -> Waiting {
+        self.waiters.add()
     }
 
     /// The position of the feed.
@@ -269,6 +327,7 @@ impl Feed {
         reaches: impl Fn(&Ring, &Published) -> bool,
         is_new: impl Fn(&Published) -> bool,
     ) -> Option<Vec<Arc<Published>>> {
+        self.unread_bytes.store(0, Relaxed);
         let ring = self.ring.read().unwrap_or_else(PoisonError::into_inner);
         if !ring.batches.front().is_some_and(|first| reaches(&ring, first)) {
             return None;
@@ -281,22 +340,27 @@ impl Feed {
     pub fn publish(&self, index: LogIndex, mut batch: Published) {
         let Published { revision, kv_revision, position, notices, .. } = batch;
         let noticed = core::mem::take(&mut batch.noticed);
+        // A run reserves a change for each entry, also for an append.
+        batch.changes.shrink_to_fit();
         let batch = Arc::new(batch);
         if batch.erased_through > Position::ZERO {
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
             ring.erased_through = ring.erased_through.max(batch.erased_through);
         }
         if !batch.changes.is_empty() || !batch.events.is_empty() || !batch.deletions.is_empty() {
+            let bytes = batch.bytes();
+            let is_read = self.unread_bytes.fetch_add(bytes, Relaxed) <= BYTES_MAX;
+            let bytes_max = if is_read { BYTES_MAX } else { UNREAD_BYTES_MAX };
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
-            ring.bytes += batch.bytes();
+            ring.bytes += bytes;
             ring.batches.push_back(Arc::clone(&batch));
             while ring.batches.len() > BATCHES_MAX
-                || (ring.bytes > BYTES_MAX && ring.batches.len() > 1)
+                || (ring.bytes > bytes_max && ring.batches.len() > 1)
             {
                 let oldest = ring.batches.pop_front().expect("the ring is not empty");
                 ring.bytes -= oldest.bytes();
             }
-            let is_counted = ring.batches.len() > 1 || ring.bytes == batch.bytes();
+            let is_counted = ring.batches.len() > 1 || ring.bytes == bytes;
             assert!(is_counted, "the ring counts only the bytes of its batches");
         }
         self.head.send_modify(|head| {
@@ -304,6 +368,7 @@ impl Feed {
         });
         // Readers are woken after the head has moved, so that a woken reader finds the batch.
         if !batch.deletions.is_empty() {
+            self.unread_bytes.store(0, Relaxed);
             return self.sleepers.wake_all(self.head().counters());
         }
         let changes = batch
@@ -313,7 +378,9 @@ impl Feed {
         let streams =
             batch.events.iter().map(Block::stream).chain(noticed.iter().map(|stream| &**stream));
         let events = streams.map(|stream| (Topic::Events, stream.as_bytes()));
-        self.sleepers.wake(changes.chain(events), self.head().counters());
+        if self.sleepers.wake(changes.chain(events), self.head().counters()) {
+            self.unread_bytes.store(0, Relaxed);
+        }
     }
 
     /// A snapshot replaced the state: the ring starts again.
@@ -374,6 +441,28 @@ mod tests {
     }
 
     #[test]
+    fn the_ring_is_short_only_while_it_has_no_reader() {
+        let feed = Feed::new(FeedHead::default());
+        let value = bytes::Bytes::from(vec![0; UNREAD_BYTES_MAX * 2 / 3]);
+        let publish = |count: u64| {
+            for _ in 0..count {
+                let mut batch = events(feed.head().position.value(), 1);
+                batch.changes[0].kv =
+                    KeyValue { key: "a".into(), value: value.clone(), ..KeyValue::default() };
+                feed.publish(feed.head().index.next(), batch);
+            }
+            feed.ring.read().unwrap().batches.len()
+        };
+        assert_eq!(publish(20), 1);
+        assert!(feed.after_position(Position::ZERO, 1).is_none());
+        assert_eq!(publish(10), 11, "a reader has come");
+        assert_eq!(publish(10), 1);
+        let _sleeper =
+            feed.sleep(Topic::Changes(Keyspace::User), &KeyRange::single(b"a"), 0).unwrap();
+        assert_eq!(publish(10), 10, "the batch that has woken a reader is kept for it");
+    }
+
+    #[test]
     fn a_deletion_wakes_only_the_readers_of_its_stream() {
         let feed = Feed::new(FeedHead::default());
         let sleep = |name: &[u8]| feed.sleep(Topic::Events, &KeyRange::single(name), 0).unwrap();
@@ -381,6 +470,25 @@ mod tests {
         let batch = Published { notices: 1, noticed: vec!["b".to_owned()], ..Published::default() };
         feed.publish(LogIndex::new(1), batch);
         assert_eq!(sleepers.map(|sleeper| sleeper.unmatched_through().1), [false, true]);
+    }
+
+    #[test]
+    fn only_the_first_wait_wakes_the_driver_and_only_for_a_deferred_commit() {
+        let (feed, (wake, woken)) = (Feed::new(FeedHead::default()), std::sync::mpsc::channel());
+        feed.waiters.set_driver(move || wake.send(()).unwrap());
+        let state = || (feed.waiters.any(), woken.try_iter().count());
+        let subscribed = feed.subscribe();
+        assert_eq!(state(), (true, 0));
+        drop(subscribed);
+        feed.waiters.set_deferred_commit(true);
+        let _passive = feed.subscribe_passively();
+        assert_eq!(state(), (false, 0));
+        let appended = feed.appended(&["a"], Position::ZERO);
+        assert_eq!(state(), (true, 1));
+        drop(feed.subscribe());
+        assert_eq!(state(), (true, 0));
+        drop(appended);
+        assert_eq!(state(), (false, 0));
     }
 
     #[test]

@@ -135,7 +135,7 @@ impl Handle {
         }
     }
 
-    /// Waits until this node has applied the log up to `index`.
+    /// Waits until this node has applied the log up to `index`, which is one of its read indexes.
     ///
     /// # Errors
     /// If the deadline passes or the node stops first.
@@ -148,7 +148,7 @@ impl Handle {
             return Ok(());
         }
         let began = Deadline::now();
-        let mut head = self.shared.feed.subscribe();
+        let mut head = self.shared.feed.subscribe_passively();
         let applied = head.wait_for(|head| head.index >= index);
         match within(deadline, applied).await {
             Some(Ok(_)) => {
@@ -175,7 +175,7 @@ impl Handle {
         }
         let response =
             answered.wait_for(|(read_number, _)| *read_number >= wanted).await.map(|of| of.1);
-        let mut head = self.feed().subscribe();
+        let mut head = self.feed().subscribe_passively();
         if let Ok(index) = response
             && let Ok(head) = head.wait_for(|head| head.index >= index).await
         {

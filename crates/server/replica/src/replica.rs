@@ -8,6 +8,7 @@ mod apply_failure;
 mod archives;
 mod batch;
 mod clocks;
+mod commits;
 mod disk_space;
 mod interface;
 mod leaving;
@@ -39,7 +40,7 @@ use quorate_types::{Instant, LogIndex, LogTime};
 use self::{
     archives::Archives,
     log_compactor::LogCompactor,
-    state::{Batch, Members, OutageState, Purge, WaiterReservations},
+    state::{Batch, Deferral, Members, OutageState, Purge, WaiterReservations},
     stored_log::StoredLog,
 };
 pub use self::{
@@ -103,6 +104,7 @@ impl Replica {
             members: Members { roster: recovered.roster, ..Members::default() },
             purge: Purge::default(),
             repair: Repair::new(config.repair, applied),
+            deferral: Deferral::default(),
             applier_progress_at: now,
             woken_at: now,
             config,
@@ -154,6 +156,7 @@ impl Replica {
             self.on_event(now, event, jobs);
         }
         self.step(now, Input::Tick, jobs);
+        self.update_deferral(now, jobs);
         let time = self.advance_log_clock(now);
         self.run_periodic_tasks(now, time, jobs);
         self.refuse_late(now, jobs);
@@ -243,6 +246,7 @@ impl Replica {
             Event::Applied(report) => self.on_applied(now, report, jobs),
             Event::ApplyFailed(index) => self.on_apply_failed(now, index, jobs),
             Event::StatePersisted { index } => self.on_state_persisted(now, index, jobs),
+            Event::Reclaiming => self.compactor.reclaiming(now),
             Event::Repair(event) => self.on_repair(now, event, jobs),
             Event::Loaded(loaded) => self.on_loaded(loaded),
             Event::PurgeDue(due) => self.purge.due = due,
@@ -262,6 +266,7 @@ impl Replica {
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::AcceptClockJump => self.accept_clock_jump(now, jobs),
             Event::Suspended(span) => self.cluster_clock.add_suspension(span),
+            Event::Awaited(is_awaited) => self.deferral.is_feed_idle = !is_awaited,
             Event::Leaving => self.on_leaving(now, jobs),
         }
     }
@@ -351,6 +356,7 @@ impl Replica {
     }
 
     fn on_applied(&mut self, now: Instant, report: AppliedReport, jobs: &mut Jobs) {
+        self.announce_changes(&report);
         self.applied = self.applied.max(report.index);
         self.applier_progress_at = now;
         self.compactor.applied(report.index);

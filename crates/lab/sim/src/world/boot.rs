@@ -232,6 +232,8 @@ impl World {
             grown,
             leaderless_since: None,
             must_refuse: false,
+            deferred: Default::default(),
+            requested: Default::default(),
         }
     }
 

@@ -27,8 +27,8 @@ use crate::{
         outcome::{Cause, RetryDecision, decide, decides_both},
         raw,
     },
-    client::credential::Credential,
     client::stack::{BREAKER_TIME_MIN, Node, breaker_bypass_wait, release_permit, silence_timeout},
+    client::{batch::needs_stream, credential::Credential},
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
@@ -110,7 +110,8 @@ impl Client {
         sending: &mut OnAttempt<'_, Q>,
     ) -> Result<Q::Response, Error> {
         let naming = self.origins(&*request).map(|origins| Box::new(self.naming(&origins)));
-        let mut sent_at = None;
+        let is_small = Q::METHOD.is_small && !needs_stream(&*request);
+        let (method, mut sent_at) = (Method { is_small, ..Q::METHOD }, None);
         let mut encode = || {
             let now = Instant::now();
             if let (Some(before), Some(wait)) = (sent_at.replace(now), wait(request))
@@ -122,7 +123,7 @@ impl Client {
             Bytes::from(request.encode_to_vec())
         };
         let client = naming.as_deref().unwrap_or(self);
-        let (response, cluster) = client.call_encoded(Q::METHOD, limit, &mut encode).await?;
+        let (response, cluster) = client.call_encoded(method, limit, &mut encode).await?;
         cluster.inspect(|cluster| self.history.record(cluster, &*request, &response));
         Ok(response)
     }
@@ -164,6 +165,7 @@ impl Client {
         take: &mut DecodeResponse<'_>,
     ) -> Result<Responder, Error> {
         self.retries.called();
+        let batches = method.is_small && self.stack.batches() && matches!(limit, Limit::Within(_));
         let mut attempts = Attempts::new(self, method.effect, limit);
         loop {
             let began = Instant::now();
@@ -177,7 +179,7 @@ impl Client {
             let (started, request) = (Instant::now(), encode());
             let send_to = |node: &Picked, attempts: &Attempts<'_>, request: Bytes| {
                 let message = self.message(request, attempts);
-                raw::unary(attempts.with_layers(node.clone()), method, message)
+                raw::unary(attempts.with_layers(node.clone()), method, message, batches)
             };
             let first = send_to(&node, &attempts, request.clone());
             let (at, response) = match (attempts.hedge_delay(), attempts.waits_with_jwt()) {

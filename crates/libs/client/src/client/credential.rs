@@ -14,8 +14,8 @@ use http::{HeaderName, HeaderValue, Request, Response, header::AUTHORIZATION};
 use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 
-use crate::Error;
-use quorate_balance::{CallError, Connect, Connection, Endpoint, Http2Connector};
+use crate::{Error, client::batch::Batching};
+use quorate_balance::{CallError, Connect, Connection, Endpoint};
 use quorate_net::Token;
 use quorate_resilience::layers::{BoxError, BoxFuture};
 use quorate_types::Duration;
@@ -155,7 +155,7 @@ fn header(token: &Token) -> HeaderValue {
 /// Opens connections that show a credential: the token on each request, or a certificate.
 #[derive(Debug)]
 pub(crate) struct Connector {
-    pub(crate) inner: Http2Connector,
+    pub(crate) inner: Batching,
     pub(crate) credential: Option<Arc<Credential>>,
     pub(crate) has_tls: bool,
 }

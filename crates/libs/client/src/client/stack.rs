@@ -80,6 +80,7 @@ pub(crate) struct Settings {
     /// `None` disables retries.
     pub(crate) retry: Option<retry::ValidConfig>,
     pub(crate) hedge: bool,
+    pub(crate) batching: bool,
 }
 
 impl Default for Settings {
@@ -89,6 +90,7 @@ impl Default for Settings {
             concurrency_limit: Some(limit().validate().expect("its figures are in range")),
             retry: Some(retry().validate().expect("its figures are in range")),
             hedge: true,
+            batching: true,
         }
     }
 }
@@ -141,11 +143,12 @@ pub(crate) struct Stack {
     uses_breakers: bool,
     retry: Option<retry::ValidConfig>,
     hedges: bool,
+    batches: bool,
 }
 
 impl Stack {
     pub(crate) fn new(settings: Settings) -> Self {
-        let Settings { circuit_breaker, concurrency_limit, retry, hedge } = settings;
+        let Settings { circuit_breaker, concurrency_limit, retry, hedge, batching } = settings;
         let entry = |config| Entry::new(config, Clock::start(), "this client".to_owned());
         Self {
             breakers: circuit_breaker.map(Breakers::new).map(Arc::new),
@@ -153,6 +156,7 @@ impl Stack {
             uses_breakers: true,
             retry,
             hedges: hedge,
+            batches: batching,
         }
     }
 
@@ -164,6 +168,7 @@ impl Stack {
             ..Self::new(Settings {
                 circuit_breaker: None,
                 concurrency_limit: None,
+                batching: false,
                 ..Settings::default()
             })
         }
@@ -186,6 +191,11 @@ impl Stack {
 
     pub(crate) const fn hedges(&self) -> bool {
         self.hedges
+    }
+
+    /// Whether small calls may share a stream.
+    pub(crate) const fn batches(&self) -> bool {
+        self.batches
     }
 
     /// Acquires the permit of an attempt, waiting until the call's own time limit. `None` if there
@@ -352,7 +362,7 @@ mod tests {
         let stack = Stack::new(Settings { retry: None, hedge: false, ..Settings::default() });
         let renewals = stack.for_renewals();
         assert!(renewals.concurrency_limit().is_none() && !renewals.uses_breakers());
-        assert!(renewals.retry().is_some() && renewals.hedges());
+        assert!(renewals.retry().is_some() && renewals.hedges() && !renewals.batches());
         assert!(renewals.breakers.is_some(), "they go around open ones");
     }
 }

@@ -31,6 +31,8 @@ pub struct Memory {
     operation: &'static Operation,
     /// Whether responses wait for memory instead of being refused.
     is_streamed: bool,
+    /// Whether responses are only counted, and never wait.
+    is_unpaced: bool,
 }
 
 impl Memory {
@@ -55,13 +57,23 @@ impl Memory {
         connection: Option<Caller>,
         operation: &'static Operation,
     ) -> Self {
-        Self { quotas, connection, operation, is_streamed: matches!(operation.kind, Kind::Stream) }
+        let is_streamed = matches!(operation.kind, Kind::Stream);
+        // Renewals are small, and delaying them would let sessions expire.
+        let is_unpaced = matches!(operation.class, Class::Sessions);
+        Self { quotas, connection, operation, is_streamed, is_unpaced }
     }
 
     /// The same quotas for a response that is sent in parts. These wait like the responses of a stream.
     #[must_use]
     pub fn in_parts(self) -> Self {
         Self { is_streamed: true, ..self }
+    }
+
+    /// The same quotas for a stream whose responses are counted before it yields them. Delaying those
+    /// would free no memory.
+    #[must_use]
+    pub fn unpaced(self) -> Self {
+        Self { is_unpaced: true, ..self }
     }
 
     /// The size of the largest message that may be decoded, in bytes.
@@ -151,8 +163,7 @@ impl Memory {
     pub fn back_pressure(
         &self,
     ) -> Option<impl Future<Output = Result<(), Refusal>> + Send + use<>> {
-        // Renewals are small, and delaying them would let sessions expire.
-        if !self.is_streamed || self.operation.class == Class::Sessions {
+        if !self.is_streamed || self.is_unpaced {
             return None;
         }
         let share = self.share();

@@ -73,7 +73,7 @@ async fn stream(
     mut after: LogIndex,
     queue: Queue<FollowLogResponse>,
 ) -> Result<(), Refusal> {
-    let mut heartbeat_at = Instant::now();
+    let (mut heartbeat_at, _waiting) = (Instant::now(), node.feed().begin_wait());
     loop {
         let committed = node.commit_index();
         if after < committed || heartbeat_at <= Instant::now() {

@@ -104,6 +104,13 @@ impl Api {
         revision(&self.node.view(), Keyspace::User).map(Revision::value)
     }
 
+    /// Call this before [`Api::local_revision`] becomes the start of a watch. The watch would otherwise
+    /// deliver writes that were acknowledged up to a heartbeat before it.
+    pub async fn learn_deferred_commits(&self) {
+        // Boxed, so that an idle stream stays small.
+        Box::pin(self.node.learn_deferred_commits()).await;
+    }
+
     /// Opens a watch with the permits of `call`. The request must have a start revision.
     ///
     /// # Errors

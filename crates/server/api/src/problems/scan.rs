@@ -57,6 +57,7 @@ impl Scan {
     /// until the deadline. A large state takes longer.
     pub(crate) async fn wait_for(&self, index: LogIndex, deadline: Option<Instant>) {
         let wanted = Some(index.max(self.node.feed().head().index));
+        let _waiting = self.node.feed().begin_wait();
         let left = |end: Instant| end.saturating_duration_since(Instant::now()) / 2;
         let (limit, mut scanned) = (deadline.map_or(FRESH_WAIT, left), self.scanned.subscribe());
         let _ = timeout(limit.min(FRESH_WAIT), scanned.wait_for(|index| *index >= wanted)).await;

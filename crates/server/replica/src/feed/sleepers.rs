@@ -83,19 +83,19 @@ impl Sleepers {
         Some(Sleeper { sleepers: self.clone(), topic, start: range.start.clone(), number, wakeup })
     }
 
-    /// Wakes the readers of the keys of a batch, which ends at `through`.
+    /// Wakes the readers of the keys of a batch, which ends at `through`. Returns whether any woke.
     pub(super) fn wake<'a>(
         &self,
         keys: impl Iterator<Item = (Topic, &'a [u8])>,
         through: Counters,
-    ) {
+    ) -> bool {
         self.ring(through, |index, found| {
             for (topic, key) in keys {
                 if let Some(ranges) = index.topics.get_mut(&topic) {
                     ranges.take_containing(key, found);
                 }
             }
-        });
+        })
     }
 
     /// Wakes all readers, because the changes up to `through` are unknown.
@@ -105,7 +105,11 @@ impl Sleepers {
         });
     }
 
-    fn ring(&self, through: Counters, find: impl FnOnce(&mut Index, &mut Vec<Arc<Wakeup>>)) {
+    fn ring(
+        &self,
+        through: Counters,
+        find: impl FnOnce(&mut Index, &mut Vec<Arc<Wakeup>>),
+    ) -> bool {
         let (mut index, mut found) = (lock(&self.0), Vec::new());
         find(&mut index, &mut found);
         let before = core::mem::replace(&mut index.through, through);
@@ -115,6 +119,7 @@ impl Sleepers {
         }
         drop(index);
         found.iter().for_each(|wakeup| wakeup.notify.notify_one());
+        !found.is_empty()
     }
 }
 

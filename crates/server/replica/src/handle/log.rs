@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     Handle,
@@ -16,13 +16,24 @@ use quorate_proto::{
     refusal,
 };
 use quorate_raft::{Entry, Payload};
-use quorate_types::{LogIndex, NodeId, lock};
+use quorate_types::{Duration, LogIndex, NodeId, lock};
+
+/// How long a caller that needs no leader waits for a deferred commit.
+const DEFERRED_COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Handle {
     /// The highest index that this node knows to be committed. Cheaper than [`Handle::status`].
     #[must_use]
     pub fn commit_index(&self) -> LogIndex {
         lock(&self.shared.status).commit
+    }
+
+    /// Tries to apply the commits that this follower has deferred. It is for callers that need no
+    /// leader, but whose clients would be surprised by a state that is a heartbeat old.
+    pub async fn learn_deferred_commits(&self) {
+        if self.shared.feed.waiters.has_deferred_commit() && self.leader().is_some() {
+            let _or_stale = self.read_barrier(Some(Instant::now() + DEFERRED_COMMIT_TIMEOUT)).await;
+        }
     }
 
     /// Returns at the next step of a purge that may wait for old views of the state.

@@ -156,6 +156,8 @@ pub enum Event {
         /// The last durable entry.
         index: LogIndex,
     },
+    /// The store is removing the rows of a large deletion, and needs further persists for that.
+    Reclaiming,
     /// The number of the purge that the state now asks of this member, if any; after a start, and when
     /// it changes.
     PurgeDue(Option<u64>),
@@ -189,6 +191,8 @@ pub enum Event {
     /// Whether this node's disk has too little free space; repeated every second while it has, or
     /// while deletions or events are limited.
     Space(Option<Shortage>),
+    /// Whether a stream, a query or a call waits for the feed. Until this event, one is assumed to.
+    Awaited(bool),
     /// This node will stop soon: its waiting calls continue on another node.
     Leaving,
     /// An operator accepts the jump of the clocks.
@@ -274,6 +278,8 @@ pub struct AppliedReport {
     pub(crate) timers_left: bool,
     /// How far log time is ahead of the clocks since a repair.
     pub(crate) time_offset: Duration,
+    /// Whether the permissions may have changed.
+    pub(crate) permissions_changed: bool,
     /// The roster, if it may have changed.
     pub roster: Option<Arc<Roster>>,
     /// Whether the cluster is founded.

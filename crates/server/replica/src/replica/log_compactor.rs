@@ -14,6 +14,9 @@ const BURST_IDLE_TIME: Duration = Duration::from_millis(150);
 /// The smallest burst, in bytes, whose memory is released by a persist as soon as it has ended.
 const BURST_BYTES_MIN: u64 = 1 << 20;
 
+/// How long after the removal of deleted rows the bases for repairs move. They keep the rows' pages.
+const ANCHOR_DELAY: Duration = Duration::from_secs(5);
+
 /// The log may grow to this many times its normal size for a member that is catching up.
 pub(super) const CATCH_UP_FACTOR: u64 = 4;
 
@@ -39,6 +42,9 @@ pub(super) struct LogCompactor {
     persisted_at: Instant,
     /// The first turn after the last append.
     quiet_since: Option<Instant>,
+    /// Whether the store needs another persist to remove deleted rows.
+    is_reclaiming: bool,
+    anchor_at: Option<Instant>,
 }
 
 impl LogCompactor {
@@ -54,6 +60,8 @@ impl LogCompactor {
             persisting: false,
             persisted_at: Instant::ZERO,
             quiet_since: None,
+            is_reclaiming: false,
+            anchor_at: None,
         }
     }
 
@@ -80,15 +88,26 @@ impl LogCompactor {
         self.applied(index);
     }
 
+    /// The store is removing the rows of a large deletion. An idle cluster must finish that too.
+    pub(super) fn reclaiming(&mut self, now: Instant) {
+        self.is_reclaiming = true;
+        self.anchor_at.get_or_insert_with(|| now.after(ANCHOR_DELAY));
+    }
+
+    pub(super) fn wants_anchor(&mut self, now: Instant) -> bool {
+        self.anchor_at.take_if(|due| *due <= now).is_some()
+    }
+
     pub(super) fn wants_persist(&mut self, now: Instant) -> bool {
         let is_quiet = self.quiet_since.get_or_insert(now).after(BURST_IDLE_TIME) <= now;
         let many = self.unpersisted_bytes >= self.persist_bytes
             || (is_quiet && self.unpersisted_bytes >= BURST_BYTES_MIN);
         let long = self.unpersisted_bytes > 0 && self.persisted_at.after(PERSIST_INTERVAL) <= now;
-        if self.persisting || !(many || long) {
+        if self.persisting || !(many || long || self.is_reclaiming) {
             return false;
         }
         self.persisting = true;
+        self.is_reclaiming = false;
         self.persisted_at = now;
         self.unpersisted_bytes = 0;
         true
@@ -172,6 +191,20 @@ mod tests {
         write(&mut compactor, 11..=11_000);
         assert!(!compactor.wants_persist(at(2)), "it may continue");
         assert!(compactor.wants_persist(at(3)));
+    }
+
+    #[test]
+    fn a_large_deletion_gets_persists_and_then_an_anchor_without_any_write() {
+        let (mut compactor, start) = (compactor(), Instant::ZERO);
+        for _ in 0..2 {
+            compactor.reclaiming(start);
+            assert!(compactor.wants_persist(start) && !compactor.wants_anchor(start));
+            cut(&mut compactor, 0, None);
+        }
+        let later = start.after(ANCHOR_DELAY);
+        assert!(!compactor.wants_persist(later), "the store has asked for no other");
+        assert!(compactor.wants_anchor(later));
+        assert!(!compactor.wants_anchor(later), "one is enough");
     }
 
     #[test]

@@ -82,6 +82,9 @@ impl Replica {
 
     /// Must run in each turn.
     pub(super) fn repair_state(&mut self, now: Instant, jobs: &mut Jobs) {
+        if self.compactor.wants_anchor(now) && !self.has_failed() {
+            self.call_own(now, anchor_request(self.config.raft.id));
+        }
         jobs.persist_state |= self.repair.take_persist(self.applied);
         self.repair.step(context!(self, now), &mut jobs.repair);
         let held_for = self.repair.held_since().map_or(Duration::ZERO, |since| now.since(since));

@@ -224,7 +224,7 @@ impl Replica {
         response: ForwardResponse,
         jobs: &mut Jobs,
     ) {
-        for Answer { sequence, result, expected_term } in response.answers {
+        for Answer { sequence, result, expected_term, read_term } in response.answers {
             if !self.calls.awaits(sequence, from, Term::new(expected_term)) {
                 continue; // To an attempt that was given up.
             }
@@ -234,7 +234,13 @@ impl Replica {
                     continue;
                 }
                 None => continue,
-                Some(answer::Result::ReadIndex(index)) => Reply::ReadIndex(LogIndex::new(index)),
+                Some(answer::Result::ReadIndex(index)) => {
+                    let (term, index) = (Term::new(read_term), LogIndex::new(index));
+                    if index > self.raft.hard_state().commit {
+                        self.step(now, Input::ReadIndex { term, index }, jobs);
+                    }
+                    Reply::ReadIndex(index)
+                }
                 Some(answer::Result::RenewedTtlMs(ttl)) => {
                     Reply::Renewed(Duration::from_millis(ttl))
                 }
@@ -276,7 +282,8 @@ impl Replica {
         let Some(route) = self.routes.remove(&ticket) else { return };
         match outcome {
             ProposeOutcome::Accepted { index, term } => {
-                if let Route::Remote { term: expected, .. } = route {
+                if let Route::Remote { from, term: expected, .. } = route {
+                    self.raft.announce_commit_to(from, index);
                     assert_eq!(term, expected, "a proposal is accepted only in its expected term");
                     let accepted = Accepted { index: index.value(), term: term.value() };
                     respond_to(jobs, &route, answer::Result::Accepted(accepted));
@@ -307,8 +314,11 @@ impl Replica {
             (ReadOutcome::Ready { index }, Route::Local { sequence }) => {
                 self.reply(sequence, Reply::ReadIndex(index), jobs);
             }
-            (ReadOutcome::Ready { index }, route @ Route::Remote { .. }) => {
-                respond_to(jobs, &route, answer::Result::ReadIndex(index.value()));
+            (ReadOutcome::Ready { index }, Route::Remote { from, sequence, .. }) => {
+                let result = Some(answer::Result::ReadIndex(index.value()));
+                let read_term = self.raft.hard_state().term.value();
+                let response = Answer { sequence, result, expected_term: 0, read_term };
+                jobs.answers.entry(from).or_default().answers.push(response);
             }
             (ReadOutcome::Ready { index }, Route::Renewal { session, origin_route }) => {
                 self.lessor.confirmed(now, session);
@@ -579,6 +589,7 @@ fn not_leader(leader: Option<NodeId>) -> Refusal {
 /// Answers a request that a follower forwarded.
 fn respond_to(jobs: &mut Jobs, route: &Route, result: answer::Result) {
     let Route::Remote { from, sequence, term } = *route else { return };
-    let response = Answer { sequence, result: Some(result), expected_term: term.value() };
+    let response =
+        Answer { sequence, result: Some(result), expected_term: term.value(), read_term: 0 };
     jobs.answers.entry(from).or_default().answers.push(response);
 }

@@ -224,6 +224,12 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         fatal: watch::Sender::new(None),
         tuning,
     });
+    let woken = Arc::downgrade(&shared);
+    shared.feed.waiters.set_driver(move || {
+        if let Some(shared) = woken.upgrade() {
+            shared.send(Event::Awaited(true));
+        }
+    });
     if repaired.is_some() {
         shared.record_repair("log");
     }

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    FeedHead, Handle,
+    FeedHead, Handle, HeadReceiver,
     streaming::{
         queue::READ_BYTES,
         steps::{CursorCore, CursorStep, Source, Update},
@@ -48,7 +48,7 @@ const PROGRESS_DELAY: Duration = Duration::from_millis(100);
 /// The position of a reader in a source.
 pub struct Cursor<S: Source> {
     core: CursorCore<S>,
-    head: watch::Receiver<FeedHead>,
+    head: HeadReceiver,
     reader: Option<Reader>,
     /// The node that confirms the live end.
     node: Option<Handle>,
@@ -69,21 +69,24 @@ type Confirming = Pin<Box<dyn Future<Output = FeedHead> + Send>>;
 impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Starts after a position, in history. The first update that reaches the live end reports it.
     #[must_use]
-    pub fn catching_up(source: S, head: watch::Receiver<FeedHead>, after: S::Position) -> Self {
+    pub fn catching_up(source: S, head: impl Into<HeadReceiver>, after: S::Position) -> Self {
+        let head: HeadReceiver = head.into();
         let core = CursorCore::catching_up(source, &head.borrow(), after);
         Self::new(core, head)
     }
 
     /// Starts after a position that the reader already knows to be the live end.
     #[must_use]
-    pub fn caught_up(source: S, head: watch::Receiver<FeedHead>, after: S::Position) -> Self {
+    pub fn caught_up(source: S, head: impl Into<HeadReceiver>, after: S::Position) -> Self {
+        let head: HeadReceiver = head.into();
         let core = CursorCore::caught_up(source, &head.borrow(), after);
         Self::new(core, head)
     }
 
     /// Runs `core` while `head` changes. The end of the feed counts as the live end.
     #[must_use]
-    pub const fn new(core: CursorCore<S>, head: watch::Receiver<FeedHead>) -> Self {
+    pub fn new(core: CursorCore<S>, head: impl Into<HeadReceiver>) -> Self {
+        let head = head.into();
         let (reader, node, confirming) = (None, None, None);
         let (report_at, demand) = (None, None);
         Self { core, head, reader, node, confirming, report_at, demand, memory: None, held: None }

@@ -74,6 +74,7 @@ pub fn complete(
         feature_level: applied.feature_level,
         timers_left: applied.next_timer.is_some_and(|timer| timer <= head.time),
         time_offset: head.time_offset,
+        permissions_changed: head.auth != before.auth || applied.leapt,
         ..AppliedReport::default()
     };
     let ours = |origin: &Origin| (NodeId::new(origin.node_id), origin.boot) == own;

@@ -210,6 +210,7 @@ pub fn append_response_to_pb(
         identity: Some(identity),
         term: response.term.value(),
         round: response.round,
+        defers_commit: response.defers_commit,
         ..Default::default()
     };
     match response.result {
@@ -283,7 +284,8 @@ pub fn append_response_from_pb(response: &pb::AppendEntriesResponse) -> Result<M
     } else {
         AppendResult::Stale
     };
-    Ok(Message::AppendResponse(AppendResponse { term, round, result }))
+    let defers_commit = response.defers_commit;
+    Ok(Message::AppendResponse(AppendResponse { term, round, result, defers_commit }))
 }
 
 /// Encodes TimeoutNow.
@@ -497,8 +499,8 @@ mod tests {
             },
             AppendResult::Stale,
         ];
-        for result in results {
-            let response = AppendResponse { term: Term::new(3), round: 12, result };
+        for (result, defers_commit) in results.into_iter().zip([true, false, true, false]) {
+            let response = AppendResponse { term: Term::new(3), round: 12, result, defers_commit };
             let read = append_response_from_pb(&append_response_to_pb(identity(), &response));
             assert_eq!(read, Ok(Message::AppendResponse(response)));
         }

@@ -5,6 +5,7 @@
 //! each RPC of all listeners then gets its first case, with each list and text grown to the extremes.
 //! `--nocapture` prints every measurement.
 
+mod batch;
 mod kafka;
 mod protos;
 mod standards;
@@ -415,6 +416,7 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
     let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
     node.run_standards(&protos).await;
     node.run_kafka().await;
+    node.run_unread_batches(&protos).await;
     println!("{} calls of {} RPCs", node.calls, protos.rpcs.len());
     assert!(node.faults.is_empty(), "\n{}", node.faults.join("\n"));
 }
