@@ -1,7 +1,8 @@
-//! The workloads over connections: put, get, lock, hand-over, and the load before memory is looked
-//! at.
+//! The workloads over connections: put, get, lock, hand-over and append, and the load before memory
+//! is measured. It also decides which member gets each call.
 
 use std::{
+    fmt::Display,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -11,13 +12,13 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{task::JoinSet, time::timeout};
-use tonic::{Status, metadata::AsciiMetadataValue};
+use tonic::metadata::AsciiMetadataValue;
 
 use crate::{
-    cluster::{Cluster, MEMBERS},
-    connection::Connection,
+    cluster::{Api, Cluster, Recipe},
+    connection::{Callers, Connection},
     error::Error,
-    options::{Options, Workload},
+    options::{Options, System, Workload},
 };
 use quorate_harness::load::{Drive, Measured, Times};
 
@@ -27,10 +28,18 @@ const PREPARE_CLIENTS: u64 = 64;
 /// How long such a put may take.
 const PREPARE_LIMIT: Duration = Duration::from_secs(30);
 
+/// The number of events in a batch.
+pub(crate) const BATCH_EVENTS: usize = 100;
+
 /// The connections to a cluster and what the clients send.
 #[derive(Debug)]
 pub(crate) struct Bench {
+    /// To all members, or Quorate's clients.
     connections: Vec<Connection>,
+    /// Those of them that get the changes.
+    writers: Vec<Connection>,
+    /// The processes of the client, the leader and the followers.
+    pub(crate) roles: [Vec<u32>; 3],
     value: Bytes,
     /// How many keys are written and read.
     pub(crate) keys: u64,
@@ -40,31 +49,52 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// Opens the connections: the first to the leader, the others in turn to all members. So both
-    /// systems' leaders get the same part of the load.
+    /// Opens the same number of connections to each member, whatever the system.
     pub(crate) async fn open(
         cluster: &Cluster,
         leader: usize,
         options: &Options,
     ) -> Result<Self, Error> {
-        let mut connections = Vec::new();
-        for number in 0..usize::from(options.connections) {
-            let opened = cluster.connect((leader + number) % MEMBERS).await?;
-            connections.push(opened.with_request_ids(options.request_ids));
+        let Recipe { system, members, api, .. } = cluster.recipe;
+        let (mut connections, mut writers) = (Vec::new(), Vec::new());
+        for _ in 0..options.connections {
+            let first = connections.len();
+            if let (System::Quorate, Api::Client { batching }) = (system, api) {
+                connections.push(Connection::Client(Arc::new(cluster.client(batching)?)));
+            } else {
+                for step in 0..members {
+                    connections.push(cluster.connect((leader + step) % members).await?);
+                }
+            }
+            writers.push(connections[first].clone());
         }
-        let value = vec![b'x'; options.value_size].into();
-        Ok(Self { connections, value, keys: options.keys, sessions: Vec::new(), cells: 0 })
+        let mut bench = Self {
+            connections,
+            writers,
+            roles: cluster.roles(leader),
+            value: vec![b'x'; options.value_size].into(),
+            keys: options.keys,
+            sessions: Vec::new(),
+            cells: 0,
+        };
+        if matches!(api, Api::Stubs | Api::Etcd) {
+            bench.spread_changes();
+        }
+        Ok(bench)
     }
 
-    /// Has puts and reads use these values of `authorization` in turn.
-    pub(crate) fn set_callers(
-        &mut self,
-        header: &'static str,
-        callers: &Arc<[AsciiMetadataValue]>,
-    ) {
-        self.connections
-            .iter_mut()
-            .for_each(|connection| connection.set_callers(header, Arc::clone(callers)));
+    /// Sends changes to all members in turn, as etcd's clients do.
+    pub(crate) fn spread_changes(&mut self) {
+        self.writers.clone_from(&self.connections);
+    }
+
+    /// Has the puts and reads of Quorate's stubs use these credentials in turn.
+    pub(crate) fn set_callers(&mut self, header: &'static str, values: &Arc<[AsciiMetadataValue]>) {
+        for connection in self.connections.iter_mut().chain(&mut self.writers) {
+            if let Connection::Stubs(_, callers) = connection {
+                *callers = Some(Callers { header, values: Arc::clone(values) });
+            }
+        }
     }
 
     /// Writes this many values, over the keys in turn.
@@ -72,7 +102,7 @@ impl Bench {
         let next = Arc::new(AtomicU64::new(0));
         let mut tasks = JoinSet::new();
         for _ in 0..PREPARE_CLIENTS {
-            let (connections, value) = (self.connections.clone(), self.value.clone());
+            let (connections, value) = (self.writers.clone(), self.value.clone());
             let (next, keys) = (next.clone(), self.keys);
             tasks.spawn(async move {
                 loop {
@@ -92,18 +122,27 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs one cell.
+    /// Opens the sessions that a cell needs, so that this is not measured.
+    pub(crate) async fn prepare(
+        &mut self,
+        workload: Workload,
+        clients: usize,
+    ) -> Result<(), Error> {
+        let has_locks = matches!(workload, Workload::Lock | Workload::Handover);
+        while has_locks && self.sessions.len() < clients {
+            let session = self.writer(0, 0).open_session().await?;
+            self.sessions.push(session);
+        }
+        Ok(())
+    }
+
+    /// Runs one cell, after [`Self::prepare`]. No append may fail.
     pub(crate) async fn cell(
         mut self,
         workload: Workload,
         clients: usize,
         times: Times,
     ) -> Result<(Self, Measured), Error> {
-        if matches!(workload, Workload::Lock | Workload::Handover) {
-            for client in 0..clients {
-                self.sessions.push(self.connection(client, 0).open_session().await?);
-            }
-        }
         self.cells += 1;
         let shared = Arc::new(self);
         let measured = match workload {
@@ -111,47 +150,56 @@ impl Bench {
             Workload::Get => run(clients, times, shared.clone(), get).await,
             Workload::Lock => run(clients, times, shared.clone(), own_lock).await,
             Workload::Handover => run(clients, times, shared.clone(), one_lock).await,
+            Workload::Append => run(clients, times, shared.clone(), append::<1>).await,
+            Workload::Batch => run(clients, times, shared.clone(), append::<BATCH_EVENTS>).await,
             other => return Err(format!("{other:?} is no closed loop").into()),
         }?;
-        let mut bench = Arc::into_inner(shared).ok_or("a client has not ended")?;
-        for session in std::mem::take(&mut bench.sessions) {
-            bench.connection(0, 0).close_session(session).await?;
+        if matches!(workload, Workload::Append | Workload::Batch) {
+            measured.rate_without_failures()?;
         }
-        Ok((bench, measured))
+        Ok((Arc::into_inner(shared).ok_or("a client has not ended")?, measured))
     }
 
-    /// A client goes from connection to connection, so that few clients use all of them too.
-    fn connection(&self, client: usize, sequence: u64) -> &Connection {
-        let turn = usize::try_from(sequence).unwrap_or_default();
-        &self.connections[client.wrapping_add(turn) % self.connections.len()]
+    /// The connection for a change.
+    pub(crate) fn writer(&self, client: usize, sequence: u64) -> &Connection {
+        in_turn(&self.writers, client, sequence)
     }
 }
 
-async fn put(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Status> {
-    let key = key(scattered(bench.cells << 10 | client, sequence) % bench.keys);
-    bench.connection(client, sequence).put(key, bench.value.clone()).await
+/// A client goes from connection to connection, so that few clients use all of them too.
+fn in_turn(connections: &[Connection], client: usize, sequence: u64) -> &Connection {
+    let turn = usize::try_from(sequence).unwrap_or_default();
+    &connections[client.wrapping_add(turn) % connections.len()]
 }
 
-async fn get(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Status> {
+async fn put(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Error> {
     let key = key(scattered(bench.cells << 10 | client, sequence) % bench.keys);
-    match bench.connection(client, sequence).get(key).await? {
+    bench.writer(client, sequence).put(key, bench.value.clone()).await
+}
+
+async fn get(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Error> {
+    let key = key(scattered(bench.cells << 10 | client, sequence) % bench.keys);
+    match in_turn(&bench.connections, client, sequence).get(key).await? {
         true => Ok(()),
-        false => Err(Status::data_loss("a key that was written is not there")),
+        false => Err("a key that was written is not there".into()),
     }
 }
 
-async fn own_lock(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Status> {
-    pair(&bench, client, sequence, &format!("rivals/lock/{client:05}")).await
+async fn own_lock(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Error> {
+    let name = format!("rivals/lock/{client:05}");
+    bench.writer(client, sequence).acquire_and_release(&name, bench.sessions[client]).await
 }
 
-async fn one_lock(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Status> {
-    pair(&bench, client, sequence, "rivals/one").await
+async fn one_lock(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Error> {
+    bench.writer(client, sequence).acquire_and_release("rivals/one", bench.sessions[client]).await
 }
 
-async fn pair(bench: &Bench, client: usize, sequence: u64, name: &str) -> Result<(), Status> {
-    let connection = bench.connection(client, sequence);
-    let held = connection.acquire(name, bench.sessions[client]).await?;
-    connection.release(held).await
+async fn append<const EVENTS: usize>(
+    bench: Arc<Bench>,
+    client: usize,
+    sequence: u64,
+) -> Result<(), Error> {
+    bench.writer(client, sequence).append(client, EVENTS, bench.value.clone()).await
 }
 
 pub(crate) fn key(number: u64) -> Bytes {
@@ -159,7 +207,7 @@ pub(crate) fn key(number: u64) -> Bytes {
 }
 
 /// Runs a closed loop. Failed operations are printed, and fail the cell only if none has succeeded.
-pub(crate) async fn run<S, F>(
+pub(crate) async fn run<S, F, E>(
     clients: usize,
     times: Times,
     shared: Arc<S>,
@@ -167,7 +215,8 @@ pub(crate) async fn run<S, F>(
 ) -> Result<Measured, Error>
 where
     S: Send + Sync + 'static,
-    F: Future<Output = Result<(), Status>> + Send + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: Display + 'static,
 {
     let operation = move |client, sequence| operation(Arc::clone(&shared), client, sequence);
     let measured = Drive::with_warm_up(times).repeat(clients, operation).await?;

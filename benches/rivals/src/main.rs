@@ -1,8 +1,8 @@
-//! `rivals`: the same closed loop against Quorate and against etcd, three members each, on one
-//! machine in one run. Prints a table of medians and of the ratios of each round.
+//! `rivals`: the same closed loop against Quorate and its rivals, on one machine in one run.
 //!
-//! Only one cluster runs at a time: with few cores an idle one would still take some. Whatever was
-//! started is killed and its data removed when this ends, however it ends.
+//! Without a subcommand it compares Quorate with etcd, and prints a table of medians and of the
+//! ratios of each round. Whatever was started is killed and its data removed when this ends,
+//! however it ends.
 
 mod cells;
 mod cluster;
@@ -10,7 +10,7 @@ mod connection;
 mod credentials;
 mod echo;
 mod error;
-mod etcd;
+mod events;
 mod failover;
 mod flat;
 mod kills;
@@ -25,6 +25,8 @@ mod process;
 mod profile;
 mod put_stream;
 mod report;
+mod rival;
+mod table;
 mod versus;
 mod watches;
 
@@ -32,12 +34,18 @@ mod watches;
 mod pb {
     pub(crate) use quorate_etcd_proto::{etcdserverpb, v3lockpb};
     pub(crate) use quorate_proto::{
-        auth::v1 as auth, kv::v1 as kv, lock::v1 as lock, session::v1 as session,
+        auth::v1 as auth, event::v1 as event, kv::v1 as kv, lock::v1 as lock,
+        session::v1 as session,
     };
 
     #[expect(unreachable_pub, reason = "it is generated")]
     pub(crate) mod echo {
         tonic::include_proto!("echo");
+    }
+
+    #[expect(unreachable_pub, reason = "it is generated")]
+    pub(crate) mod umadb {
+        tonic::include_proto!("umadb.v1");
     }
 }
 
@@ -47,17 +55,22 @@ use clap::Parser as _;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::Error;
-use cluster::{Cluster, Place, Recipe};
+use cluster::{Api, Cluster, Place, Recipe};
 use options::{Command, Options, System};
 
 async fn run(options: &Options) -> Result<(), Error> {
     let Some(command) = &options.command else { return plan::run(options).await };
     let place = Place::new(&options.dir)?;
-    let recipe = Recipe::new(System::Quorate, options)?;
-    for line in machine::describe(&place.0).into_iter().chain([recipe.version()?]) {
-        println!("* {line}");
-    }
+    machine::describe(&place.0).iter().for_each(|line| println!("* {line}"));
     let dir = place.0.join("cluster");
+    // It needs no build of this repository if each variant names its program.
+    if let Command::Versus { variants } = command {
+        return versus::run(variants, options, &dir).await;
+    }
+    let recipe = Recipe::new(System::Quorate, options)?;
+    println!("* {}", recipe.version()?);
+    // A client has one credential, and these measurements change it with each call.
+    let stubs = Recipe { api: Api::Stubs, ..recipe.clone() };
     let start = async || Cluster::start(&recipe, &dir).await;
     match command {
         Command::Flat { sizes, minutes, steady_keys, chart } => {
@@ -70,12 +83,18 @@ async fn run(options: &Options) -> Result<(), Error> {
             watches::run(start().await?, options, *idle, *watchers).await
         }
         Command::Kills { times } => kills::run(start().await?, &recipe.program, *times).await,
-        Command::Versus { programs } => versus::run(&recipe, programs, options, &dir).await,
-        Command::Permissions { users, roles } => {
-            permissions::run(&recipe, *users, *roles, options, &dir).await
+        Command::Table { baseline, runs } => {
+            table::run(&recipe, baseline.as_deref(), *runs, options, &dir).await
         }
-        Command::Credentials { before } => credentials::run(&recipe, before, options, &dir).await,
-        Command::EchoServer { .. } => unreachable!("it is no measurement"),
+        Command::Events { baseline } => {
+            events::rates(&recipe, baseline.as_deref(), options, &dir).await
+        }
+        Command::Disk => events::disk(&recipe, &dir).await,
+        Command::Permissions { users, roles } => {
+            permissions::run(&stubs, *users, *roles, options, &dir).await
+        }
+        Command::Credentials { before } => credentials::run(&stubs, before, options, &dir).await,
+        Command::Versus { .. } | Command::EchoServer { .. } => unreachable!("it has run before"),
     }
 }
 

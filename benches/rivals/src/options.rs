@@ -1,6 +1,6 @@
 //! The flags.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 
@@ -10,25 +10,37 @@ use quorate_harness::load::Times;
 #[derive(Debug, Parser)]
 #[command(name = "rivals", version, max_term_width = 100)]
 #[command(
-    after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20\n  rivals --systems quorate --profile    where the processor time goes\n  rivals flat --minutes 5"
+    after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20\n  rivals --systems quorate --profile    where the processor time goes\n  rivals table --baseline OLD --runs 3  the table of aims\n  rivals versus 'OLD unary' NEW         two builds in short turns\n  rivals flat --minutes 5"
 )]
 pub(crate) struct Options {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
     /// The program of Quorate [default: builds this repository]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, global = true, env = "QUORATE_PROGRAM", value_name = "PATH")]
     pub(crate) quorate: Option<PathBuf>,
     /// The program of etcd [default: builds version 3.7.3 with Go]
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, global = true, env = "ETCD_PROGRAM", value_name = "PATH")]
     pub(crate) etcd: Option<PathBuf>,
+    /// The program nats-server [default: builds version 2.15.3 with Go]
+    #[arg(long, global = true, env = "NATS_PROGRAM", value_name = "PATH")]
+    pub(crate) nats: Option<PathBuf>,
+    /// The program of UmaDB
+    #[arg(
+        long,
+        global = true,
+        env = "UMADB_PROGRAM",
+        value_name = "PATH",
+        default_value = "umadb"
+    )]
+    pub(crate) umadb: PathBuf,
     /// Which systems run
     #[arg(long, value_delimiter = ',', default_values = ["quorate", "etcd"])]
     pub(crate) systems: Vec<System>,
     /// Which workloads run [default: all]
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, global = true, value_delimiter = ',')]
     pub(crate) only: Vec<Workload>,
-    /// Which numbers of clients run, of those that a workload has [default: all]
-    #[arg(long, value_delimiter = ',')]
+    /// Which numbers of clients run [default: those of each workload]
+    #[arg(long, global = true, value_delimiter = ',')]
     pub(crate) clients: Vec<usize>,
     /// How often both systems are started and measured
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
@@ -39,8 +51,15 @@ pub(crate) struct Options {
     /// How long a cell runs before it is measured, in seconds
     #[arg(long, default_value_t = 1.0)]
     pub(crate) warm_up: f64,
-    /// How many connections the clients share; each member gets its part
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
+    /// How many short turns each contestant has in a cell [default: 30; table and events: 6]
+    #[arg(long, global = true, value_parser = clap::value_parser!(u16).range(1..))]
+    turns: Option<u16>,
+    /// How long a turn is measured, after a third as much warm-up [default: 0.2; table: 0.45;
+    /// events: 1]
+    #[arg(long, global = true, value_name = "SECONDS")]
+    turn_seconds: Option<f64>,
+    /// How many connections to each member the clients share
+    #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) connections: u16,
     /// How many bytes a value has
     #[arg(long, default_value_t = 256)]
@@ -51,17 +70,17 @@ pub(crate) struct Options {
     /// How often the leader is killed, over all rounds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) kills: u32,
-    /// How many puts lie between the two measurements of memory
-    #[arg(long, default_value_t = 100_000)]
+    /// How many puts lie between the two measurements of memory, and before short turns
+    #[arg(long, global = true, default_value_t = 100_000)]
     pub(crate) memory_puts: u64,
     /// How long a cluster is idle before its memory is measured, in seconds
     #[arg(long, default_value_t = 5.0)]
     pub(crate) idle: f64,
-    /// Give each of Quorate's changes a request id, as its own client does
-    #[arg(long)]
-    pub(crate) request_ids: bool,
+    /// Have Quorate's client send each call by itself, without batches
+    #[arg(long, global = true)]
+    pub(crate) unary: bool,
     /// Send Quorate's puts, reads and locks through its listener for etcd's API
-    #[arg(long, conflicts_with = "request_ids")]
+    #[arg(long, conflicts_with = "unary")]
     pub(crate) etcd_api: bool,
     /// Further flags of every `quorate node`, separated by spaces
     #[arg(long, value_name = "FLAGS", default_value = "", allow_hyphen_values = true)]
@@ -70,7 +89,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FLAGS", default_value = "", allow_hyphen_values = true)]
     pub(crate) etcd_flags: String,
     /// Where the members' data goes, in a directory of the run's own; a real disk
-    #[arg(long, value_name = "DIR", default_value = ".")]
+    #[arg(long, global = true, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
     /// Divide Quorate's processor time by kind of work; needs perf, and slows the run down
     #[arg(long)]
@@ -112,10 +131,29 @@ pub(crate) enum Command {
         #[arg(long, default_value_t = 50)]
         times: u32,
     },
-    /// Compare other builds of Quorate with this one, in short turns
+    /// The table of aims: against an earlier build, JetStream and etcd, in short turns
+    Table {
+        /// The earlier build, which gets unary calls [default: the same program]
+        #[arg(long, value_name = "PROGRAM")]
+        baseline: Option<PathBuf>,
+        /// How often all is measured; each run is a column
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+        runs: u32,
+    },
+    /// Appends and reads of events against JetStream and UmaDB, in turns
+    Events {
+        /// Compare with this other build of Quorate, and not with the rivals
+        #[arg(long, value_name = "PROGRAM")]
+        baseline: Option<PathBuf>,
+    },
+    /// Quorate alone: the disk space of an event, and what a trim returns
+    Disk,
+    /// Compare variants of Quorate with the first, in short turns
     Versus {
-        #[arg(required = true)]
-        programs: Vec<PathBuf>,
+        /// Each is one argument with any of these words: a program, NAME=VALUE for the environment
+        /// of its nodes, and `unary` or `batching`
+        #[arg(required = true, num_args = 2..)]
+        variants: Vec<Variant>,
     },
     /// Quorate alone: what enforced permissions cost puts and reads, in short turns
     Permissions {
@@ -136,10 +174,41 @@ pub(crate) enum Command {
     EchoServer { listen: SocketAddr },
 }
 
+/// A way to run Quorate. What it leaves open comes from the other flags.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Variant {
+    pub(crate) name: String,
+    pub(crate) program: Option<PathBuf>,
+    /// Each is `NAME=VALUE`.
+    pub(crate) environment: Vec<String>,
+    pub(crate) batching: Option<bool>,
+}
+
+impl FromStr for Variant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut variant = Self { name: text.to_owned(), ..Self::default() };
+        for word in text.split_whitespace() {
+            match word {
+                "unary" | "batching" => variant.batching = Some(word == "batching"),
+                _ if word.contains('=') => variant.environment.push(word.to_owned()),
+                _ if variant.program.is_none() => variant.program = Some(word.into()),
+                _ => return Err(format!("{word:?} is a second program; name only one")),
+            }
+        }
+        Ok(variant)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum System {
     Quorate,
     Etcd,
+    #[value(skip)]
+    JetStream,
+    #[value(skip)]
+    UmaDb,
 }
 
 impl System {
@@ -147,6 +216,8 @@ impl System {
         match self {
             Self::Quorate => "quorate",
             Self::Etcd => "etcd",
+            Self::JetStream => "JetStream",
+            Self::UmaDb => "UmaDB",
         }
     }
 }
@@ -159,6 +230,10 @@ pub(crate) enum Workload {
     PutStream,
     /// Read a random key, linearizable
     Get,
+    /// Append one event, each client to its own stream; not for etcd
+    Append,
+    /// The same with 100 events at once; only on request
+    Batch,
     /// Acquire and release, each client its own lock
     Lock,
     /// One lock that all clients want
@@ -174,22 +249,28 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Fsync,
         Self::Echo,
         Self::Memory,
         Self::Put,
         Self::PutStream,
         Self::Get,
+        Self::Append,
         Self::Lock,
         Self::Handover,
         Self::Failover,
     ];
 
+    /// Those that `cells` runs, in their order.
+    pub(crate) const LOOPS: [Self; 6] =
+        [Self::Put, Self::Get, Self::Lock, Self::Handover, Self::Append, Self::Batch];
+
     /// The numbers of clients it runs with.
     pub(crate) const fn clients(self) -> &'static [usize] {
         match self {
-            Self::Put | Self::Get | Self::Echo => &[1, 64, 256],
+            Self::Put | Self::Get | Self::Append | Self::Echo => &[1, 64, 256],
+            Self::Batch => &[16],
             Self::Lock => &[1, 64],
             Self::Handover => &[2, 16, 64],
             Self::PutStream | Self::Failover | Self::Memory | Self::Fsync => &[],
@@ -205,13 +286,23 @@ impl Options {
         }
     }
 
+    /// The number of short turns, and the times of each.
+    pub(crate) fn turns(&self) -> (usize, Times) {
+        let (turns, seconds) = match self.command {
+            Some(Command::Table { .. }) => (6, 0.45),
+            Some(Command::Events { .. }) => (6, 1.0),
+            _ => (30, 0.2),
+        };
+        let measured = Duration::from_secs_f64(self.turn_seconds.unwrap_or(seconds));
+        (self.turns.unwrap_or(turns).into(), Times { warm_up: measured / 3, measured })
+    }
+
     pub(crate) fn workloads(&self) -> BTreeSet<Workload> {
         let only = if self.only.is_empty() { &Workload::ALL[..] } else { &self.only };
         only.iter().copied().collect()
     }
 
     pub(crate) fn clients_of(&self, workload: Workload) -> Vec<usize> {
-        let wanted = |clients: &&usize| self.clients.is_empty() || self.clients.contains(clients);
-        workload.clients().iter().filter(wanted).copied().collect()
+        if self.clients.is_empty() { workload.clients().to_vec() } else { self.clients.clone() }
     }
 }

@@ -75,7 +75,8 @@ pub(crate) async fn run(
     for workload in workloads.into_iter().filter(|workload| options.workloads().contains(workload))
     {
         for clients in options.clients_of(workload) {
-            let rates = in_turns(&mut benches, workload, clients, options).await?;
+            let samples = in_turns(&mut benches, workload, clients, options).await?;
+            let rates = Vec::from_iter(samples.into_iter().map(|samples| samples.rate));
             let [one, few, all] = [1, 2, 3].map(|at| ratio(&rates[at], &rates[0]));
             let name = Cell::Rate(workload, clients).name();
             println!("| {name} | {:.0} | {one} | {few} | {all} |", median(&rates[0]));

@@ -1,4 +1,6 @@
 //! The order of a run: rounds, in each both systems one after the other, in each all cells.
+//!
+//! Only one cluster runs at a time: with few cores an idle one would still take some.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
@@ -110,7 +112,7 @@ impl Turn<'_> {
         } else if [Workload::Put, Workload::Get].iter().any(|w| self.workloads.contains(w)) {
             bench.write(self.options.keys).await?;
         }
-        self.cells(bench, cluster.roles(leader), report).await?;
+        self.cells(bench, report).await?;
         if self.workloads.contains(&Workload::PutStream) && system == System::Quorate {
             let (endpoint, options) = (cluster.endpoint(leader), self.options);
             let rate =
@@ -145,20 +147,19 @@ impl Turn<'_> {
         Ok((measured, used()?))
     }
 
-    async fn cells(
-        &self,
-        mut bench: cells::Bench,
-        roles: [Vec<u32>; 3],
-        report: &mut Report,
-    ) -> Result<(), Error> {
-        for workload in [Workload::Put, Workload::Get, Workload::Lock, Workload::Handover] {
-            if !self.workloads.contains(&workload) {
+    async fn cells(&self, mut bench: cells::Bench, report: &mut Report) -> Result<(), Error> {
+        for workload in Workload::LOOPS {
+            let is_native = self.recipe.system == System::Quorate && !self.options.etcd_api;
+            let is_offered = is_native || !matches!(workload, Workload::Append | Workload::Batch);
+            if !is_offered || !self.workloads.contains(&workload) {
                 continue;
             }
             for clients in self.options.clients_of(workload) {
                 let cell = Cell::Rate(workload, clients);
+                bench.prepare(workload, clients).await?;
+                let roles = bench.roles.clone();
                 let run = bench.cell(workload, clients, self.options.times());
-                let ((again, measured), used) = self.watched(roles.clone(), run).await?;
+                let ((again, measured), used) = self.watched(roles, run).await?;
                 report.add_cost(self.recipe.system, cell, measured.rate(), used);
                 bench = again;
                 print(cell, &measured);
@@ -177,6 +178,10 @@ impl Turn<'_> {
         say(&format!("  {}  {} MB (anonymous: {})", cell.name(), each.join(", "), own.join(", ")));
         let largest = megabytes("VmRSS").fold(0.0, f64::max);
         report.add(self.recipe.system, cell, largest, None);
+        if cell == Cell::Loaded {
+            let largest = megabytes("RssAnon").fold(0.0, f64::max);
+            report.add(self.recipe.system, Cell::Anonymous, largest, None);
+        }
     }
 
     async fn pause(&self, seconds: f64) {
@@ -186,11 +191,14 @@ impl Turn<'_> {
 
 fn shape(options: &Options) -> String {
     let Options { rounds, seconds, warm_up, connections, value_size, keys, .. } = options;
-    let ids = if options.request_ids { ", Quorate's changes with request ids" } else { "" };
-    let api = if options.etcd_api { ", Quorate through etcd's API" } else { "" };
+    let api = match (options.etcd_api, options.unary) {
+        (true, _) => "Quorate is called through etcd's API",
+        (false, true) => "Quorate's client sends unary calls",
+        (false, false) => "Quorate's client batches calls, and etcd's does not",
+    };
     format!(
-        "{rounds} rounds, {seconds} s a cell after {warm_up} s of warm-up, {connections} \
-         connections, {value_size} B values, {keys} keys{ids}{api}"
+        "{rounds} rounds, {seconds} s a cell after {warm_up} s of warm-up, {value_size} B values, \
+         {keys} keys, connections to each member: {connections}; {api}"
     )
 }
 

@@ -6,7 +6,10 @@ use std::{
     path::Path,
     process::{Child, Command, Stdio},
     sync::OnceLock,
+    time::Duration,
 };
+
+use nix::{time::ClockId, unistd::Pid};
 
 use crate::error::Error;
 
@@ -66,11 +69,12 @@ pub(crate) fn kilobytes(pid: u32, name: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse().ok()
 }
 
-/// The processor time of a process so far, in the kernel and outside, in steps of 10 ms.
-pub(crate) fn processor_seconds(pid: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
-    fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
+/// The processor time of a process so far, in the kernel and outside. `/proc` counts it in steps of
+/// 10 ms, which are too coarse for short turns.
+pub(crate) fn processor_seconds(pid: u32) -> Result<f64, Error> {
+    let used = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.cast_signed())).and_then(ClockId::now);
+    let used = used.map_err(|error| format!("the processor time of process {pid}: {error}"))?;
+    Ok(Duration::from(used).as_secs_f64())
 }
 
 /// Whether `setpriv` is there, which replaces itself with the program.

@@ -1,6 +1,6 @@
 //! Where the processor time of a cell goes: by process, and with `perf` by kind of work.
 //!
-//! The totals come from `/proc`. `perf` only gives the shares: a sample in the kernel is assigned by
+//! The totals come from the kernel. `perf` only gives the shares: a sample in the kernel is assigned by
 //! its stack, and one in a program by the name of its function, or else of its thread.
 
 use std::{
@@ -73,11 +73,17 @@ pub(crate) async fn watch(
         perf.arg(file).args(["sleep", &seconds.to_string()]).stdout(Stdio::null()).spawn()
     });
     let perf = perf.transpose().map_err(|error| format!("--profile needs perf: {error}"))?;
-    let read = || roles.each_ref().map(|pids| pids.iter().map(|pid| processor_seconds(*pid)).sum());
-    let before: [f64; 3] = read();
-    sleep_until(Instant::now() + times.measured).await;
-    let after: [f64; 3] = read();
-    let total = [0, 1, 2].map(|role| (after[role] - before[role]) / seconds);
+    let read = || {
+        let mut used = [0.0; 3];
+        for (used, pids) in used.iter_mut().zip(&roles) {
+            *used = pids.iter().map(|pid| processor_seconds(*pid)).sum::<Result<f64, Error>>()?;
+        }
+        Ok::<_, Error>((Instant::now(), used))
+    };
+    let (began, before) = read()?;
+    sleep_until(began + times.measured).await;
+    let (ended, after) = read()?;
+    let total = [0, 1, 2].map(|role| (after[role] - before[role]) / (ended - began).as_secs_f64());
     // The samples are read after the cell has ended.
     Ok(move || {
         let Some((mut perf, file)) = perf.zip(file) else {

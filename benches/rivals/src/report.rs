@@ -30,6 +30,8 @@ pub(crate) enum Cell {
     Idle,
     /// Megabytes resident after the load.
     Loaded,
+    /// Megabytes of anonymous memory after the load.
+    Anonymous,
 }
 
 /// What the project wants of a line.
@@ -37,6 +39,8 @@ pub(crate) enum Cell {
 enum Wanted {
     /// At least this many times the rival, as the median of ratios.
     Times(f64),
+    /// At most this many times the rival.
+    TimesAtMost(f64),
     /// At least this much.
     AtLeast(f64),
     /// At most this much, for the largest member.
@@ -56,6 +60,8 @@ impl Cell {
                     Workload::Get => "linearizable reads/s",
                     Workload::Lock => "lock+release pairs/s",
                     Workload::Handover => "hand-overs/s",
+                    Workload::Append => "single appends/s",
+                    Workload::Batch => "appends of 100 events/s",
                     _ => "bare echo/s",
                 };
                 format!("{name}, {clients}")
@@ -65,6 +71,7 @@ impl Cell {
             Self::Failover => "failover, ms".to_owned(),
             Self::Idle => "resident idle, MB".to_owned(),
             Self::Loaded => "resident after load, MB".to_owned(),
+            Self::Anonymous => "anonymous after load, MB".to_owned(),
         }
     }
 
@@ -72,8 +79,10 @@ impl Cell {
         use Workload::{Get, Handover, Lock, Put};
         match self {
             Self::Rate(Get, 1) => Wanted::Times(1.2),
-            Self::Rate(Put | Lock, 1) => Wanted::Times(1.5),
-            Self::Rate(Put, 256) | Self::Rate(Get, _) => Wanted::Times(2.0),
+            Self::Rate(Put, 1) => Wanted::Times(1.4),
+            Self::Rate(Lock, 1) => Wanted::Times(1.5),
+            Self::Rate(Put | Get, 256) => Wanted::Times(3.0),
+            Self::Rate(Get, 64) => Wanted::Times(2.0),
             Self::Rate(Put, 64) => Wanted::Times(2.5),
             Self::Rate(Lock, 64) => Wanted::Times(3.0),
             Self::Rate(Handover, 2) => Wanted::Times(15.0),
@@ -81,7 +90,7 @@ impl Cell {
             Self::PutStream => Wanted::AtLeast(100_000.0),
             Self::Failover => Wanted::Below(250.0, 600.0),
             Self::Idle => Wanted::AtMost(20.0),
-            Self::Loaded => Wanted::AtMost(60.0),
+            Self::Anonymous => Wanted::TimesAtMost(1.0),
             _ => Wanted::Nothing,
         }
     }
@@ -222,6 +231,9 @@ impl Report {
             Wanted::Nothing => (String::new(), None),
             Wanted::Times(times) => {
                 (format!("{times:.1} times"), compared.map(|ratio| ratio >= times))
+            }
+            Wanted::TimesAtMost(times) => {
+                (format!("at most {times:.1} times"), compared.map(|ratio| ratio <= times))
             }
             Wanted::AtLeast(least) => (format!("{least}"), alone.map(|(m, _)| m >= least)),
             Wanted::AtMost(most) => (format!("at most {most}"), alone.map(|(_, m)| m <= most)),

@@ -1,59 +1,82 @@
-//! Compares builds of Quorate, to decide whether a change is worth keeping.
+//! Compares variants of Quorate, to decide whether a change is worth keeping.
 //!
 //! The speed of a shared machine drifts by tens of percent within a minute. So all clusters run at
 //! once, and get their load in turn, for a fraction of a second each.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::Path;
 
 use crate::{
     cells::Bench,
-    cluster::{Cluster, Recipe},
+    cluster::{Api, Cluster, Recipe},
     error::Error,
-    options::{Options, Workload},
-    report::Cell,
+    options::{Options, System, Variant, Workload},
+    profile,
+    report::{Cell, number},
 };
-use quorate_harness::{
-    load::Times,
-    rounds::{median, ratios},
-};
+use quorate_harness::rounds::{median, ratios};
 
-const SLICE: Times =
-    Times { warm_up: Duration::from_millis(50), measured: Duration::from_millis(200) };
-const SLICES_PER_ROUND: u32 = 10;
+/// What one contestant did in a cell, turn by turn.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Samples {
+    /// Operations per second.
+    pub(crate) rate: Vec<f64>,
+    /// The microseconds of processor time per operation, of the client and all servers.
+    pub(crate) cost: Vec<f64>,
+    /// The client's part of them.
+    pub(crate) client: Vec<f64>,
+    /// The servers' part of them.
+    pub(crate) servers: Vec<f64>,
+}
 
-/// Prints the rates of the recipe's program, and the median ratio of each other program to it.
-pub(crate) async fn run(
-    recipe: &Recipe,
-    others: &[PathBuf],
-    options: &Options,
-    dir: &Path,
-) -> Result<(), Error> {
+/// Prints the figures of the first variant, and the ratios of each other variant to them.
+pub(crate) async fn run(variants: &[Variant], options: &Options, dir: &Path) -> Result<(), Error> {
+    let default = [Workload::Put, Workload::Get, Workload::Append];
+    let workloads = if options.only.is_empty() { &default[..] } else { &options.only };
     let (mut clusters, mut benches) = (Vec::new(), Vec::new());
-    for program in [&recipe.program].into_iter().chain(others) {
-        let recipe = Recipe { program: program.clone(), ..recipe.clone() };
-        let mut cluster = Cluster::start(&recipe, &dir.join(clusters.len().to_string())).await?;
-        let leader = cluster.wait_until_ready().await?;
-        let bench = Bench::open(&cluster, leader, options).await?;
+    for variant in variants {
+        let mut recipe = match &variant.program {
+            Some(program) => Recipe::of_program(System::Quorate, program.clone(), options),
+            None => Recipe::new(System::Quorate, options)?,
+        };
+        recipe.environment.clone_from(&variant.environment);
+        recipe.api = variant.batching.map_or(recipe.api, |batching| Api::Client { batching });
+        let (cluster, bench) =
+            start(&recipe, options, &dir.join(clusters.len().to_string())).await?;
         bench.write(options.memory_puts.max(options.keys)).await?;
         clusters.push(cluster);
         benches.push(bench);
     }
-    let names = Vec::from_iter(others.iter().map(|program| program.display().to_string()));
-    println!("\nRatios are medians of the turns, with their quartiles.");
-    println!("\n| | rate | {} |\n|---|--:|{}", names.join(" | "), "--:|".repeat(names.len()));
-    let closed = [Workload::Put, Workload::Get, Workload::Lock, Workload::Handover];
-    for workload in closed.into_iter().filter(|workload| options.workloads().contains(workload)) {
+    println!("\nRatios are medians of the turns, with their quartiles.\n");
+    println!("| | variant | rate | us per operation | of the client | of the nodes |");
+    println!("|---|---|--:|--:|--:|--:|");
+    for &workload in workloads {
         for clients in options.clients_of(workload) {
-            let rates = in_turns(&mut benches, workload, clients, options).await?;
-            let ratios = Vec::from_iter(rates[1..].iter().map(|other| ratio(other, &rates[0])));
+            let samples = in_turns(&mut benches, workload, clients, options).await?;
+            let columns = Vec::from_iter(
+                samples.iter().map(|own| [&own.rate, &own.cost, &own.client, &own.servers]),
+            );
+            let figures = columns[0].map(|figures| number(median(figures))).join(" | ");
             let name = Cell::Rate(workload, clients).name();
-            println!("| {name} | {:.0} | {} |", median(&rates[0]), ratios.join(" | "));
+            println!("| {name} | {} | {figures} |", variants[0].name);
+            for (variant, own) in variants.iter().zip(&columns).skip(1) {
+                let ratios = [0, 1, 2, 3].map(|at| ratio(own[at], columns[0][at]));
+                println!("| | {} | {} |", variant.name, ratios.join(" | "));
+            }
         }
     }
     Ok(())
+}
+
+/// Starts a cluster in `dir`, and connects to it.
+pub(crate) async fn start(
+    recipe: &Recipe,
+    options: &Options,
+    dir: &Path,
+) -> Result<(Cluster, Bench), Error> {
+    let mut cluster = Cluster::start(recipe, dir).await?;
+    let leader = cluster.wait_until_ready().await?;
+    let bench = Bench::open(&cluster, leader, options).await?;
+    Ok((cluster, bench))
 }
 
 /// The median and the quartiles of the ratios of `rates` to `base`, turn by turn.
@@ -65,20 +88,28 @@ pub(crate) fn ratio(rates: &[f64], base: &[f64]) -> String {
     format!("{:.2} ({low:.2} to {high:.2})", median(&ratios))
 }
 
-/// The rates of each bench, turn by turn.
+/// Measures one cell with each bench. Each turn begins with another one.
 pub(crate) async fn in_turns(
     benches: &mut Vec<Bench>,
     workload: Workload,
     clients: usize,
     options: &Options,
-) -> Result<Vec<Vec<f64>>, Error> {
-    let mut rates = vec![Vec::new(); benches.len()];
-    for _ in 0..options.rounds * SLICES_PER_ROUND {
-        for rates in &mut rates {
-            let (bench, measured) = benches.remove(0).cell(workload, clients, SLICE).await?;
-            benches.push(bench);
-            rates.push(measured.rate());
-        }
+) -> Result<Vec<Samples>, Error> {
+    let (turns, times) = options.turns();
+    let count = benches.len();
+    let mut samples = vec![Samples::default(); count];
+    for at in (0..turns).flat_map(|turn| (turn..turn + count).map(move |at| at % count)) {
+        let mut bench = benches.remove(at);
+        bench.prepare(workload, clients).await?;
+        let used = profile::watch(bench.roles.clone(), times, None);
+        let ((bench, measured), used) =
+            tokio::try_join!(bench.cell(workload, clients, times), used)?;
+        benches.insert(at, bench);
+        let [client, leader, followers] = used()?.total.map(|used| used * 1e6 / measured.rate());
+        samples[at].rate.push(measured.rate());
+        samples[at].cost.push(client + leader + followers);
+        samples[at].client.push(client);
+        samples[at].servers.push(leader + followers);
     }
-    Ok(rates)
+    Ok(samples)
 }
