@@ -42,7 +42,7 @@ fn run(seed: u64) -> String {
     let mut commits = Rng::new(seed).stream("commits");
     for _ in 0..ACTIONS {
         act(&mut network, size, &mut rng);
-        if seed % 3 > 0 {
+        if !seed.is_multiple_of(3) {
             defer_or_read(&mut network, size, &mut commits);
         }
         if seed % 2 == 1 && rng.below(10) == 0 {
