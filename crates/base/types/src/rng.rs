@@ -4,7 +4,7 @@
 use crate::Duration;
 
 /// A small generator; its seed determines all its numbers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Rng {
     state: u64,
 }

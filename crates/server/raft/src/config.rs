@@ -4,7 +4,7 @@ use quorate_types::{Duration, NodeId};
 
 /// Settings of a cluster. All members should use the same, but safety does not depend on it, with one
 /// exception: `early_vote` must be `false` on every member if any leader serves lease reads.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// This member's id.
     pub id: NodeId,

@@ -5,7 +5,7 @@ use quorate_types::{Duration, LogIndex, LogTime, Term};
 
 /// A message within one cluster. Sender and receiver are next to it, in the input or in
 /// [`Ready`](crate::Ready).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// Asks for a vote or a pre-vote.
     VoteRequest(VoteRequest),
@@ -24,7 +24,7 @@ pub enum Message {
 }
 
 /// Raft figure 2, RequestVote; thesis §9.6 for the pre-vote.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VoteRequest {
     /// The candidate's term; for a pre-vote the term that it would campaign in.
     pub term: Term,
@@ -45,7 +45,7 @@ pub struct VoteRequest {
 }
 
 /// The response to a [`VoteRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VoteResponse {
     /// The voter's term; a granted pre-vote echoes the requested term.
     pub term: Term,
@@ -70,7 +70,7 @@ pub struct VoteResponse {
 }
 
 /// Raft figure 2, AppendEntries; without entries it is a probe.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AppendRequest {
     /// The leader's term.
     pub term: Term,
@@ -87,7 +87,7 @@ pub struct AppendRequest {
 }
 
 /// The response to an [`AppendRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AppendResponse {
     /// The follower's term.
     pub term: Term,
@@ -100,7 +100,7 @@ pub struct AppendResponse {
 }
 
 /// The result of an [`AppendRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AppendResult {
     /// The log matches the leader's and is durable up to `match_index`.
     Matched {
@@ -122,7 +122,7 @@ pub enum AppendResult {
 }
 
 /// A heartbeat. It needs no log check, so it never waits for the disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
     /// The leader's term.
     pub term: Term,
@@ -141,7 +141,7 @@ pub struct Heartbeat {
 }
 
 /// The cluster's time of day. The core only carries it: its driver fills it in and reads it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TimeReport {
     /// The time; zero if unknown.
     pub time: LogTime,
@@ -152,7 +152,7 @@ pub struct TimeReport {
 }
 
 /// The first entry that any member needs, for each [`Need`](crate::Need); zero if there is none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Needed {
     /// The first entry needed by members that make no progress.
     pub by_absent: LogIndex,
@@ -163,7 +163,7 @@ pub struct Needed {
 }
 
 /// The response to a [`Heartbeat`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeartbeatResponse {
     /// The follower's term.
     pub term: Term,
@@ -179,7 +179,7 @@ pub struct HeartbeatResponse {
 }
 
 /// The quorum to which a follower has connections.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Reach {
     /// None, so it could not be elected.
     NoQuorum,
@@ -191,7 +191,7 @@ pub enum Reach {
 }
 
 /// Asks the receiver to campaign at once (thesis §3.10).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TimeoutNow {
     /// The leader's term.
     pub term: Term,

@@ -14,7 +14,7 @@ use quorate_types::{Duration, Instant, LogIndex, Term};
 /// transport ignores the request while a transfer runs, so a snapshot may take any time.
 pub(crate) const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Progress {
     /// The highest index known to match the leader's log and to be durable there.
     pub(crate) matched: LogIndex,
@@ -48,7 +48,7 @@ pub(crate) struct Progress {
     pub(crate) state: ProgressState,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum ProgressState {
     /// Searching for the last matching entry; paused while a probe is in flight.
     Probe { sent: Option<Instant> },
@@ -60,7 +60,7 @@ pub(crate) enum ProgressState {
 }
 
 /// Messages that were sent and have no response yet.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Inflight {
     /// The last index and the size of each message.
     messages: VecDeque<(LogIndex, usize)>,

@@ -205,7 +205,7 @@ pub enum CampaignReason {
 }
 
 /// A write for the disk's single FIFO queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Append {
     /// The hard state as of this write, commit index included.
     pub hard: HardState,
@@ -225,7 +225,7 @@ pub struct Append {
 }
 
 /// A message that waits for the disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Held {
     /// Terms and votes must be durable up to this mark.
     pub hard: HardMark,

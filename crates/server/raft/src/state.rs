@@ -11,8 +11,9 @@ use crate::{
 };
 use quorate_types::{Instant, LogIndex, NodeId, Rng};
 
-/// One member of a cluster.
-#[derive(Debug)]
+/// One member of a cluster. The exhaustive exploration distinguishes states by their hashes, so `Hash`
+/// must cover every field (decision 79).
+#[derive(Clone, Debug, Hash)]
 pub struct Raft {
     pub(crate) config: Config,
     pub(crate) rng: Rng,
@@ -81,7 +82,7 @@ pub struct Raft {
 }
 
 /// Whether the log is known to have all committed entries that this member ever acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Verification {
     /// No message from a leader has arrived since the restart.
     AwaitsLeader,
@@ -91,7 +92,7 @@ pub(crate) enum Verification {
 }
 
 /// Committed entries that were handed out to be applied.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Applying {
     /// The last index handed out.
     pub(crate) through: LogIndex,
@@ -102,7 +103,7 @@ pub(crate) struct Applying {
 }
 
 /// What this step has to write.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct PendingWrite {
     pub(crate) reset_to: Option<LogStart>,
     pub(crate) truncate_from: Option<LogIndex>,
@@ -114,7 +115,7 @@ pub(crate) struct PendingWrite {
 }
 
 /// A member's role, with the data that only this role has.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum Role {
     Follower(FollowerState),
     PreCandidate(Campaign),
@@ -122,7 +123,7 @@ pub(crate) enum Role {
     Leader(Box<LeaderState>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct FollowerState {
     /// The leader, if known.
     pub(crate) leader: Option<NodeId>,
@@ -130,7 +131,7 @@ pub(crate) struct FollowerState {
     pub(crate) contact: Instant,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Campaign {
     /// The votes so far; this member's own vote is added once it is durable.
     pub(crate) votes: BTreeMap<NodeId, bool>,
@@ -150,7 +151,7 @@ pub(crate) struct Campaign {
     pub(crate) waited_since: Option<Instant>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct LeaderState {
     /// What is known of each other member.
     pub(crate) progress: BTreeMap<NodeId, Progress>,
@@ -168,7 +169,7 @@ pub(crate) struct LeaderState {
     pub(crate) unreplicated_since: Option<Instant>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct PendingReads {
     /// Reads that no round covers yet.
     pub(crate) waiting: Vec<Ticket>,
@@ -179,7 +180,7 @@ pub(crate) struct PendingReads {
 }
 
 /// Reads that a round covers.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct ReadRound {
     pub(crate) round: u64,
     pub(crate) index: LogIndex,
@@ -198,7 +199,7 @@ impl PendingReads {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Transfer {
     /// The member that is to lead.
     pub(crate) target: NodeId,
@@ -213,7 +214,7 @@ pub(crate) struct Transfer {
 }
 
 /// The requests of a leader that has stepped down; the outcome of the transfer is not known yet.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Handover {
     pub(crate) tickets: Vec<Ticket>,
     pub(crate) until: Instant,

@@ -128,6 +128,12 @@ impl Raft {
         self.emit_committed(ready);
     }
 
+    /// Restarts the random numbers, which only choose timeouts. The exhaustive exploration calls this
+    /// after each step, so that states do not differ by the number of draws.
+    pub const fn reseed(&mut self, seed: u64) {
+        self.rng = Rng::new(seed);
+    }
+
     /// The latest time for the next call of [`Raft::step`], with [`Input::Tick`] if there is no
     /// other input.
     #[must_use]

@@ -10,7 +10,7 @@ use crate::log::{Log, cost_bytes};
 use quorate_types::LogIndex;
 
 /// The entries after the applied index that fit in the limit together.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Backlog {
     /// The applied index.
     applied: LogIndex,

@@ -17,7 +17,7 @@ pub(crate) fn cost_bytes(entry: &Entry) -> usize {
 }
 
 /// The log after `origin`. The entries up to `start` are only on disk.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Log {
     origin: LogStart,
     start: LogStart,

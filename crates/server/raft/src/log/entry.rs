@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_types::{LogIndex, LogTime, NodeId, Term};
 
 /// One entry of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// Its index in the log.
     pub index: LogIndex,
@@ -21,7 +21,7 @@ pub struct Entry {
 }
 
 /// The content of an entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Payload {
     /// Nothing: a new leader's first entry (Raft §8).
     Noop,
@@ -55,7 +55,7 @@ impl Payload {
 
 /// The members of a cluster. During a change it is joint: decisions need the majorities of both
 /// configurations (Raft §6).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Membership {
     /// The voters; of the new configuration while the membership is joint.
     pub voters: BTreeSet<NodeId>,
@@ -98,7 +98,7 @@ impl Membership {
 }
 
 /// Where a log starts: the last entry that it no longer holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LogStart {
     /// Its index; zero for a complete log.
     pub index: LogIndex,
@@ -110,7 +110,7 @@ pub struct LogStart {
 
 /// What a node must have on disk before it answers (Raft figure 2, persistent state), and the
 /// commit index at that time. A restarted node applies up to it before it campaigns.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term seen.
     pub term: Term,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use quorate_types::{Instant, LogTime, NodeId};
 
 /// The latest reading of each clock, and the local time at which it was taken or received.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Clocks(BTreeMap<NodeId, (LogTime, Instant)>);
 
 impl Clocks {

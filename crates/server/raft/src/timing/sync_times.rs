@@ -13,7 +13,7 @@ const OUTPACED_FACTOR: u32 = 4;
 pub(crate) const SYNCS_PER_VOTE: u32 = 2;
 
 /// How long recent syncs took: on this member's disk, and on the others as far as elections showed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct SyncTimes {
     /// The write that is being measured: its marks, and when it was handed out.
     measured_write: Option<(HardMark, LogMark, Instant)>,
