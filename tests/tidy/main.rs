@@ -113,8 +113,13 @@ fn no_code_of_a_node_plants_a_bug() {
     for folder in ["bin", "src", "crates"] {
         collect(root, &root.join(folder), &mut sources);
     }
-    let allowed =
-        ["crates/base/types/", "crates/lab/sim/", "crates/lab/search/", "crates/lab/experiments/"];
+    let allowed = [
+        "crates/base/types/",
+        "crates/lab/sim/",
+        "crates/lab/search/",
+        "crates/lab/experiments/",
+        "crates/lab/explore/",
+    ];
     for Source { path, .. } in sources.iter().filter(|source| source.text.contains("Planting")) {
         assert!(allowed.iter().any(|folder| path.starts_with(folder)), "{path} (decision 29)");
     }

@@ -74,6 +74,23 @@ fn a_changed_plan_runs_and_plays_in_both_directions() {
 }
 
 #[test]
+fn a_failure_of_the_exhaustive_exploration_is_played() {
+    let Some(page) = Visit::start(ONE_NODE, "simulator") else { return };
+    let bounds = quorate_explore::find("figure-8").unwrap();
+    let bug = quorate_types::Planted::OldTermCommittedByCount;
+    let failure = quorate_explore::explore(bounds, Some(bug)).unwrap_err();
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("figure-8.jsonl");
+    fs::write(&file, failure.recording()).unwrap();
+    page.choose(OPEN, &file);
+    page.sees(STATUS, "Violated: leader-completeness");
+    page.click("[data-action=verdict]");
+    page.sees("q-stage [data-held=false]", "");
+    page.sees("q-stage", "n3 is leader in t4");
+    page.end();
+}
+
+#[test]
 fn a_planted_bug_is_found_shrunk_and_replayed_from_its_files() {
     let Some(page) = Visit::start(ONE_NODE, "simulator") else { return };
     let bug = &page.api("/api/sim/bugs")[0];
