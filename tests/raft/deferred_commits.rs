@@ -1,6 +1,6 @@
 //! When a follower learns of a commit, and how many messages that takes (rules 37 and 38).
 //!
-//! No time passes in these tests unless they say so, so no heartbeat carries a commit.
+//! Time passes in these tests only where they advance it, so no other heartbeat carries a commit.
 
 use quorate_raft::{Config, Input, Membership, Raft, Restored};
 

@@ -206,6 +206,7 @@ pub const SMALL: &[Configuration] = &[
     CHANGE,
     LEARNER,
     LOST_END,
+    LOST_END_IN_CAMPAIGN,
     SNAPSHOT,
     TRANSFER,
 ];
@@ -276,15 +277,16 @@ pub const LARGE: &[Configuration] = &[
     },
 ];
 
-/// It fails: a log that loses its end between a pre-vote and the vote is trusted (decision 33).
+/// A log loses its end at any moment of a campaign (rule 34).
 const LOST_END_IN_CAMPAIGN: Configuration = Configuration {
     name: "lost-end-in-campaign",
     events: &[(1, Propose, &[1]), (1, Timeout, &[3]), (1, LoseEnd, &[2])],
+    goals: &["restart distrusted", "leader of term 2"],
     ..BASE
 };
 
 /// The configuration of this name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Configuration> {
-    SMALL.iter().chain(LARGE).chain([&LOST_END_IN_CAMPAIGN]).find(|bounds| bounds.name == name)
+    SMALL.iter().chain(LARGE).find(|bounds| bounds.name == name)
 }

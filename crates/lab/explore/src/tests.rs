@@ -101,10 +101,3 @@ fn a_failure_is_the_shortest_and_ends_its_recording() {
         "{failure}"
     );
 }
-
-/// Decision 33 names this limit. If the test fails, the core has improved: update both pages.
-#[test]
-fn a_log_that_loses_its_end_during_a_campaign_can_lose_a_committed_entry() {
-    let failure = explore(find("lost-end-in-campaign").unwrap(), None).unwrap_err();
-    assert_eq!((failure.rule, failure.steps), ("leader-completeness", 9), "{failure}");
-}

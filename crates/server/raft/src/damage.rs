@@ -8,11 +8,11 @@
 use std::cmp::Reverse;
 
 use crate::{
-    Raft, Reach, Ready,
+    Raft, Reach, Ready, VoteRequest,
     quorum::{self, VoteResult},
     state::{Role, Verification},
 };
-use quorate_types::{Duration, plant};
+use quorate_types::{Duration, NodeId, plant};
 
 /// How long a pre-vote that depends on an unverified log waits for the voters that do not respond.
 /// Members that are started together come up within this time.
@@ -41,6 +41,18 @@ impl Raft {
         } else {
             Verification::AwaitsCommit(needed)
         };
+    }
+
+    /// Whether this is a vote in a new term whose pre-vote has not reached this member since its
+    /// restart (rule 34). The candidate may then trust a log that has lost its end meanwhile.
+    pub(crate) fn has_missed_pre_vote(&self, from: NodeId, request: &VoteRequest) -> bool {
+        plant!(UnverifiedVoteTrusted => return false);
+        // This rule would hide that bug from most runs.
+        plant!(VoteSentBeforeDurable => return false);
+        self.is_unverified()
+            && !(request.pre_vote || request.transfer)
+            && request.term > self.hard.term
+            && self.pre_votes.get(&from) != Some(&request.term)
     }
 
     /// Whether a pre-vote that has a quorum must wait (rule 34). If the quorum depends on an

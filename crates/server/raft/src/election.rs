@@ -68,12 +68,15 @@ impl Raft {
         ready: &mut Ready,
     ) {
         self.learn_commit(request.committed, ready);
-        if let Err(reason) = self.check_before_term(request) {
+        if let Err(reason) = self.check_before_term(from, request) {
             self.respond_to_vote(from, request, Err(reason), ready);
             return;
         }
         if request.pre_vote {
             let decision = self.check_log_up_to_date(request);
+            if self.is_unverified() {
+                self.pre_votes.insert(from, request.term);
+            }
             self.respond_to_vote(from, request, decision, ready);
             return;
         }
@@ -217,12 +220,13 @@ impl Raft {
 
     /// Reasons to reject a request before its term is considered. Such a request changes no term.
     /// The membership is no reason: the candidate may know a later one (rule 4, thesis §4.1).
-    fn check_before_term(&self, request: &VoteRequest) -> Result<(), &'static str> {
+    fn check_before_term(&self, from: NodeId, request: &VoteRequest) -> Result<(), &'static str> {
         let refused = [
             (request.term < self.hard.term, "the term is old"),
             (request.pre_vote && request.term <= self.hard.term, "the term is old"),
             (self.now < self.vote_from && !request.transfer, "just restarted"),
             (!request.transfer && self.has_leader(request.leader_lost), "a leader is alive"),
+            (self.has_missed_pre_vote(from, request), "restarted since the pre-vote"),
         ];
         refused.iter().find(|(refused, _)| *refused).map_or(Ok(()), |&(_, reason)| Err(reason))
     }
@@ -285,7 +289,9 @@ impl Raft {
             pre_vote: request.pre_vote,
             reason: decision.err().unwrap_or_default(),
             unverified: self.is_unverified(),
-            outranks: could_lead && self.check_log_up_to_date(request).is_err(),
+            // A leader may commit more at any moment.
+            outranks: could_lead
+                && (self.is_leader() || self.check_log_up_to_date(request).is_err()),
             call: request.call,
             committed: self.last_committed(),
             clock: self.clocks.of(self.config.id, self.now),

@@ -57,7 +57,7 @@ pub struct VoteResponse {
     pub reason: &'static str,
     /// Whether the voter has restarted, and no leader has verified its log since (rule 34).
     pub unverified: bool,
-    /// Whether the voter could lead, and its log is more up to date than the candidate's.
+    /// Whether the voter leads, or could lead with a log that is more up to date than the candidate's.
     pub outranks: bool,
     /// The number of the answered call.
     pub call: u64,

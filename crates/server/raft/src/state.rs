@@ -9,7 +9,7 @@ use crate::{
     progress::Progress,
     timing::{clocks::Clocks, sync_times::SyncTimes},
 };
-use quorate_types::{Instant, LogIndex, NodeId, Rng};
+use quorate_types::{Instant, LogIndex, NodeId, Rng, Term};
 
 /// One member of a cluster. The exhaustive exploration distinguishes states by their hashes, so `Hash`
 /// must cover every field (decision 79).
@@ -54,6 +54,8 @@ pub struct Raft {
     pub(crate) replication_step_downs: u32,
     /// The highest commit index in a message of a leader.
     pub(crate) known_commit: LogIndex,
+    /// The term of each member's last pre-vote that this one has answered with an unverified log.
+    pub(crate) pre_votes: BTreeMap<NodeId, Term>,
     /// The latest read index, with the term of its leader. Its entries may not have arrived yet.
     pub(crate) read_index: LogMark,
     /// Whether nothing on this member waits for commits.

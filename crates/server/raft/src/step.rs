@@ -66,6 +66,7 @@ impl Raft {
             unheard: false,
             replication_step_downs: 0,
             known_commit: LogIndex::ZERO,
+            pre_votes: BTreeMap::new(),
             read_index: LogMark::default(),
             defers_commits: false,
             deferred: LogIndex::ZERO,
