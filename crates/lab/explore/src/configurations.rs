@@ -162,6 +162,14 @@ const LOST_END: Configuration = Configuration {
     ..BASE
 };
 
+/// A log loses its end at any moment of a campaign (rule 34).
+const LOST_END_IN_CAMPAIGN: Configuration = Configuration {
+    name: "lost-end-in-campaign",
+    events: &[(1, Propose, &[1]), (1, Timeout, &[3]), (1, LoseEnd, &[2])],
+    goals: &["restart distrusted", "leader of t2"],
+    ..BASE
+};
+
 /// n1 has three entries of term 1. n2 leads term 2, and has removed the learner n4 with the second entry.
 const SNAPSHOT: Configuration = Configuration {
     name: "snapshot",
@@ -277,16 +285,15 @@ pub const LARGE: &[Configuration] = &[
     },
 ];
 
-/// A log loses its end at any moment of a campaign (rule 34).
-const LOST_END_IN_CAMPAIGN: Configuration = Configuration {
-    name: "lost-end-in-campaign",
-    events: &[(1, Propose, &[1]), (1, Timeout, &[3]), (1, LoseEnd, &[2])],
-    goals: &["restart distrusted", "leader of term 2"],
-    ..BASE
+/// It fails: a second timeout ends the wait for the only member with the entry (decision 33).
+const LOST_END_UNREACHABLE: Configuration = Configuration {
+    name: "lost-end-unreachable",
+    events: &[(1, Propose, &[1]), (2, Timeout, ALL), (1, LoseEnd, &[2])],
+    ..LOST_END_IN_CAMPAIGN
 };
 
 /// The configuration of this name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Configuration> {
-    SMALL.iter().chain(LARGE).find(|bounds| bounds.name == name)
+    SMALL.iter().chain(LARGE).chain([&LOST_END_UNREACHABLE]).find(|bounds| bounds.name == name)
 }

@@ -101,3 +101,14 @@ fn a_failure_is_the_shortest_and_ends_its_recording() {
         "{failure}"
     );
 }
+
+/// Decision 33 names this limit. Without either rule for a restart within a campaign, a shorter
+/// failure is found, in which the candidate does not wait.
+#[test]
+fn a_lost_end_loses_an_entry_first_when_the_wait_for_its_other_copy_has_ended() {
+    let failure = explore(find("lost-end-unreachable").unwrap(), None).unwrap_err();
+    assert_eq!((failure.rule, failure.steps), ("leader-completeness", 12), "{failure}");
+    let text = failure.to_string();
+    let (_, after_restart) = text.split_once("restarts without the last entry").unwrap();
+    assert!(after_restart.contains("pre-vote granted for t2.\n 25 n3 times out."), "{text}");
+}

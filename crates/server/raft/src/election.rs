@@ -119,7 +119,10 @@ impl Raft {
         };
         // A grant counts only for the term that it names (rule 7).
         if !response.granted || response.term == asked {
-            campaign.votes.entry(from).or_insert(response.granted);
+            // The pre-vote has not waited for this voter, which has restarted since (rule 34).
+            let has_restarted = response.unverified && campaign.trusted.contains(&from);
+            plant!(UnverifiedVoteTrusted => let has_restarted = false);
+            campaign.votes.entry(from).or_insert(response.granted && !has_restarted);
             campaign.unverified.extend(response.unverified.then_some(from));
             campaign.outranked |= response.outranks;
             self.tally(ready);
@@ -138,13 +141,15 @@ impl Raft {
         campaign.votes.insert(own_id, true);
         let result = quorum::vote_result(&self.membership, |id| campaign.votes.get(&id).copied());
         let leader_lost = campaign.leader_lost;
+        let voters = campaign.votes.keys().copied();
+        let trusted = voters.filter(|voter| !campaign.unverified.contains(voter)).collect();
         match (result, &self.role) {
             (VoteResult::Pending, _) => {}
             (VoteResult::Lost, _) => self.become_follower(self.hard.term, None, ready),
             (VoteResult::Won, Role::Candidate(_)) => self.become_leader(ready),
             (VoteResult::Won, _) => {
                 if !self.awaits_other_voters() {
-                    self.campaign(Campaign { leader_lost, ..Campaign::default() }, ready);
+                    self.campaign(Campaign { leader_lost, trusted, ..Campaign::default() }, ready);
                 }
             }
         }

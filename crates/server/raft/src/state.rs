@@ -145,6 +145,8 @@ pub(crate) struct Campaign {
     pub(crate) attempts: u32,
     /// The other voters that answered with an unverified log.
     pub(crate) unverified: BTreeSet<NodeId>,
+    /// The voters whose logs were verified at the pre-vote that has led to this campaign.
+    pub(crate) trusted: BTreeSet<NodeId>,
     /// Whether a voter that could lead has a more up-to-date log.
     pub(crate) outranked: bool,
     /// Since when the candidate has a quorum and waits for the other voters.
