@@ -220,8 +220,9 @@ impl Requests {
                 }
                 Ok(response)
             };
-            let mut response =
-                traced(&mut open.trace, serve).await.unwrap_or_else(Status::into_http);
+            // Boxed, because each function that passes it on would keep a copy of its kilobytes.
+            let served = traced(&mut open.trace, Box::pin(serve)).await;
+            let mut response = served.unwrap_or_else(Status::into_http);
             if !operation.kind.is_exempt() {
                 this.leader.annotate(response.headers_mut());
             }

@@ -172,7 +172,7 @@ impl Client {
             let (permit, node) = match self.permit_and_node(&attempts).await {
                 Ok(found) => found,
                 Err(error) => {
-                    attempts.failed(None, began, error).await?;
+                    Box::pin(attempts.failed(None, began, error)).await?;
                     continue;
                 }
             };
@@ -181,19 +181,20 @@ impl Client {
                 let message = self.message(request, attempts);
                 raw::unary(attempts.with_layers(node.clone()), method, message, batches)
             };
-            let first = send_to(&node, &attempts, request.clone());
-            let (at, response) = match (attempts.hedge_delay(), attempts.waits_with_jwt()) {
-                (None, None) => (node, first.await),
-                (None, Some(token)) => {
-                    let (again, mut in_doubt) = (|| send_to(&node, &attempts, encode()), false);
-                    let waiting = across_tokens((token, started), first, again, &mut in_doubt);
-                    let response = Box::pin(waiting).await;
-                    attempts.in_doubt |= in_doubt;
-                    (node, response)
-                }
-                (Some(silence), _) => {
-                    let mut first = pin!(first);
-                    match timeout(silence, &mut first).await {
+            // The rare cases are boxed, so that the future of a call stays small.
+            let silence = attempts.hedge_delay();
+            let (at, response) = if let (None, Some(token)) = (silence, attempts.waits_with_jwt()) {
+                let first = send_to(&node, &attempts, request);
+                let (again, mut in_doubt) = (|| send_to(&node, &attempts, encode()), false);
+                let waiting = across_tokens((token, started), first, again, &mut in_doubt);
+                let response = Box::pin(waiting).await;
+                attempts.in_doubt |= in_doubt;
+                (node, response)
+            } else {
+                let mut first = pin!(send_to(&node, &attempts, request.clone()));
+                match silence {
+                    None => (node, first.await),
+                    Some(silence) => match timeout(silence, &mut first).await {
                         Ok(response) => (node, response),
                         Err(_) => match self.pick_hedge_node(&node, &attempts) {
                             None => (node, first.await),
@@ -201,36 +202,29 @@ impl Client {
                                 if silence >= BREAKER_TIME_MIN / 2 {
                                     node.is_silent(silence);
                                 }
-                                let second = pin!(send_to(&other, &attempts, request.clone()));
-                                attempts
-                                    .first_decisive_response(
-                                        (node, first),
-                                        (other, second),
-                                        silence,
-                                    )
+                                let mut second = Box::pin(send_to(&other, &attempts, request));
+                                let (first, second) = ((node, first), (other, second.as_mut()));
+                                Box::pin(attempts.first_decisive_response(first, second, silence))
                                     .await
                             }
                         },
-                    }
+                    },
                 }
             };
             release_permit(permit, &response);
-            match response {
+            let status = match response {
                 Ok(response) => {
                     self.router.record_leader(response.metadata());
                     let cluster = self.history.responded(response.metadata());
-                    match take(response.into_inner()) {
-                        Ok(()) => return Ok(cluster),
-                        Err(status) => {
-                            attempts.failed(Some(at.address()), started, status.into()).await?;
-                        }
-                    }
+                    let Err(status) = take(response.into_inner()) else { return Ok(cluster) };
+                    status
                 }
                 Err(status) => {
                     self.router.record_leader(status.metadata());
-                    attempts.failed(Some(at.address()), started, status.into()).await?;
+                    status
                 }
-            }
+            };
+            Box::pin(attempts.failed(Some(at.address()), started, status.into())).await?;
         }
     }
 
@@ -321,7 +315,8 @@ pub(crate) struct Attempts<'a> {
     failed_at: Vec<Arc<str>>,
     /// The number of consecutive failures that waiting does not fix.
     permanent_failures: usize,
-    pauses: Pauses,
+    /// Created at the first failure, because its seed costs a system call.
+    pauses: Option<Pauses>,
 }
 
 impl<'a> Attempts<'a> {
@@ -348,7 +343,7 @@ impl<'a> Attempts<'a> {
             failures_max,
             failed_at: Vec::new(),
             permanent_failures: 0,
-            pauses: new_backoff(client),
+            pauses: None,
         }
     }
 
@@ -363,6 +358,11 @@ impl<'a> Attempts<'a> {
                 self.outage_since.unwrap_or(began) + span
             }
         }
+    }
+
+    fn pauses(&mut self) -> &mut Pauses {
+        let config = self.client.stack.pauses();
+        self.pauses.get_or_insert_with(|| Pauses::new(config, Rng::new(quorate_runtime::seed())))
     }
 
     /// The remaining time until the deadline.
@@ -496,7 +496,7 @@ impl<'a> Attempts<'a> {
         if was_cut && lasted >= ESTABLISHED_AFTER {
             self.established = true;
             self.outage_since = None;
-            self.pauses = new_backoff(self.client);
+            self.pauses = None;
         }
     }
 
@@ -505,7 +505,7 @@ impl<'a> Attempts<'a> {
         // The node works. Each node has its own rate, so asking the next one would evade the quota.
         if error.reason() == Some(Reason::RateLimited) {
             let requested = error.retry_after();
-            return self.pauses.next_pause(requested).max(requested.unwrap_or_default());
+            return self.pauses().next_pause(requested).max(requested.unwrap_or_default());
         }
         self.failed_at.extend(at.map(Arc::from));
         let all_tried = at.is_none() || self.failed_at.len() >= self.client.router.len();
@@ -519,10 +519,10 @@ impl<'a> Attempts<'a> {
             (true, false) => Duration::ZERO,
             // Leave time for the attempt that ignores the breakers.
             (true, true) => self
-                .pauses
+                .pauses()
                 .next_pause(requested)
                 .min(self.left().map_or(Duration::MAX, breaker_bypass_wait)),
-            (false, _) => self.pauses.next_pause(requested),
+            (false, _) => self.pauses().next_pause(requested),
         }
     }
 
@@ -554,7 +554,7 @@ impl<'a> Attempts<'a> {
             if !counts || self.client.retries.allows() {
                 return Ok(());
             }
-            pause = self.pauses.longest();
+            pause = self.pauses().longest();
         }
     }
 
@@ -587,8 +587,4 @@ fn is_circuit_open(error: &Error) -> bool {
 
 fn has_node_reason(error: &Error) -> bool {
     !error.reason_name().is_empty() && !is_circuit_open(error)
-}
-
-fn new_backoff(client: &Client) -> Pauses {
-    Pauses::new(client.stack.pauses(), Rng::new(quorate_runtime::seed()))
 }

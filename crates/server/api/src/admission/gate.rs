@@ -281,6 +281,15 @@ impl Ticket {
         {
             return Ok(request);
         }
+        // Boxed, so that the future of a call whose request has arrived stays small.
+        Box::pin(self.receive_later(call, request)).await
+    }
+
+    async fn receive_later<T>(
+        &mut self,
+        call: &mut Call,
+        request: impl Future<Output = T>,
+    ) -> Result<T, Refusal> {
         let Operation { kind, class, .. } = *self.operation;
         let had_slot = self.slot.take().map(Slot::ignore).is_some();
         (self.permit, call.permit) = (None, None);
