@@ -104,4 +104,9 @@ async fn a_follower_learns_of_a_commit_at_once_only_if_something_needs_it() {
         (local.revision >= written).then_some(())
     })
     .await;
+    eventually("a stale read at a revision to fetch its commit", async || {
+        let written = near.kv().set("read", "").await.ok()?;
+        far.kv().range(Range::key("read").at(written).stale()).await.ok()
+    })
+    .await;
 }

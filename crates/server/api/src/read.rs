@@ -44,6 +44,11 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
         false
     }
 
+    /// Whether a state that is a heartbeat old would refuse the request, not only give an older answer.
+    fn names_revision(&self) -> bool {
+        false
+    }
+
     /// Reads the response.
     ///
     /// # Errors
@@ -146,6 +151,8 @@ impl Api {
             {
                 return Ok(response);
             }
+        } else if request.names_revision() {
+            self.learn_deferred_commits().await;
         }
         let view = self.authorized_view(self.node.view(), &call, &request);
         let (request, refusal) = match view.as_ref().ok().and_then(|view| request.run_short(view)) {

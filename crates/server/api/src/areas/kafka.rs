@@ -248,6 +248,7 @@ impl Kafka<'_> {
     async fn wait_for_records(self, fetch: Fetch, call: &Call) -> Result<Each<Fetched>, Refusal> {
         let now = Instant::now();
         let until = now.checked_add(fetch.wait).unwrap_or(now);
+        self.api.learn_deferred_commits().await;
         let (fetch, mut is_current, mut is_due) = (Arc::new(fetch), None, false);
         let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {

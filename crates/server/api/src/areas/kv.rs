@@ -34,6 +34,10 @@ impl Read for RangeRequest {
         self.range_end.is_empty()
     }
 
+    fn names_revision(&self) -> bool {
+        self.revision != 0
+    }
+
     fn run(&self, view: &View) -> Result<RangeResponse, Refusal> {
         view.range(self).map_err(to_refusal)
     }

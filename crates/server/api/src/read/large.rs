@@ -92,6 +92,9 @@ impl Ranges for RangeRequest {
 
     async fn prepare(&self, api: &Api, call: &Call) -> Result<(), Refusal> {
         Read::check(self, call)?;
+        if self.stale && self.names_revision() {
+            api.learn_deferred_commits().await;
+        }
         if self.stale { Ok(()) } else { api.barrier(call.deadline).await }
     }
 
