@@ -36,6 +36,16 @@ async fn all_succeed(client: &Client, prefix: &str, bytes: usize) {
     }
 }
 
+/// Reads until the node has accepted a stream, so that further calls join one at once.
+async fn warm_up(client: &Client) {
+    let kv = client.kv();
+    for _ in 0..3 {
+        for read in join_all((0..CALLS).map(|_| kv.get("shop/none"))).await {
+            read.expect("it is allowed");
+        }
+    }
+}
+
 async fn has_batched(cluster: &Cluster) {
     eventually("a stream of batches", async || (streams(cluster).await > 0).then_some(())).await;
 }
@@ -59,6 +69,7 @@ async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
         let picks: u64 = client.view().endpoints.iter().map(|endpoint| endpoint.picks).sum();
         [picks, client.circuit_breaker().expect("it has some").stats().successes]
     };
+    warm_up(&client).await;
     let before = counts();
     all_succeed(&client, "d", 1).await;
     has_batched(&cluster).await;
@@ -81,7 +92,8 @@ async fn clones_with_different_tokens_never_use_the_rights_of_each_other() {
     let shop = builder(cluster.endpoint(1)).token(tokens[0].clone()).build().unwrap();
     let bank =
         shop.with_metadata(entry("authorization", &format!("Bearer {}", tokens[1].expose())));
-    // One of them opens the stream, and the calls of the other one must not join it.
+    // The first opens the stream, and the calls of the other one must not join it.
+    warm_up(&shop).await;
     let (own, foreign) = tokio::join!(burst(&shop, "shop/", 1), burst(&bank, "shop/", 1));
     let (others, stolen) = tokio::join!(burst(&bank, "bank/", 1), burst(&shop, "bank/", 1));
     for outcome in own.into_iter().chain(others) {
@@ -136,6 +148,7 @@ async fn a_broken_stream_makes_its_writes_unknown_and_retries_apply_each_once() 
         let cut = CancellationToken::new();
         let proxy = tokio::spawn(proxy(front, cluster.endpoint(1), cut.clone()));
         let _proxy = AbortOnDropHandle::new(proxy);
+        warm_up(&client).await;
         let (outcomes, ()) = tokio::join!(burst(&client, prefix, 1), async {
             eventually("all puts to take effect", async || {
                 (direct.list(prefix).await.ok()?.len() as u64 == CALLS).then_some(())

@@ -70,7 +70,12 @@ impl Connect for Batching {
         let connecting = self.0.connect(endpoint);
         Box::pin(async move {
             let (inner, runtime) = (connecting.await?, Handle::current());
-            let period = Mutex::new(Period::from(Instant::now()));
+            let period = Mutex::new(Period {
+                start: Instant::now(),
+                calls: 0,
+                is_proven: false,
+                stream: None,
+            });
             Ok(Arc::new(BatchingConnection { inner, runtime, period }) as Arc<dyn Connection>)
         })
     }
@@ -86,14 +91,10 @@ struct BatchingConnection {
 struct Period {
     start: Instant,
     calls: usize,
+    /// Whether the last stream was accepted. Only then do calls join one before its response begins.
+    is_proven: bool,
     /// The stream, with the headers that have its credential.
     stream: Option<(Arc<BatchStream>, HeaderMap)>,
-}
-
-impl From<Instant> for Period {
-    fn from(start: Instant) -> Self {
-        Self { start, calls: 0, stream: None }
-    }
 }
 
 impl BatchingConnection {
@@ -108,8 +109,11 @@ impl BatchingConnection {
             if is_refused && age < REFUSED_PAUSE {
                 return None;
             }
-            *period = Period::from(now);
+            let last = period.stream.take();
+            let is_proven = last.map_or(period.is_proven, |(stream, _)| stream.is_accepted());
+            *period = Period { start: now, calls: 0, is_proven, stream: None };
         }
+        period.stream.take_if(|(stream, _)| stream.is_full());
         period.calls += 1;
         if period.calls <= UNARY_CALLS {
             return None;
@@ -121,7 +125,9 @@ impl BatchingConnection {
             let open = move |body| inner.call(post(ExchangeRequest::METHOD, body, headers));
             (BatchStream::open(open, period.start + PERIOD, &self.runtime), credential)
         });
-        credentials(headers).eq(credentials(credential)).then(|| Arc::clone(stream))
+        period.is_proven |= stream.is_accepted();
+        let joins = period.is_proven && credentials(headers).eq(credentials(credential));
+        joins.then(|| Arc::clone(stream))
     }
 
     /// Adds a call to the stream, if it suits one. Returns its deadline too.

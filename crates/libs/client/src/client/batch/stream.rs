@@ -18,7 +18,7 @@ use std::{
 use bytes::{BufMut as _, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::{Body as HttpBody, Frame};
-use prost::encoding::message;
+use prost::{Message as _, encoding::message};
 use tokio::{
     runtime::Handle,
     sync::oneshot,
@@ -30,7 +30,7 @@ use quorate_balance::CallError;
 use quorate_proto::{
     Codec,
     batch::v1::{Answer, Call, ExchangeRequest, ExchangeResponse},
-    batching::{CALLS_MAX, PREFIX_BYTES, REQUEST_BYTES_MAX},
+    batching::{CALLS_MAX, PREFIX_BYTES},
     status::to_refusal,
 };
 use quorate_resilience::layers::{BoxFuture, code_of};
@@ -39,8 +39,15 @@ use quorate_types::{Duration, lock};
 /// The number of the field `ExchangeRequest.calls`.
 const CALLS_TAG: u32 = 1;
 
-/// A request is complete at this many bytes. Its last call adds at most 19 KiB.
-const REQUEST_BYTES: usize = REQUEST_BYTES_MAX / 2;
+/// A request is complete at this many bytes. Its last call adds at most 19 KiB, so it fits the smallest
+/// `--message-bytes-max` of a node, 64 KiB.
+const REQUEST_BYTES: usize = 40 << 10;
+
+/// A stream takes no more calls after this many bytes. By default, nginx cuts it off at 1 MiB.
+const STREAM_BYTES: usize = 960 << 10;
+
+/// The most bytes that a request and the fields `id` and `timeout` add to a call.
+const CALL_OVERHEAD_BYTES: usize = 40;
 
 /// How often the sender lets other tasks add their calls, as long as they do.
 const TURNS_MAX: u8 = 3;
@@ -65,7 +72,9 @@ pub(super) struct BatchStream {
     state: Mutex<State>,
     /// The callers that wait, or have not yet taken their outcome.
     callers: AtomicUsize,
+    is_accepted: AtomicBool,
     is_refused: AtomicBool,
+    is_full: AtomicBool,
 }
 
 #[derive(Default)]
@@ -74,6 +83,7 @@ struct State {
     unsent: VecDeque<(Call, Option<Instant>, Waiter)>,
     sent: BTreeMap<u64, Waiter>,
     last_id: u64,
+    bytes: usize,
     is_closed: bool,
     sender: Option<Waker>,
 }
@@ -124,6 +134,17 @@ impl BatchStream {
         stream
     }
 
+    /// Whether the response has begun before the request has ended. Behind a proxy that buffers
+    /// requests, it does not.
+    pub(super) fn is_accepted(&self) -> bool {
+        self.is_accepted.load(Relaxed)
+    }
+
+    /// Whether the stream has closed because of its size.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full.load(Relaxed)
+    }
+
     /// Whether the node has refused the stream for a reason that lasts.
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused.load(Relaxed)
@@ -142,6 +163,11 @@ impl BatchStream {
             return None;
         }
         self.callers.fetch_add(1, Relaxed);
+        state.bytes += call.encoded_len() + CALL_OVERHEAD_BYTES;
+        if state.bytes >= STREAM_BYTES {
+            state.is_closed = true;
+            self.is_full.store(true, Relaxed);
+        }
         state.last_id += 1;
         call.id = state.last_id;
         let waiter = Waiter { outcome: sender, parts: Vec::new(), response_bytes_max };
@@ -182,6 +208,7 @@ impl BatchStream {
         if let Some(code) = code_of(&response) {
             return self.refused(code, response.headers());
         }
+        self.is_accepted.store(!lock(&self.state).is_closed, Relaxed);
         let (head, body) = response.into_parts();
         let decoder = Codec::<ExchangeRequest, ExchangeResponse>::default().decoder();
         let mut responses = Streaming::new_response(decoder, body, head.status, None, None);
@@ -328,7 +355,7 @@ impl State {
     fn next_request(&mut self) -> Bytes {
         let now = Instant::now();
         let sizes = self.unsent.iter().take(CALLS_MAX).map(|(call, ..)| call.request.len() + 96);
-        let mut data = Vec::with_capacity(sizes.sum::<usize>().min(REQUEST_BYTES_MAX));
+        let mut data = Vec::with_capacity(sizes.sum::<usize>().min(REQUEST_BYTES));
         data.put_bytes(0, PREFIX_BYTES);
         for _ in 0..CALLS_MAX {
             let Some((mut call, deadline, waiter)) = self.unsent.pop_front() else { break };

@@ -113,3 +113,30 @@ async fn malformed_answers_never_become_a_response() {
         assert_eq!(outcomes(Ok(answered(answers, false, &ok))).await, expected);
     }
 }
+
+#[tokio::test]
+async fn a_stream_stays_below_the_limits_of_nginx_and_of_the_smallest_node() {
+    let (sender, sizes) = tokio::sync::oneshot::channel();
+    let open = |mut requests: Body| -> BoxFuture<Result<Response<Body>, CallError>> {
+        Box::pin(async move {
+            let mut sizes = Vec::new();
+            while let Some(frame) = requests.frame().await {
+                sizes.push(frame.expect("it is encoded").into_data().expect("it is data").len());
+            }
+            sender.send(sizes).expect("the test waits");
+            Ok(answered(Vec::new(), true, &Status::ok("")))
+        })
+    };
+    let until = Instant::now() + Duration::from_secs(600);
+    let stream = BatchStream::open(open, until, &Handle::current());
+    let call = Call { request: vec![7; 16 << 10].into(), ..Call::default() };
+    let add = |_| Arc::clone(&stream).add(call.clone(), Some(until), RESPONSE_BYTES_MAX);
+    let tickets = Vec::from_iter((0..100).map_while(add));
+    assert!(stream.is_full() && tickets.len() > 50);
+    let sizes = sizes.await.unwrap();
+    assert!(sizes.iter().sum::<usize>() < 1 << 20 && sizes.iter().all(|size| *size < 64 << 10));
+    for ticket in tickets {
+        ticket.outcome().await;
+    }
+    assert!(!stream.is_accepted(), "a proxy that buffers requests responds only after their end");
+}
