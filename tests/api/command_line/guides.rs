@@ -47,6 +47,7 @@ const PAGES: &[&str] = &[
     "docs/reference/event.md",
     "docs/reference/eventsourcing.md",
     "docs/guides/sql-views.md",
+    "docs/reference/batches.md",
 ];
 
 /// The other pages for users that have commands, with the reason.

@@ -215,7 +215,13 @@ impl Experiment {
             );
             verdict.held = None;
         }
-        let start = Start { format: FORMAT, source: "experiment".to_owned(), title, epoch_ms: 0 };
+        let start = Start {
+            format: FORMAT,
+            source: "experiment".to_owned(),
+            title,
+            epoch_ms: 0,
+            bug: None,
+        };
         events.insert(0, Event { t: 0.0, what: What::Start(start) });
         events
     }

@@ -5,7 +5,9 @@
 
 use std::{env, fs, process::ExitCode};
 
-use quorate_explore::{BUGS, LARGE, SMALL, explore, find};
+use quorate_explore::{BUGS, LARGE, LOST_END_UNREACHABLE, SMALL, explore, find};
+
+const USAGE: &str = "usage: explore [--bug BUG] NAME... | --list | --help";
 
 fn main() -> ExitCode {
     let arguments = Vec::from_iter(env::args().skip(1));
@@ -20,13 +22,16 @@ fn main() -> ExitCode {
 
 fn run(arguments: &[&str]) -> Result<(), String> {
     let (bug, names) = match arguments {
-        ["--list"] => {
-            SMALL.iter().chain(LARGE).for_each(|bounds| println!("{}", bounds.name));
+        ["--help" | "-h"] => {
+            println!("{USAGE}");
             return Ok(());
         }
-        [] | ["--bug"] | ["--bug", _] => {
-            return Err("usage: explore [--bug BUG] NAME... | --list".to_owned());
+        ["--list"] => {
+            SMALL.iter().chain(LARGE).for_each(|bounds| println!("{}", bounds.name));
+            println!("{} (expected to fail)", LOST_END_UNREACHABLE.name);
+            return Ok(());
         }
+        [] | ["--bug"] | ["--bug", _] => return Err(USAGE.to_owned()),
         ["--bug", name, names @ ..] => {
             let bugs = Vec::from_iter(BUGS.iter().map(|&(bug, _)| bug));
             let bug = bugs.iter().find(|bug| format!("{bug:?}") == *name);
@@ -47,6 +52,7 @@ fn run(arguments: &[&str]) -> Result<(), String> {
         if !report.missed.is_empty() {
             return Err(format!("no order in {name} reaches {:?}", report.missed));
         }
+        eprintln!("{name}: no violation in {} states, and every goal was reached", report.states);
     }
     Ok(())
 }

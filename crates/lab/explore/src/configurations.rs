@@ -286,7 +286,7 @@ pub const LARGE: &[Configuration] = &[
 ];
 
 /// It fails: a second timeout ends the wait for the only member with the entry (decision 33).
-const LOST_END_UNREACHABLE: Configuration = Configuration {
+pub const LOST_END_UNREACHABLE: Configuration = Configuration {
     name: "lost-end-unreachable",
     events: &[(1, Propose, &[1]), (2, Timeout, ALL), (1, LoseEnd, &[2])],
     ..LOST_END_IN_CAMPAIGN

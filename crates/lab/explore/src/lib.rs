@@ -20,7 +20,7 @@ mod world;
 
 pub use bounds::Configuration;
 pub use bugs::{BUGS, Detection};
-pub use configurations::{LARGE, SMALL, find};
+pub use configurations::{LARGE, LOST_END_UNREACHABLE, SMALL, find};
 pub use disk::{Disk, Snapshot};
 pub use scene::Failure;
 pub use search::{Report, explore};

@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_raft::{Message, RoleKind};
 use quorate_timeline::{self as timeline, FORMAT, Node, Note, Start, Verdict, What};
-use quorate_types::NodeId;
+use quorate_types::{NodeId, Planted};
 
 /// The time between two steps of a recording. The search itself has no common clock.
 const STEP_MS: f64 = 100.0;
@@ -29,11 +29,19 @@ pub struct Failure {
 
 impl Failure {
     /// The first `scripted` moves are those of the script; the last one has the violation.
-    pub(crate) fn new(world: &World, new: State, path: &[Move], scripted: usize) -> Self {
+    pub(crate) fn new(
+        world: &World,
+        new: State,
+        path: &[Move],
+        scripted: usize,
+        bug: Option<Planted>,
+    ) -> Self {
         let violation = path.last().and_then(|last| last.violation.clone());
         let Violation { rule, text } = *violation.expect("the path ends in a violation");
         let title = format!("The shortest failure in {}", world.bounds.name);
-        let start = Start { format: FORMAT, source: "experiment".to_owned(), title, epoch_ms: 0 };
+        let bug = bug.map(|bug| format!("{bug:?}"));
+        let start =
+            Start { format: FORMAT, source: "experiment".to_owned(), title, epoch_ms: 0, bug };
         let mut events = vec![timeline::Event { t: 0.0, what: What::Start(start) }];
         let mut add =
             |step: usize, what| events.push(timeline::Event { t: step as f64 * STEP_MS, what });

@@ -45,7 +45,7 @@ pub fn explore(bounds: &Configuration, bug: Option<Planted>) -> Result<Report, F
             Err(moves) => path.extend(moves),
         }
     }
-    Err(Failure::new(&world, new, &path, scripted))
+    Err(Failure::new(&world, new, &path, scripted, bug))
 }
 
 fn search(world: &mut World, first: State) -> Result<usize, Vec<Move>> {

@@ -92,7 +92,8 @@ fn a_failure_is_the_shortest_and_ends_its_recording() {
     // The command, its append, the follower's sync, and the response.
     assert_eq!(failure.steps, 4, "{failure}");
     let kinds = Vec::from_iter(failure.events.iter().map(|event| &event.what));
-    assert!(matches!(kinds[0], What::Start(_)));
+    let bug = Some("OwnAppendCountedEarly");
+    assert!(matches!(kinds[0], What::Start(start) if start.bug.as_deref() == bug));
     assert!(matches!(kinds.last(), Some(What::Verdict(verdict)) if verdict.held == Some(false)));
     let stops = kinds.iter().filter(|what| matches!(what, What::Note(Note { step: true, .. })));
     assert_eq!(stops.count(), 1 + failure.steps, "the end of the script, and each step");

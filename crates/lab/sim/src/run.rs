@@ -48,7 +48,8 @@ pub fn scene(plan: &Plan) -> (Report, Vec<Event>) {
     let (report, film) = run_filmed(plan, false, Some(Film::default()));
     let bug = plan.settings.bug.as_ref().map(|bug| format!(" with the bug {bug}"));
     let title = format!("Seed {}{}", plan.settings.seed, bug.unwrap_or_default());
-    let start = Start { format: FORMAT, source: "simulation".to_owned(), title, epoch_ms: 0 };
+    let start =
+        Start { format: FORMAT, source: "simulation".to_owned(), title, epoch_ms: 0, bug: None };
     let held = Some(report.broken.is_none());
     let Broken { rule, message, op } = report.broken.clone().unwrap_or_else(|| {
         Broken::new("all rules", "Every invariant held, and the clients' history is legal.")

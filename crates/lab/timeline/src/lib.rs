@@ -62,6 +62,9 @@ pub struct Start {
     pub title: String,
     /// The wall clock at time 0, in milliseconds since 1970; 0 if the time is simulated.
     pub epoch_ms: u64,
+    /// The planted bug, in a recording of the explorer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bug: Option<String>,
 }
 
 /// A member of a cluster, or another participant of an experiment.

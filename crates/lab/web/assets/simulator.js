@@ -179,7 +179,9 @@ customElements.define(
 
     #open(content, name) {
       if (/"type"\s*:\s*"start"/.test(content.trimStart().split('\n', 1)[0])) {
-        this.#play(parseLines(content));
+        const events = parseLines(content);
+        this.#play(events);
+        this.bug.value = events[0].bug ?? '';
         this.#work('', async () => this.#report(` This is the recording ${name}.`));
       } else {
         this.#adopt(content);

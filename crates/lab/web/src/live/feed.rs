@@ -74,6 +74,7 @@ impl Feed {
             source: "live".to_owned(),
             title: title.to_owned(),
             epoch_ms: clock.wall().as_millis(),
+            bug: None,
         };
         Arc::new(Self {
             clock,
