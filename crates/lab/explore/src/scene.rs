@@ -38,8 +38,9 @@ impl Failure {
     ) -> Self {
         let violation = path.last().and_then(|last| last.violation.clone());
         let Violation { rule, text } = *violation.expect("the path ends in a violation");
-        let title = format!("The shortest failure in {}", world.bounds.name);
         let bug = bug.map(|bug| format!("{bug:?}"));
+        let with = bug.as_ref().map(|bug| format!(", with the bug {bug}")).unwrap_or_default();
+        let title = format!("The shortest failure in {}{with}", world.bounds.name);
         let start =
             Start { format: FORMAT, source: "experiment".to_owned(), title, epoch_ms: 0, bug };
         let mut events = vec![timeline::Event { t: 0.0, what: What::Start(start) }];

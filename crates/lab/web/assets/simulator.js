@@ -181,7 +181,8 @@ customElements.define(
       if (/"type"\s*:\s*"start"/.test(content.trimStart().split('\n', 1)[0])) {
         const events = parseLines(content);
         this.#play(events);
-        this.bug.value = events[0].bug ?? '';
+        // Plans spell `OneStepChange` as `one-step-change`.
+        this.bug.value = String(events[0].bug ?? '').replace(/\B[A-Z]/g, '-$&').toLowerCase();
         this.#work('', async () => this.#report(` This is the recording ${name}.`));
       } else {
         this.#adopt(content);
