@@ -12,6 +12,9 @@ fn deferring() -> World {
     world.wait_until_led_by(n(3));
     (1..=3).for_each(|id| world.input(n(id), Event::Awaited(false)));
     world.pass_for(Duration::from_millis(200));
+    // The leader learns that its followers defer from their next responses to an append.
+    world.propose(n(3), put("first", ""));
+    world.pass_for(Duration::from_millis(200));
     world
 }
 
