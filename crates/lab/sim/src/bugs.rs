@@ -28,7 +28,7 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "read-joins-earlier-round",
         text: "A read relies on heartbeats that were sent before it",
-        seed: 1,
+        seed: 4,
     },
     Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 4 },
     Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 4_003 },
