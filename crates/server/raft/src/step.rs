@@ -116,7 +116,7 @@ impl Raft {
             }
             Input::DiskStalled(stalled) => self.on_disk_stalled(stalled, ready),
             Input::Damaged(damaged) => self.damaged = damaged,
-            Input::ApplyFailed(failed) => self.apply_failed = failed,
+            Input::ApplyFailed(failed) => self.on_apply_failed(failed),
             Input::Tick => {}
         }
         // Timeouts come after the input: a process that was paused handles the messages that
