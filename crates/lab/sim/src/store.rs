@@ -10,13 +10,14 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::plan::Rot;
+use quorate_state_machine::View;
 use quorate_store::{
     Batch, Checkpoint, Damage, Engine, EngineOptions, Found, MemoryStore, Reader, Replacement,
     Rows, Store, StoreError,
     files::{Fault, MemoryFiles},
     scan_readable,
 };
-use quorate_types::{KeyRange, Rng, lock};
+use quorate_types::{KeyRange, LogIndex, Rng, lock};
 
 const FILE: &str = "rows";
 /// The range of all rows.
@@ -157,6 +158,13 @@ impl SimStore {
             Ok([scan(&copy)].into_iter().chain(retained).collect::<Result<Vec<_>, _>>()?.concat())
         });
         found.map_or(vec![ALL_ROWS], |found| gaps(&found).cloned().collect())
+    }
+
+    /// The indexes of the retained checkpoints whose lists of segments and heads the file can return.
+    pub(crate) fn readable_bases(&self) -> Vec<LogIndex> {
+        let Ok(copy) = self.copy() else { return Vec::new() };
+        let heads = copy.retained().into_iter().flat_map(|base| View::new(base as _).head());
+        heads.map(|head| head.index).collect()
     }
 
     /// What a repair has got wrong since the last call.

@@ -98,7 +98,10 @@ impl World {
         let may_be_lost =
             others.clone().count() >= 2 && others.all(|other| has_state(&self.nodes[other]));
         let me = &mut self.nodes[node];
+        let bases = me.store.readable_bases();
         (0..places).for_each(|_| me.store.rot(how, may_be_lost, &mut me.state_rng));
+        let left = me.store.readable_bases();
+        me.destroyed_bases.extend(bases.into_iter().filter(|base| !left.contains(base)));
         self.note(Some(node), &format!("its state is damaged in {places} places: {how:?}"));
         true
     }

@@ -67,6 +67,8 @@ pub(super) struct Node {
     pub(super) persisted: LogIndex,
     /// The index of the last snapshot that it has installed.
     pub(super) installed: Option<LogIndex>,
+    /// The indexes of the retained bases that a fault has destroyed as a whole.
+    pub(super) destroyed_bases: Vec<LogIndex>,
     /// The number of process starts.
     pub(super) boots: u64,
     pub(super) process: Option<Box<Process>>,
@@ -246,6 +248,7 @@ impl Node {
             evicted: LogIndex::ZERO,
             persisted: LogIndex::ZERO,
             installed: None,
+            destroyed_bases: Vec::new(),
             boots: 0,
             process: None,
             lost: id > settings.founding_nodes(),

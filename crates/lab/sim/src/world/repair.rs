@@ -349,13 +349,22 @@ impl World {
             installed.is_some()
                 && running(id).is_some_and(|member| member.bases() == installed.as_slice())
         };
+        // A member has no row of a base that a fault has destroyed, while another still replays from it.
+        let has_lost_base = |id: NodeId| {
+            let own = running(id).map(Process::bases).unwrap_or_default();
+            let mut oldest =
+                members.iter().filter_map(|(_, other)| other.bases().into_iter().min());
+            oldest.any(|base| {
+                self.nodes[place(id)].destroyed_bases.contains(&base) && !own.contains(&base)
+            })
+        };
         // Ranges that have a common key also have the start of one of them in common.
         unreadable.iter().flatten().find_map(|KeyRange { start, .. }| {
             let lacks = |id: NodeId| {
                 let ranges = &unreadable[place(id)];
                 self.nodes[place(id)].lost || ranges.iter().any(|range| range.contains(start))
             };
-            is_quorum(&|id| lacks(id) || is_new(id)).then_some(())?;
+            is_quorum(&|id| lacks(id) || is_new(id) || has_lost_base(id)).then_some(())?;
             // A member that needs a snapshot has only rows of an index that no other can use.
             let mut copies = members.clone();
             copies.retain(|(id, member)| {
