@@ -13,7 +13,10 @@ use quorate::{
     testing::Cluster,
 };
 use quorate_net::Token;
-use quorate_proto::lab::v1::{Direction, LinkFault, MessageKind};
+use quorate_proto::{
+    NODE_SERVICE,
+    lab::v1::{Direction, LinkFault, MessageKind},
+};
 
 use super::client::{Etcd, key, put, watch};
 use crate::{CALM, LIMIT, PROGRAM, eventually, proto};
@@ -51,6 +54,13 @@ async fn a_follower_learns_of_a_commit_at_once_only_if_something_needs_it() {
             .await;
     };
     announces(false, "the follower to defer").await;
+
+    // Every client that discovers the nodes has this watch.
+    let nodes = far.discovery().watch(NODE_SERVICE).await.expect("it opens");
+    for _ in 0..3 {
+        announces(false, "no commits for a watch of the nodes").await;
+    }
+    drop(nodes);
 
     let mut changes = far.kv().watch(Watch::prefix("native")).await.expect("it opens");
     near.kv().set("native", "").await.expect("it is written");

@@ -25,7 +25,7 @@ use self::{
     sleepers::{Counters, Sleepers},
     waiters::Waiters,
 };
-use quorate_proto::kv::v1::KeyValue;
+use quorate_proto::{NODE_SERVICE, kv::v1::KeyValue};
 use quorate_state_machine::{Block, Change, ChangeFilter, Keyspace, overlap};
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
@@ -154,6 +154,12 @@ impl FeedHead {
     pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
         if keyspace == Keyspace::User { self.kv_revision } else { self.revision }
     }
+}
+
+/// Whether a key is that of a node's own instance, or the start of all those.
+pub(crate) fn is_of_node(keyspace: Keyspace, key: &[u8]) -> bool {
+    let id = key.strip_prefix(NODE_SERVICE.as_bytes());
+    keyspace == Keyspace::Instances && id.is_some_and(|id| id.starts_with(b"\0"))
 }
 
 /// The position of the feed, with notifications of changes.

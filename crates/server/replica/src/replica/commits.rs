@@ -29,10 +29,11 @@ impl Replica {
         }
     }
 
-    /// Announces entries that have changed the permissions, the roster or the feature level. Every
-    /// node acts on these without a call that waits.
+    /// Announces entries that have changed the permissions, the roster, the instance of a node or the
+    /// feature level. Every node acts on these without a call that counts as waiting.
     pub(super) fn announce_changes(&mut self, report: &AppliedReport) {
         if report.permissions_changed
+            || report.nodes_changed
             || report.roster.is_some()
             || report.feature_level != self.levels.applied
         {

@@ -280,6 +280,8 @@ pub struct AppliedReport {
     pub(crate) time_offset: Duration,
     /// Whether the permissions may have changed.
     pub(crate) permissions_changed: bool,
+    /// Whether the instance of a node in the registry has changed.
+    pub(crate) nodes_changed: bool,
     /// The roster, if it may have changed.
     pub roster: Option<Arc<Roster>>,
     /// Whether the cluster is founded.

@@ -96,7 +96,11 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// in the node's metrics.
     #[must_use]
     pub fn of(core: CursorCore<S>, node: &Handle) -> Self {
-        let cursor = Self::new(core, node.feed().subscribe()).measured(node.metrics());
+        let head = match core.source().is_announced() {
+            true => node.feed().subscribe_passively().into(),
+            false => node.feed().subscribe(),
+        };
+        let cursor = Self::new(core, head).measured(node.metrics());
         Self { node: Some(node.clone()), ..cursor }
     }
 
