@@ -8,6 +8,7 @@ use quorate::{
     pb::{
         auth::v1::{CreateTokenRequest, RevokeTokenRequest},
         cluster::v1::ObserveRequest,
+        discovery::v1::WatchRequest,
         lock::v1::AcquireRequest,
     },
     testing::Cluster,
@@ -56,7 +57,8 @@ async fn a_follower_learns_of_a_commit_at_once_only_if_something_needs_it() {
     announces(false, "the follower to defer").await;
 
     // Every client that discovers the nodes has this watch.
-    let nodes = far.discovery().watch(NODE_SERVICE).await.expect("it opens");
+    let mut nodes = far.discovery().watch(WatchRequest { service: NODE_SERVICE.into() });
+    let _ = nodes.next().await.expect("it lists the nodes");
     for _ in 0..3 {
         announces(false, "no commits for a watch of the nodes").await;
     }
