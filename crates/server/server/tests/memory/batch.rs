@@ -1,7 +1,7 @@
 //! Clients that send batches without end, and read no answer.
 //!
-//! A stream of small calls takes a fixed amount. Large responses and many streams take the share of
-//! their connection, and as much again for what is being read and encoded.
+//! A stream of small calls takes no more than the unary calls that a node admits. Large responses and
+//! many streams take the share of their connection, and as much again for what is read and encoded.
 
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ use quorate_proto::{
 /// The memory of one connection: a quarter of 256 MiB.
 const SHARE_BYTES: usize = 64 << 20;
 
+/// The default of `calls_max`. One stream can begin them all before the first answer is ready.
+const CALLS_ADMITTED: usize = 4_096;
+
 /// The requests of each stream. Their answers would take far more than the bounds.
 const REQUESTS: usize = 400;
 
@@ -35,8 +38,9 @@ impl Node {
         self.reconnect(put).await;
         self.run(protos, put, &Case { times: 1, rpc, code, stream_bytes: 1, json }, 1).await;
         let shared = 2 * SHARE_BYTES + FIXED_BYTES;
+        let admitted = CALLS_ADMITTED * quorate_net::call_bytes("");
         for (what, streams, request, bound) in [
-            ("small responses", 1, "\n\x05small", FIXED_BYTES),
+            ("small responses", 1, "\n\x05small", admitted),
             ("large responses", 1, "\n\x05large", shared),
             ("many streams", 40, "\n\x05small", shared),
         ] {
