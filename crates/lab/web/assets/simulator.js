@@ -182,7 +182,9 @@ customElements.define(
         const events = parseLines(content);
         this.#play(events);
         // Plans spell `OneStepChange` as `one-step-change`.
-        this.bug.value = String(events[0].bug ?? '').replace(/\B[A-Z]/g, '-$&').toLowerCase();
+        this.bug.value = String(events[0].bug ?? '')
+          .replace(/\B[A-Z]/g, '-$&')
+          .toLowerCase();
         this.#work('', async () => this.#report(` This is the recording ${name}.`));
       } else {
         this.#adopt(content);
