@@ -169,7 +169,7 @@ def main():
     parser = argparse.ArgumentParser(prog="benches/size/run", description=__doc__)
     parser.add_argument("--size-gb", type=float, help="the events' data on each node (default: a sixth of the free space, at most 15)")
     parser.add_argument("--directory", default="/var/tmp", help="where the nodes store their data (default: %(default)s)")
-    parser.add_argument("--keep-free-gb", type=float, default=12, help="the run ends if less space is free (default: %(default)s)")
+    parser.add_argument("--keep-free-gb", type=float, default=2, help="the run ends if less space is free (default: %(default)s)")
     parser.add_argument("--delete-seconds", type=float, default=600, help="how long to wait for the space (default: %(default)s)")
     parser.add_argument("--skip", nargs="+", choices=steps, default=[], help="steps to leave out")
     options = parser.parse_args()
@@ -178,7 +178,7 @@ def main():
     if count < 2:
         parser.error(f"the size must be at least {2 * ROUND_BYTES / GB} GB")
     # The nodes and the backup each have the events with their index, and a node also has its log.
-    needed = (len(NODES) + 1) * (count * ROUND_BYTES * 1.1 + EMPTY_BYTES) + free_min
+    needed = (len(NODES) + 1) * (count * ROUND_BYTES * 1.2 + EMPTY_BYTES) + free_min
     if needed > free:
         parser.error(f"the run needs {needed / GB:.0f} GB of free space, and has {free / GB:.0f} GB; lower --size-gb")
     with Cluster(options.directory, free_min) as cluster:
