@@ -103,8 +103,8 @@ fn a_failure_is_the_shortest_and_ends_its_recording() {
     );
 }
 
-/// Decision 33 names this limit. Without either rule for a restart within a campaign, a shorter
-/// failure is found, in which the candidate does not wait.
+/// Decision 33 names this limit. If a candidate counted a voter that has restarted since the
+/// pre-vote, a shorter failure would be found, in which it does not wait.
 #[test]
 fn a_lost_end_loses_an_entry_first_when_the_wait_for_its_other_copy_has_ended() {
     let failure = explore(find("lost-end-unreachable").unwrap(), None).unwrap_err();

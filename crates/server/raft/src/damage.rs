@@ -120,3 +120,37 @@ impl Raft {
         self.begin_transfer(target, None, false, ready);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, Input, Membership, Message, Restored};
+    use quorate_types::{Instant, LogIndex, Term};
+
+    #[test]
+    fn a_restarted_member_votes_only_after_it_has_answered_the_pre_vote() {
+        let [own, candidate, other] = [1, 2, 3].map(NodeId::new);
+        let membership = Membership::of([own, candidate, other]);
+        let restored = Restored { membership, restarted: true, ..Restored::default() };
+        let mut raft = Raft::new(Config::new(own), restored, Instant::ZERO);
+        let mut vote_after = |from, pre_vote| {
+            let message = Message::VoteRequest(VoteRequest {
+                term: Term::new(1),
+                last_index: LogIndex::ZERO,
+                last_term: Term::ZERO,
+                pre_vote,
+                leader_lost: false,
+                transfer: false,
+                call: 0,
+                committed: (LogIndex::ZERO, Term::ZERO),
+            });
+            raft.step(Instant::ZERO, Input::Message { from, message }, &mut Ready::default());
+            raft.hard_state().vote
+        };
+        assert_eq!(vote_after(candidate, false), None);
+        vote_after(other, true);
+        assert_eq!(vote_after(candidate, false), None, "that was another member's pre-vote");
+        vote_after(candidate, true);
+        assert_eq!(vote_after(candidate, false), Some(candidate));
+    }
+}
