@@ -526,7 +526,7 @@ pub struct RequestVoteResponse {
     /// Whether the voter has restarted, and no leader has verified its log since.
     #[prost(bool, tag = "9")]
     pub unverified: bool,
-    /// Whether the voter could lead, and its log is more up to date than the candidate's.
+    /// Whether the voter leads, or could lead with a log that is more up to date than the candidate's.
     #[prost(bool, tag = "10")]
     pub outranks: bool,
     /// The cluster's time of day, as the voter knows it.

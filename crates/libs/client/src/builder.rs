@@ -296,7 +296,7 @@ impl ClientBuilder {
     ///
     /// Unary RPCs still carry renewals, ranges of keys, long lists, calls that wait, requests above
     /// 16 KiB, calls with metadata of your own, and all calls to nodes of release 0.1. If you drop
-    /// a call that has left in a batch, the node may work on it for up to another second.
+    /// a call that has left in a batch, the node may still work on it until its deadline.
     ///
     /// ```
     /// use quorate_client::Client;
