@@ -166,6 +166,8 @@ async fn an_issuer_that_fails_keeps_its_keys_and_a_removed_key_ends_its_streams(
     eventually("the metric", async || (failing().await > 0).then_some(())).await;
     world.logs(world.leader, "cannot fetch the keys of an issuer").await;
     let caller = world.with(&issuer.token("shop:new", HOUR));
+    // After a linearizable read the follower has the failure. Its metric counts other issuers too.
+    caller.ok("kv/Range", READ).await;
     let mut watch = caller.open("kv/Watch", parse("kv/Watch", READ));
     assert_eq!(watch.until(|answer| !answer.messages.is_empty()).await.reason, "");
     issuer.rotate();
