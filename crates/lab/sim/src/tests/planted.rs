@@ -496,6 +496,12 @@ fn small_limits_hold_if_nothing_is_planted() {
 }
 
 #[test]
+fn a_pause_that_outlasts_the_faults_ends_for_the_disk_too() {
+    let found = sweep(1639..1640);
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
 #[ignore = "a long sweep: .ci/conformance sweeps runs it"]
 fn the_same_seeds_hold_if_nothing_is_planted() {
     let found = sweep(SHORT_SWEEP..SWEEP);
