@@ -74,10 +74,10 @@ pub(crate) async fn run(
     check::lies_are_found(name, &history);
 }
 
-/// Whether a node has served a stream of batches to its end since it started.
+/// Whether a node has received a batched call since it started.
 async fn has_batched(cluster: &Cluster) -> bool {
     let is_counted =
-        |line: &str| line.contains(r#"method="Exchange",code="OK"}"#) && !line.ends_with(" 0");
+        |line: &str| line.starts_with("quorate_grpc_batched_calls_total ") && !line.ends_with(" 0");
     for id in cluster.ids() {
         let page = Request::new("GET /metrics").fetch(cluster.admin_address(id)).await;
         if page.is_ok_and(|page| page.body.lines().any(is_counted)) {

@@ -13,7 +13,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::metadata::MetadataMap;
 
-use super::{calm, completed, streams};
+use super::{batched, calm, completed, streams};
 use crate::{LIMIT, eventually, limits::shares::user};
 
 /// Far more calls than a connection sends as unary RPCs before it batches.
@@ -46,8 +46,13 @@ async fn warm_up(client: &Client) {
     }
 }
 
-async fn has_batched(cluster: &Cluster) {
-    eventually("a stream of batches", async || (streams(cluster).await > 0).then_some(())).await;
+/// Warms a client up until its calls have joined a stream.
+async fn start_batching(client: &Client, cluster: &Cluster) {
+    eventually("a batched call", async || {
+        warm_up(client).await;
+        (batched(cluster).await > 0).then_some(())
+    })
+    .await;
 }
 
 fn entry(key: &'static str, value: &str) -> MetadataMap {
@@ -69,10 +74,10 @@ async fn only_small_plain_calls_are_batched_and_all_layers_count_each() {
         let picks: u64 = client.view().endpoints.iter().map(|endpoint| endpoint.picks).sum();
         [picks, client.circuit_breaker().expect("it has some").stats().successes]
     };
-    warm_up(&client).await;
-    let before = counts();
+    start_batching(&client, &cluster).await;
+    let (before, reads) = (counts(), batched(&cluster).await);
     all_succeed(&client, "d", 1).await;
-    has_batched(&cluster).await;
+    assert!(batched(&cluster).await > reads, "no put was batched");
     assert_eq!(counts(), before.map(|count| count + CALLS));
     eventually("each put to be counted", async || {
         (completed(&cluster, r#"method="Put",code="OK""#).await == 4 * CALLS).then_some(())
@@ -93,7 +98,8 @@ async fn clones_with_different_tokens_never_use_the_rights_of_each_other() {
     let bank =
         shop.with_metadata(entry("authorization", &format!("Bearer {}", tokens[1].expose())));
     // The first opens the stream, and the calls of the other one must not join it.
-    warm_up(&shop).await;
+    start_batching(&shop, &cluster).await;
+    let reads = batched(&cluster).await;
     let (own, foreign) = tokio::join!(burst(&shop, "shop/", 1), burst(&bank, "shop/", 1));
     let (others, stolen) = tokio::join!(burst(&bank, "bank/", 1), burst(&shop, "bank/", 1));
     for outcome in own.into_iter().chain(others) {
@@ -102,7 +108,7 @@ async fn clones_with_different_tokens_never_use_the_rights_of_each_other() {
     for outcome in foreign.into_iter().chain(stolen) {
         assert_eq!(outcome.unwrap_err().reason(), Some(Reason::PermissionDenied));
     }
-    has_batched(&cluster).await;
+    assert!(batched(&cluster).await > reads, "no put was batched");
 }
 
 /// Forwards requests until `cut`, and responses only until a batch has passed.

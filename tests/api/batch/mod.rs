@@ -25,6 +25,11 @@ async fn completed(cluster: &Cluster, labels: &str) -> u64 {
     sum(cluster, "quorate_grpc_requests_total{", labels).await
 }
 
+/// The calls that the first node has received in batches.
+async fn batched(cluster: &Cluster) -> u64 {
+    sum(cluster, "quorate_grpc_batched_calls_total ", "").await
+}
+
 /// The streams of batches that the first node has served or still serves.
 async fn streams(cluster: &Cluster) -> u64 {
     let labels = r#"method="Exchange""#;

@@ -70,6 +70,7 @@ pub(super) struct Inner {
     pub(super) pre_votes: Family<ReasonLabel, Counter>,
     pub(super) elections: Family<ReasonLabel, Counter>,
     pub(super) methods: Methods,
+    pub(super) batched_calls: Counter,
     pub(super) open_calls: Gauge,
     pub(super) lock_waiters: Gauge,
     pub(super) readers: Readers,
@@ -348,6 +349,8 @@ impl Inner {
             "Requests in flight, including streams",
             InFlight(methods),
         );
+        let help = "Calls that arrived on a stream of batches";
+        self.registry.register("grpc_batched_calls", help, self.batched_calls.clone());
         let help = "Calls of this node's clients that wait for a result";
         self.registry.register("calls_open", help, self.open_calls.clone());
         let help = "Calls of this node's clients that wait for a lock";

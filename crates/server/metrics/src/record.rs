@@ -108,6 +108,11 @@ impl Metrics {
         self.inner.proposals.inc_by(commands as u64);
     }
 
+    /// Counts calls that arrived on a stream of batches.
+    pub fn record_batched_calls(&self, calls: usize) {
+        self.inner.batched_calls.inc_by(calls as u64);
+    }
+
     /// Sets the number of instances that this node probes.
     pub fn set_probed_instances(&self, instances: usize) {
         self.inner.discovery.probed.set(instances.try_into().unwrap_or(i64::MAX));

@@ -54,6 +54,7 @@ impl BatchService for Batches {
             tasks: JoinSet::new(),
             outbox: Arc::new(Outbox::new(memory.bytes(Some(&origin.connection)))),
             state: memory.state(&origin.connection),
+            api: Arc::clone(&self.0),
             origin,
         };
         exchange.check_connection()?;
@@ -64,6 +65,7 @@ impl BatchService for Batches {
 }
 
 struct Exchange {
+    api: Arc<Api>,
     origin: Origin,
     input: Input,
     /// Dropping them cancels the calls.
@@ -138,6 +140,7 @@ impl Exchange {
                 return Poll::Ready(Err(refusal.into()));
             }
             self.check_connection()?;
+            self.api.metrics().record_batched_calls(calls.len());
             work += calls.len() + 1;
             calls.chunks(TASK_CALLS_MAX).for_each(|calls| self.start(calls));
         }
