@@ -4,15 +4,16 @@ use std::{collections::BTreeSet, time::Duration};
 
 use prost::Message as _;
 use quorate::{
-    client::Token,
+    client::{Append, Token},
     pb::{
-        Unary,
+        CLUSTER_ID_KEY, Unary,
         auth::v1::{CreateNamespaceRequest, DeleteUserRequest},
         batch::v1::{
             Answer, Call, ExchangeRequest, ExchangeResponse,
             batch_service_client::BatchServiceClient,
         },
         batching::CALLS_MAX,
+        event::v1::RedactEventRequest,
         kv::v1::{RangeRequest, RangeResponse},
         lab::v1::NodeFault,
     },
@@ -42,11 +43,15 @@ struct Exchange {
 
 impl Exchange {
     async fn open(cluster: &Cluster, id: u64, token: Option<&Token>) -> Self {
+        let header = token.map(|token| ("authorization", format!("Bearer {}", token.expose())));
+        Self::open_with(cluster, id, header).await
+    }
+
+    async fn open_with(cluster: &Cluster, id: u64, header: Option<(&'static str, String)>) -> Self {
         let (requests, queue) = unbounded_channel();
         let mut request = Request::new(UnboundedReceiverStream::new(queue));
-        if let Some(token) = token {
-            let header = format!("Bearer {}", token.expose()).parse().expect("a token is ASCII");
-            request.metadata_mut().insert("authorization", header);
+        if let Some((key, value)) = header {
+            request.metadata_mut().insert(key, value.parse().expect("it is ASCII"));
         }
         let stub = BatchServiceClient::connect(format!("http://{}", cluster.endpoint(id))).await;
         let response = stub.expect("the node listens").exchange(request).await;
@@ -139,6 +144,19 @@ async fn calls_share_a_stream_and_each_has_its_own_outcome_and_metrics() {
             .await;
     }
     assert_eq!(streams(&cluster).await, 1);
+}
+
+#[tokio::test]
+async fn the_cluster_id_of_a_stream_guards_each_call_that_has_none() {
+    let cluster = calm(1).start().await;
+    let client = cluster.client();
+    client.events().append(Append::to("s").event("T", "1")).await.unwrap();
+    let header = (CLUSTER_ID_KEY, uuid::Uuid::new_v4().to_string());
+    let mut exchange = Exchange::open_with(&cluster, 1, Some(header)).await;
+    let redact = RedactEventRequest { stream: "s".into(), version: 1, ..Default::default() };
+    let own = [(CLUSTER_ID_KEY.to_owned(), client.cluster_id().unwrap())].into();
+    exchange.send([call(1, &redact), Call { metadata: own, ..call(2, &redact) }]);
+    assert_eq!(codes(&exchange.answers(2).await), [Code::FailedPrecondition, Code::Ok]);
 }
 
 #[tokio::test]

@@ -31,6 +31,8 @@ pub(crate) struct Origin {
     requests: Arc<Requests>,
     pub(super) connection: Caller,
     credential: Option<(HeaderName, HeaderValue)>,
+    /// The stream's `quorate-` headers: the defaults of its calls, within their limits.
+    defaults: Vec<(HeaderName, HeaderValue)>,
     /// The RPC of the last call, which is usually that of the next.
     last: Option<(&'static Operation, Uri)>,
 }
@@ -39,7 +41,11 @@ impl Origin {
     /// The origin of a stream with these headers.
     pub(crate) fn new(requests: &Arc<Requests>, connection: &Caller, headers: &HeaderMap) -> Self {
         let entry = |key| Some((HeaderName::from_static(key), headers.get(key)?.clone()));
+        let own = headers.iter().filter(|(key, _)| key.as_str().starts_with("quorate-"));
+        // One entry too many is enough to have each call refused.
+        let own = own.take(METADATA_ENTRIES_MAX + 1);
         Self {
+            defaults: own.map(|(key, value)| (key.clone(), value.clone())).collect(),
             requests: Arc::clone(requests),
             connection: connection.clone(),
             credential: CREDENTIAL_KEYS.into_iter().find_map(entry),
@@ -64,12 +70,17 @@ impl Origin {
         let message = framed(&call.request).expect("a batch is far smaller");
         let mut request = Request::new(Body::new(Full::new(message)));
         *request.uri_mut() = self.uri_of(&call.method)?;
-        let entries = || call.metadata.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
+        let entries = || {
+            let defaults =
+                self.defaults.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
+            let own = call.metadata.iter().map(|(key, value)| (key.as_str(), value.as_bytes()));
+            defaults.filter(|(key, _)| !call.metadata.contains_key(*key)).chain(own)
+        };
         if !allows_metadata(entries()) {
             return Err(wrong_metadata().into());
         }
         for (key, value) in entries() {
-            let entry = HeaderName::try_from(key).ok().zip(HeaderValue::try_from(value).ok());
+            let entry = HeaderName::try_from(key).ok().zip(HeaderValue::from_bytes(value).ok());
             let (key, value) = entry.ok_or_else(wrong_metadata)?;
             request.headers_mut().insert(key, value);
         }
