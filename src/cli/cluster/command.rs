@@ -1,5 +1,7 @@
 //! `quorate cluster`: members, leadership, comparison of the nodes' state, backups, log time.
 
+use core::slice::from_ref;
+
 use clap::Subcommand;
 
 use crate::cli::{
@@ -11,9 +13,10 @@ use crate::cli::{
 };
 use quorate_proto::{
     cluster::v1::{
-        RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
-        TransferLeadershipRequest,
+        NodeStatus, RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse,
+        StatusRequest, TransferLeadershipRequest,
     },
+    command::v1::Reason,
     kv::v1::CompactRequest,
 };
 
@@ -153,13 +156,24 @@ async fn scrub(context: &Context) -> Result<(), Error> {
 async fn hash(context: &Context, revision: u64) -> Result<(), Error> {
     let status = context.client.cluster().status(StatusRequest::default()).await?;
     let (up, down): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.reachable);
-    let newest = up.iter().map(|node| node.revision).min().unwrap_or_default();
-    let revision = if revision == 0 { newest } else { revision };
-    let mut hashes = Vec::new();
-    for node in up {
-        let one = context.client_of(core::slice::from_ref(&node.client_address))?;
-        hashes.push(one.cluster().state_hash(StateHashRequest { revision }).await?);
-    }
+    let client_of = |node: &&NodeStatus| context.client_of(from_ref(&node.client_address));
+    let clients = up.iter().map(client_of).collect::<Result<Vec<_>, _>>()?;
+    let hashes_at = async |revision| {
+        let mut hashes = Vec::new();
+        for client in &clients {
+            hashes.push(client.cluster().state_hash(StateHashRequest { revision }).await?);
+        }
+        Ok::<_, quorate_client::Error>(hashes)
+    };
+    let revisions = || up.iter().map(|node| node.revision);
+    let newest = revisions().max().unwrap_or_default();
+    let hashes = match hashes_at(if revision == 0 { newest } else { revision }).await {
+        // A node cannot catch up now.
+        Err(error) if revision == 0 && error.reason() == Some(Reason::FutureRevision) => {
+            hashes_at(revisions().min().unwrap_or_default()).await?
+        }
+        hashes => hashes?,
+    };
     let shown = if context.show.is_json() {
         hashes.iter().try_for_each(|hash| context.show.message(hash, |_| Shown::Lines(Vec::new())))
     } else {

@@ -4,11 +4,12 @@
 //! commit. It judges no time.
 
 use quorate::{
-    client::{Client, Range, Watch},
+    client::{Append, Client, Range, Watch},
     pb::{
         auth::v1::{CreateTokenRequest, RevokeTokenRequest},
         cluster::v1::ObserveRequest,
         discovery::v1::WatchRequest,
+        event::v1::{RedactEventRequest, SubscribeRequest},
         lock::v1::AcquireRequest,
     },
     testing::Cluster,
@@ -101,6 +102,17 @@ async fn a_follower_learns_of_a_commit_at_once_only_if_something_needs_it() {
     eventually("commits of tokens", async || is_announced(&far, 2, &revoke).await.then_some(()))
         .await;
 
+    for stream in ["a", "b", "c"] {
+        near.events().append(Append::to(stream).event("T", "secret")).await.expect("appended");
+        announces(false, "the follower to defer again").await;
+        let redact = RedactEventRequest { stream: stream.into(), version: 1, ..Default::default() };
+        near.events().redact_event(redact).await.expect("it exists");
+        let request = SubscribeRequest { stream: stream.into(), ..Default::default() };
+        let mut subscription = far.events().subscribe(request).await.expect("it needs no call");
+        let event = eventually("the event", async || subscription.next().await.ok()??.events.pop());
+        assert!(event.await.redacted, "a new reader got what was redacted before");
+    }
+
     let silence = LinkFault {
         peer_id: follower,
         direction: Direction::ToPeer.into(),
@@ -119,6 +131,13 @@ async fn a_follower_learns_of_a_commit_at_once_only_if_something_needs_it() {
     eventually("a stale read at a revision to fetch its commit", async || {
         let written = near.kv().set("read", "").await.ok()?;
         far.kv().range(Range::key("read").at(written).stale()).await.ok()
+    })
+    .await;
+    let known = far.kv().set("read", "").await.expect("it is written");
+    eventually("a stale read at a known revision to need no leader", async || {
+        let written = near.kv().set("read", "").await.ok()?;
+        let local = far.kv().range(Range::key("read").at(known).stale()).await.ok()?;
+        (local.revision < written.value()).then_some(())
     })
     .await;
 }

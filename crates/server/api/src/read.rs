@@ -44,9 +44,9 @@ pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static
         false
     }
 
-    /// Whether a state that is a heartbeat old would refuse the request, not only give an older answer.
-    fn names_revision(&self) -> bool {
-        false
+    /// The revision of keys without which a state refuses the request; 0 if any state answers.
+    fn required_revision(&self) -> u64 {
+        0
     }
 
     /// Reads the response.
@@ -151,8 +151,8 @@ impl Api {
             {
                 return Ok(response);
             }
-        } else if request.names_revision() {
-            self.learn_deferred_commits().await;
+        } else {
+            self.try_to_reach(request.required_revision()).await;
         }
         let view = self.authorized_view(self.node.view(), &call, &request);
         let (request, refusal) = match view.as_ref().ok().and_then(|view| request.run_short(view)) {

@@ -166,7 +166,10 @@ impl Api {
         request: StateHashRequest,
         call: Call,
     ) -> Result<StateHashResponse, Refusal> {
-        self.node.learn_deferred_commits().await;
+        match request.revision {
+            0 => self.node.learn_deferred_commits().await,
+            revision => self.try_to_reach(revision).await,
+        }
         let revision = Revision::new(request.revision);
         let hash = move |view: &View| view.state_hash(revision).map_err(to_refusal);
         let attempt = || self.reads.run_hash(call.tenant, self.node.view(), hash);

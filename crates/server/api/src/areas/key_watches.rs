@@ -111,6 +111,13 @@ impl Api {
         Box::pin(self.node.learn_deferred_commits()).await;
     }
 
+    /// Tries to catch up if this node lacks a revision that a request names. It may be committed.
+    pub(crate) async fn try_to_reach(&self, revision: u64) {
+        if revision != 0 && self.local_revision().is_ok_and(|local| local < revision) {
+            Box::pin(self.node.try_read_barrier()).await;
+        }
+    }
+
     /// Opens a watch with the permits of `call`. The request must have a start revision.
     ///
     /// # Errors

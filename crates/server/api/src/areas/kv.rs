@@ -34,8 +34,8 @@ impl Read for RangeRequest {
         self.range_end.is_empty()
     }
 
-    fn names_revision(&self) -> bool {
-        self.revision != 0
+    fn required_revision(&self) -> u64 {
+        self.revision
     }
 
     fn run(&self, view: &View) -> Result<RangeResponse, Refusal> {

@@ -92,10 +92,11 @@ impl Ranges for RangeRequest {
 
     async fn prepare(&self, api: &Api, call: &Call) -> Result<(), Refusal> {
         Read::check(self, call)?;
-        if self.stale && self.names_revision() {
-            api.learn_deferred_commits().await;
+        if !self.stale {
+            return api.barrier(call.deadline).await;
         }
-        if self.stale { Ok(()) } else { api.barrier(call.deadline).await }
+        api.try_to_reach(self.required_revision()).await;
+        Ok(())
     }
 
     fn memory(&self) -> usize {

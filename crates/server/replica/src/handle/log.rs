@@ -32,8 +32,13 @@ impl Handle {
     /// leader, but whose clients would be surprised by a state that is a heartbeat old.
     pub async fn learn_deferred_commits(&self) {
         if self.shared.feed.waiters.has_deferred_commit() && self.leader().is_some() {
-            let _or_stale = self.read_barrier(Some(Instant::now() + DEFERRED_COMMIT_TIMEOUT)).await;
+            self.try_read_barrier().await;
         }
+    }
+
+    /// Tries for half a second to apply all commits. The state stays stale if no leader answers.
+    pub async fn try_read_barrier(&self) {
+        let _or_stale = self.read_barrier(Some(Instant::now() + DEFERRED_COMMIT_TIMEOUT)).await;
     }
 
     /// Returns at the next step of a purge that may wait for old views of the state.
