@@ -39,8 +39,9 @@ impl World {
 
     /// Returns whether it had an effect.
     fn carry_fault_out(&mut self, fault: &Fault) -> bool {
-        // Events are postponed to this instant, so it must not lie after the end of all faults.
-        let last = Instant::ZERO.after(Duration::from_millis(self.plan.settings.faults_until_ms));
+        // Events are postponed to this instant, so it is at most just after the end of all faults.
+        let last =
+            Instant::ZERO.after(Duration::from_millis(self.plan.settings.faults_until_ms + 1));
         let until = |for_ms: u64| self.now.after(Duration::from_millis(for_ms)).min(last);
         match *fault {
             Fault::Crash { node, for_ms } => {
