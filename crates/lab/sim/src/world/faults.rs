@@ -39,9 +39,8 @@ impl World {
 
     /// Returns whether it had an effect.
     fn carry_fault_out(&mut self, fault: &Fault) -> bool {
-        // Events are postponed to this instant, so it is at most just after the end of all faults.
-        let last =
-            Instant::ZERO.after(Duration::from_millis(self.plan.settings.faults_until_ms + 1));
+        // Events are postponed to this instant, so it must not lie after the end of all faults.
+        let last = self.faults_end();
         let until = |for_ms: u64| self.now.after(Duration::from_millis(for_ms)).min(last);
         match *fault {
             Fault::Crash { node, for_ms } => {
@@ -188,6 +187,11 @@ impl World {
             Fault::Delay { up_to_ms, .. } => remove(&mut self.net.delay_ms, up_to_ms),
             _ => {}
         }
+    }
+
+    /// When all faults end: after those that a plan has for its last millisecond.
+    pub(super) fn faults_end(&self) -> Instant {
+        Instant::ZERO.after(Duration::from_millis(self.plan.settings.faults_until_ms + 1))
     }
 
     /// Ends all active faults.

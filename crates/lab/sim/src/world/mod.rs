@@ -126,8 +126,7 @@ impl World {
         world.begin_operator(rng.stream("operator"));
         world.begin_clients();
         world.begin_readers();
-        let until = Duration::from_millis(world.plan.settings.faults_until_ms);
-        world.after(until, WorldEvent::Phase);
+        world.at(world.faults_end(), WorldEvent::Phase);
         world
     }
 
