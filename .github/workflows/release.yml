@@ -15,7 +15,7 @@ jobs:
   # Only this job runs the code of dependencies, so it can write nothing and sees no secret.
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     permissions:
       contents: read
     steps:
