@@ -1,12 +1,23 @@
 //! Checks the state machine across nodes: the same entry leads to the same state, with bounded work.
 
-use crate::invariants::{Broken, Checks, Shards};
+use crate::invariants::{Broken, Checks, Shards, recorded::command_of};
+use quorate_proto::{
+    command::v1::command::Op,
+    kv::v1::{RequestOp, request_op::Request},
+};
 use quorate_raft::Entry;
 use quorate_state_machine::{Applied, Head, Limits, View};
 use quorate_types::LogIndex;
 
 /// After a change of permissions, one in this many tokens is tried on the node.
 const TOKENS_PER_CHECK: usize = 8;
+
+/// The puts that an entry's transaction lists. From level 2 on, its size bounds them (decision 63).
+fn listed_puts(entry: &Entry) -> u64 {
+    let Some(Op::Txn(txn)) = command_of(entry).op else { return 0 };
+    let is_put = |op: &&RequestOp| matches!(op.request, Some(Request::Put(_)));
+    txn.success.iter().filter(is_put).count() as u64
+}
 
 impl Checks {
     /// Checks a node's state after an entry.
@@ -68,9 +79,14 @@ impl Checks {
         applied: &Applied,
         limits: Limits,
     ) -> Result<(), Broken> {
-        let most = (limits.keys + limits.released).saturating_mul(entries.len() as u64);
+        let limit = |entry| limits.keys.max(listed_puts(entry)) + limits.released;
         let changes =
             applied.changes.iter().filter(|change| !Shards::covers(change)).count() as u64;
+        // Most runs stay below this, and need no entry decoded.
+        if changes <= limits.keys {
+            return Ok(());
+        }
+        let most: u64 = entries.iter().map(limit).sum();
         if changes <= most {
             return Ok(());
         }

@@ -249,6 +249,12 @@ fn a_large_deletion_that_takes_effect_in_steps() {
 }
 
 #[test]
+fn a_transaction_may_list_more_puts_than_an_entry_deletes() {
+    let found = sweep(2729..2730);
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
 fn a_command_whose_work_is_not_counted() {
     finds(Planted::BudgetNotCounted, SMALL_LIMITS_FROM, 30, &["entry-within-limits"]);
 }
