@@ -10,7 +10,8 @@ from test_lock import describe
 
 import quorate
 from quorate import Event
-from quorate.testing import Cluster, eventually
+from quorate._values import now
+from quorate.testing import Cluster, Node, eventually
 
 EXAMPLE = Path(__file__).parent.parent / "examples/four_tasks.py"
 
@@ -65,7 +66,7 @@ def test_trap_2_one_live_endpoint_among_dead_and_silent_ones_is_enough(cluster: 
                     call()
 
 
-def test_traps_3_and_4_streams_continue_after_a_frozen_and_a_killed_node_without_repetition(
+def test_traps_3_and_4_streams_continue_after_a_frozen_killed_or_cut_off_node_without_repetition(
     faulty: Cluster, client: quorate.Client
 ) -> None:
     client.configs.publish("streams", "0", format="text")
@@ -74,14 +75,14 @@ def test_traps_3_and_4_streams_continue_after_a_frozen_and_a_killed_node_without
         reader.kv.get("connects")
         eventually(lambda: all(node.is_ready for node in nodes.all.values()))
 
-        def node_of_streams() -> quorate.testing.Node:
+        def node_of_streams() -> Node:
             address = reader._core.runner.block(lambda: nodes.pick(to_leader=False)).address
             return next(node for node in faulty.nodes if node.address == address)
 
         keys, documents = reader.kv.watch("streams"), reader.configs.watch("streams")
         events = reader.events.subscribe("streams", start="end")
         assert documents.next(60) == quorate.Document("streams", 1, "text", "0")
-        for n, fault in enumerate((quorate.testing.Node.freeze, quorate.testing.Node.kill), 1):
+        for n, fault in enumerate((Node.freeze, Node.kill, Node.cut_off), 1):
             fault(node_of_streams())
             client.kv.put("streams", str(n))
             client.events.append("streams", Event("T", n))
@@ -99,11 +100,13 @@ def test_a_waiter_keeps_waiting_and_writes_continue_when_the_leader_is_cut_off(
 ) -> None:
     with faulty.client() as other, ThreadPoolExecutor() as pool:
         waiter = other.lock("cut")
-        with client.lock("cut") as lock:
+        with client.lock("cut", ttl=15) as lock:
             waiting = pool.submit(waiter.acquire)
             eventually(lambda: describe(client, "cut").waiter_count)
             isolated = faulty.leader()
             isolated.cut_off()
+            cut_at = now()
+            eventually(lambda: lock._valid_until > cut_at + lock._ttl)  # A renewal after the cut has succeeded.
             client.kv.put("cut", "x", lock=lock)
             with isolated.client(timeout=1) as alone, pytest.raises(quorate.Unavailable):
                 alone.kv.get("cut")

@@ -1,9 +1,10 @@
-"""Streams, locks and waits that last for longer than their JWTs."""
+"""Streams, locks and waits that last for longer than their tokens."""
 
 import asyncio
 import base64
 import hashlib
 import json
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -101,3 +102,33 @@ def test_a_waiter_keeps_its_position_while_a_function_renews_its_token(secured: 
 
     with secured.client() as admin:
         assert asyncio.run(run(admin)) == ["first", "second"]
+
+
+def test_a_holder_survives_a_rotation_and_ends_at_a_revocation(secured: Cluster, tmp_path: Path) -> None:
+    file = tmp_path / "token"
+
+    def rotate() -> int:
+        command = [secured._program, "token", "create", "job", "-o", "jsonl", "--endpoints", secured.endpoints[0]]
+        created = json.loads(subprocess.check_output(command, env={"QUORATE_TOKEN": ADMIN, "QUORATE_TIMEOUT": "60s"}))
+        file.with_suffix(".new").write_text(created["token"])
+        file.with_suffix(".new").replace(file)
+        return int(created["tokenId"])
+
+    with secured.client() as admin:
+        admin.call(pb.auth.CreateUserRequest(name="job", roles=["shop/writer"]))
+        old = rotate()
+        with secured.client(token_file=file, token=None) as client:
+            changes = client.kv.watch("shop/signal")
+            with pytest.raises(quorate.LockLost, match="revoked"), client.lock("shop/job", ttl=SHORT) as lock:
+                new = rotate()
+                admin.call(pb.auth.RevokeTokenRequest(user="job", token_id=old))
+                client.kv.put("shop/signal", "rotated", lock=lock)
+                assert changes.next(60).value == b"rotated"
+                assert lock.held
+
+                admin.call(pb.auth.RevokeTokenRequest(user="job", token_id=new))
+                with pytest.raises(quorate.Unauthenticated):
+                    client.kv.put("shop/signal", "revoked")
+                with pytest.raises(quorate.Unauthenticated):
+                    changes.next(60)
+                eventually(lambda: not lock.held)

@@ -71,8 +71,10 @@ def test_trap_5_refusals_are_classes_with_their_facts(client: quorate.Client) ->
 
 
 def test_a_broken_lock_is_reported_at_the_end_of_its_block(client: quorate.Client) -> None:
-    with pytest.raises(quorate.LockLost), client.lock("broken", ttl=600):
+    with pytest.raises(quorate.LockLost), client.lock("broken", ttl=600) as lock:
         client.call(pb.lock.BreakRequest(name="broken", reason="test"))
+        with pytest.raises(quorate.WrongFencingToken):
+            client.kv.put("broken", "x", lock=lock)
 
 
 def test_a_loss_cancels_the_body_of_an_async_block(cluster: Cluster, client: quorate.Client) -> None:

@@ -24,12 +24,20 @@ def test_a_lost_number_is_refused_until_the_client_has_read_it_again(tmp_path: P
         save = [cluster._program, "backup", "save", backup, "--endpoints", node.address]
         subprocess.run(save, check=True, capture_output=True)
         client.events.append("s", Event("Lost"))
+        subscription, watch = client.events.subscribe("s", start=2), client.kv.watch("key")
+        client.kv.put("key", "lost")
+        assert (subscription.next(60).type, watch.next(60).value) == ("Lost", b"lost")
         node.kill()
         shutil.rmtree(cluster.directory / "node-1")
         flags += ["--restore", backup]
         cluster.heal()
         with cluster.client() as other:
             other.events.append("s", Event("New"))
+
+        with pytest.raises(quorate.WrongIdentity):
+            subscription.next(60)
+        with pytest.raises(quorate.Compacted):
+            watch.next(60)
 
         # Neither other calls nor a repetition make the client forget.
         for _ in range(2):
