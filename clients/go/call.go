@@ -26,7 +26,9 @@ const (
 	// A waiting call that was cut or refused only after this time was established, and begins a new outage.
 	cutAfter     = time.Second
 	refusedAfter = 10 * time.Second
-	forever      = 100 * 365 * 24 * time.Hour
+	// How often a call that waits in a queue looks for a new JWT.
+	tokenWatchPause = 250 * time.Millisecond
+	forever         = 100 * 365 * 24 * time.Hour
 )
 
 var never = time.Now().Add(forever)
@@ -128,6 +130,8 @@ type attemptResult struct {
 	response proto.Message
 	cluster  string
 	err      *Error
+	// Whether a request that this attempt has replaced may have taken effect.
+	inDoubt bool
 }
 
 // attempts is the state of one call with one request id. Only the caller's goroutine uses it.
@@ -183,6 +187,7 @@ func (a *attempts) run(ctx context.Context) attemptResult {
 			if ctx.Err() != nil {
 				break
 			}
+			a.inDoubt = a.inDoubt || result.inDoubt
 			if result.err = a.failed(result.node, result.err); result.err != nil {
 				return result
 			}
@@ -247,9 +252,51 @@ func (a *attempts) send(ctx context.Context, n *node, request proto.Message, wai
 		ctx, stop = a.c.nodes.watch(ctx, n)
 		defer stop()
 	}
+	if token := a.c.nodes.token; waits && a.method.effect == effectWrite && token != nil && token.isRenewable() {
+		return a.sendAcrossTokens(ctx, n, request, token)
+	}
+	return a.sendOnce(ctx, n, request)
+}
+
+func (a *attempts) sendOnce(ctx context.Context, n *node, request proto.Message) attemptResult {
 	result := attemptResult{node: n, response: a.response.New().Interface()}
 	result.cluster, result.err = a.c.nodes.unary(ctx, n, a.method.path, request, result.response, a.origins)
 	return result
+}
+
+// sendAcrossTokens repeats a waiting call with each new JWT, and so keeps the position in the queue that
+// it would lose at the expiry. The end of ctx cancels the requests that remain.
+func (a *attempts) sendAcrossTokens(ctx context.Context, n *node, request proto.Message, token *credential) attemptResult {
+	start := func() <-chan attemptResult {
+		repeated, done := proto.Clone(request), make(chan attemptResult, 1)
+		setWait(repeated, a.waitEnds)
+		go func() { done <- a.sendOnce(ctx, n, repeated) }()
+		return done
+	}
+	sent, inDoubt := token.current(), false
+	for old := start(); ; {
+		select {
+		case result := <-old:
+			result.inDoubt = inDoubt
+			return result
+		case <-time.After(tokenWatchPause):
+		}
+		current := token.current()
+		if current == sent {
+			continue
+		}
+		replacement := start()
+		select {
+		case result := <-old:
+			// Even after a grant the repetition must run, because a node revokes what it cannot deliver.
+			old, sent, inDoubt = replacement, current, inDoubt || result.err == nil
+		case result := <-replacement:
+			if result.err == nil || result.err.Code != codes.Unauthenticated && result.err.Reason != ReasonTokenNotChecked {
+				result.inDoubt = true
+				return result
+			}
+		}
+	}
 }
 
 // failed schedules the next attempt, or returns the error of the call.

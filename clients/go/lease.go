@@ -230,6 +230,9 @@ func (l *lease) close(ctx context.Context) error {
 
 // end stops claiming the grant before it asks the cluster to release it.
 func (l *lease) end(ctx context.Context) error {
+	if l.c.enter() {
+		defer l.c.tasks.Done()
+	}
 	l.remaining()
 	l.cancel(nil)
 	err := l.release(ctx)

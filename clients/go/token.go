@@ -86,13 +86,18 @@ func (t *credential) current() string {
 	return t.text
 }
 
+// isRenewable reports whether the token is a JWT that its source may replace.
+func (t *credential) isRenewable() bool { return !t.isFixed && isJWT(t.current()) }
+
+func isJWT(token string) bool { return strings.Count(token, ".") == 2 }
+
 // refused reports whether a refused token has been replaced or may be in a moment, and whether it is
 // a JWT that its source may replace later.
 func (t *credential) refused(sent string) (mayRetry, isRenewable bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	_ = t.read()
-	isRenewable = !t.isFixed && strings.Count(t.text, ".") == 2
+	isRenewable = !t.isFixed && isJWT(t.text)
 	if t.text != sent {
 		return true, isRenewable
 	}

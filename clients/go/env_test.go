@@ -1,0 +1,60 @@
+package quorate
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestSettingsComeFromVariablesThenTheFileThenUp(t *testing.T) {
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "QUORATE_") {
+			t.Setenv(name, "")
+			os.Unsetenv(name)
+		}
+	}
+	t.Chdir(t.TempDir())
+	settings := func() string {
+		o, err := OptionsFromEnv()
+		check(t, err)
+		return fmt.Sprintf("%v %v %v file=%s token=%s", o.Endpoints, o.Timeout, o.ReconnectTimeout, o.TokenFile, o.Token)
+	}
+	wantEqual(t, settings(), "[127.0.0.1:7401 127.0.0.1:7402 127.0.0.1:7403] 0s 0s file= token=")
+
+	check(t, os.Mkdir("quorate-data", 0o700))
+	check(t, os.WriteFile("quorate-data/endpoints", []byte("up:1,up:2\n"), 0o600))
+	check(t, os.WriteFile("quorate-data/admin.token", nil, 0o600))
+	wantEqual(t, settings(), "[up:1 up:2] 0s 0s file=quorate-data/admin.token token=")
+
+	t.Setenv("QUORATE_CONFIG", "q.toml")
+	check(t, os.WriteFile("q.toml", []byte("[client]\nendpoints = ['a:1', 'b:2']\ntimeout = 2\nreconnect_timeout = '1d'"), 0o600))
+	wantEqual(t, settings(), "[a:1 b:2] 2s 24h0m0s file= token=")
+
+	t.Setenv("QUORATE_ENDPOINTS", "c:3")
+	t.Setenv("QUORATE_TIMEOUT", "500ms")
+	t.Setenv("QUORATE_TOKEN", "secret")
+	wantEqual(t, settings(), "[c:3] 500ms 24h0m0s file= token=secret")
+	t.Setenv("QUORATE_TOKEN_FILE", "t")
+	wantEqual(t, settings(), "[c:3] 500ms 24h0m0s file=t token=")
+
+	check(t, os.WriteFile("q.toml", []byte("[client]\nendpoint = 'a:1'"), 0o600))
+	_, err := FromEnv()
+	wantEqual(t, fmt.Sprint(err), `q.toml: unknown key "endpoint" in [client]`)
+}
+
+func TestWrongOptionsAreRejectedWithoutShowingTheToken(t *testing.T) {
+	local := []string{"localhost:1"}
+	for want, o := range map[string]Options{
+		"no endpoints":  {},
+		"not HOST:PORT": {Endpoints: []string{"http://localhost:1"}},
+		"needs TLS":     {Endpoints: []string{"localhost:1", "192.0.2.1:1"}, Token: "secret"},
+		"only one":      {Endpoints: local, Token: "secret", TokenFile: "file"},
+		"malformed":     {Endpoints: local, TokenFunc: func() (string, error) { return "a secret", nil }},
+		"cannot read":   {Endpoints: local, TokenFile: "secret"},
+	} {
+		if _, err := New(o); !strings.Contains(fmt.Sprint(err), want) || strings.Contains(err.Error(), "secret") {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
+	}
+}
