@@ -88,10 +88,13 @@ func (kv *KV) Scan(ctx context.Context, prefix string, revision uint64) iter.Seq
 // Put writes a value of at most 1.5 MiB, and returns the revision of the write.
 // It takes [RequireLock], [InSession] and [RequestID].
 func (kv *KV) Put(ctx context.Context, key string, value []byte, options ...WriteOption) (uint64, error) {
-	o := newWriteOptions(options)
-	request := &kvv1.PutRequest{Key: []byte(key), Value: value, SessionId: o.sessionID, RequireLock: o.lock, RequestId: o.requestID}
-	done, err := call[*kvv1.PutResponse](ctx, kv.c, request)
+	done, err := call[*kvv1.PutResponse](ctx, kv.c, putRequest(key, value, options))
 	return done.GetRevision(), err
+}
+
+func putRequest(key string, value []byte, options []WriteOption) *kvv1.PutRequest {
+	o := newWriteOptions(options)
+	return &kvv1.PutRequest{Key: []byte(key), Value: value, SessionId: o.sessionID, RequireLock: o.lock, RequestId: o.requestID}
 }
 
 // Delete deletes a key, and reports whether it existed. It takes [RequireLock] and [RequestID].
