@@ -65,6 +65,16 @@ type Client struct {
 	Sessions *Sessions
 	// Elections enters and observes elections.
 	Elections *Elections
+	// Events appends, reads and subscribes to events.
+	Events *Events
+	// Groups creates consumer groups, and consumes their events.
+	Groups *Groups
+	// Discovery registers and finds the instances of services.
+	Discovery *Discovery
+	// Config stores configuration documents; see also [LoadConfig].
+	Config *Documents
+	// SQL runs statements, and reads materialized views.
+	SQL *SQL
 
 	*connection
 	history *history
@@ -128,6 +138,7 @@ func New(o Options) (*Client, error) {
 func (conn *connection) view(h *history) *Client {
 	c := &Client{connection: conn, history: h}
 	c.KV, c.Locks, c.Sessions, c.Elections = &KV{c}, &Locks{c}, &Sessions{c}, &Elections{c}
+	c.Events, c.Groups, c.Discovery, c.Config, c.SQL = &Events{c}, &Groups{c}, &Discovery{c}, &Documents{c}, &SQL{c}
 	return c
 }
 
