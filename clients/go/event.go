@@ -138,6 +138,11 @@ type Appended struct {
 // Append appends 1 to 1,000 events with at most 4 MiB, atomically and at most once.
 // After [ErrUnknownOutcome], a second call is safe with the error's [RequestID], or if the events have ids.
 func (e *Events) Append(ctx context.Context, stream string, events []Event, options ...AppendOption) (Appended, error) {
+	response, err := call[*eventv1.AppendResponse](ctx, e.client, appendRequest(stream, events, options))
+	return appendedOf(response), err
+}
+
+func appendRequest(stream string, events []Event, options []AppendOption) *eventv1.AppendRequest {
 	request := &eventv1.AppendRequest{Stream: stream}
 	for _, event := range events {
 		request.Events = append(request.Events, event.encode())
@@ -145,17 +150,17 @@ func (e *Events) Append(ctx context.Context, stream string, events []Event, opti
 	for _, option := range options {
 		option.applyToAppend(request)
 	}
-	response, err := call[*eventv1.AppendResponse](ctx, e.client, request)
-	if err != nil {
-		return Appended{}, err
-	}
+	return request
+}
+
+func appendedOf(response *eventv1.AppendResponse) Appended {
 	return Appended{
-		FirstVersion:  response.FirstVersion,
-		LastVersion:   response.LastVersion,
-		FirstPosition: response.FirstPosition,
-		LastPosition:  response.LastPosition,
-		Duplicate:     response.Duplicate,
-	}, nil
+		FirstVersion:  response.GetFirstVersion(),
+		LastVersion:   response.GetLastVersion(),
+		FirstPosition: response.GetFirstPosition(),
+		LastPosition:  response.GetLastPosition(),
+		Duplicate:     response.GetDuplicate(),
+	}
 }
 
 // Trim deletes the events of a stream before a version. It fails with [ReasonStreamNotFound] without the stream.

@@ -93,6 +93,32 @@ func TestClosingAClientReleasesItsLocksAndEndsItsWaits(t *testing.T) {
 	mustAcquire(t, c, name, longTTL)
 }
 
+func TestAWaiterAndAWatchLeaveAFrozenNode(t *testing.T) {
+	t.Parallel()
+	cluster := quoratetest.Start(t)
+	frozen := cluster.Nodes()[0]
+	ctx, other := testContext(t), connect(t, Options{Endpoints: cluster.Endpoints()[1:]})
+	c := connect(t, Options{Endpoints: []string{frozen.Address}})
+	held, start := mustAcquire(t, other, "l", longTTL), mustPut(t, other, "k", "1")
+	next := pull(t, c.KV.Watch(ctx, "k", FromRevision(start)))
+	wantEqual(t, string(next().Value), "1")
+	granted := make(chan error, 1)
+	go func() {
+		_, err := c.Locks.Acquire(ctx, "l", longTTL)
+		granted <- err
+	}()
+	awaitWaiters(t, other, "l", 1)
+	cluster.Freeze(frozen)
+	// The client learns of the other nodes only now, so both calls began at the frozen one.
+	for _, endpoint := range cluster.Endpoints() {
+		check(t, c.nodes.add(endpoint))
+	}
+	mustPut(t, other, "k", "2")
+	wantEqual(t, string(next().Value), "2")
+	check(t, held.Release(ctx))
+	check(t, <-granted)
+}
+
 func TestAGrantThatCrossesACancellationIsReleased(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(testContext(t))

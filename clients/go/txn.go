@@ -6,6 +6,7 @@ import (
 	"context"
 
 	kvv1 "quorate.example/client/pb/kv/v1"
+	transactionv1 "quorate.example/client/pb/transaction/v1"
 )
 
 // Txn is a transaction. Each list has at most 128 operations, and writes a key at most once.
@@ -26,6 +27,8 @@ type TxnResult struct {
 	Revision uint64
 	// Entries has what the [OpGet] operations of the executed list have found.
 	Entries []Entry
+	// Appended describes the events of a successful [KV.TxnWithEvents].
+	Appended Appended
 }
 
 // Condition is a condition of a transaction. The functions that start with If return the common ones.
@@ -83,6 +86,21 @@ func (kv *KV) Txn(ctx context.Context, txn Txn, options ...WriteOption) (TxnResu
 	request := &kvv1.TxnRequest{Compare: txn.If, Success: txn.Then, Failure: txn.Else, RequestId: o.requestID}
 	done, err := call[*kvv1.TxnResponse](ctx, kv.c, request)
 	return txnResultOf(done), err
+}
+
+// TxnWithEvents runs a transaction without Else and appends events: both or neither. If a condition of the
+// transaction does not hold, nothing is written. The other arguments and the errors are those of
+// [Events.Append], but an event whose id exists fails with [ReasonEventIDExists].
+func (kv *KV) TxnWithEvents(ctx context.Context, txn Txn, stream string, events []Event, options ...AppendOption) (TxnResult, error) {
+	request := &transactionv1.WriteRequest{
+		Keys:   &kvv1.TxnRequest{Compare: txn.If, Success: txn.Then, Failure: txn.Else},
+		Events: appendRequest(stream, events, options),
+	}
+	request.RequestId, request.Events.RequestId = request.Events.RequestId, ""
+	done, err := call[*transactionv1.WriteResponse](ctx, kv.c, request)
+	result := txnResultOf(done.GetKeys())
+	result.Succeeded, result.Appended = done.GetSucceeded(), appendedOf(done.GetEvents())
+	return result, err
 }
 
 func txnResultOf(done *kvv1.TxnResponse) TxnResult {

@@ -31,3 +31,32 @@ func TestATransactionRunsOneOfItsLists(t *testing.T) {
 	_, err = c.KV.Txn(ctx, Txn{Then: []Op{OpPut(key, nil, RequireLock(lock))}})
 	wantError(t, err, ReasonInvalidArgument)
 }
+
+func TestKeysAndEventsAreWrittenTogetherOrNotAtAll(t *testing.T) {
+	ctx, c := setup(t)
+	name := unique(t)
+	lock := mustAcquire(t, c, name, longTTL)
+	write := func(condition Condition, value string, options ...AppendOption) (TxnResult, error) {
+		txn := Txn{If: []Condition{condition}, Then: []Op{OpPut(name, []byte(value))}}
+		return c.KV.TxnWithEvents(ctx, txn, name, []Event{{Type: value}}, options...)
+	}
+	for range 2 {
+		result, err := write(IfAbsent(name), "first", RequestID(name), RequireLock(lock))
+		check(t, err)
+		wantEqual(t, result.Succeeded, true)
+		wantEqual(t, result.Appended.LastVersion, 1)
+	}
+	result, err := write(IfAbsent(name), "second")
+	check(t, err)
+	wantEqual(t, result.Succeeded, false)
+	_, err = write(IfExists(name), "third", ExpectVersion(0))
+	wantError(t, err, ReasonWrongExpectedVersion)
+	check(t, lock.Release(ctx))
+	_, err = write(IfExists(name), "fourth", RequireLock(lock))
+	wantError(t, err, ErrLost)
+
+	entry, err := c.KV.Get(ctx, name)
+	check(t, err)
+	wantEqual(t, string(entry.Value), "first")
+	wantEqual(t, pull(t, c.Events.Read(ctx, name, Backwards()))().Version, 1)
+}
