@@ -152,7 +152,13 @@ func (s *SQL) follow(ctx context.Context, request *sqlv1.ExecuteRequest, viewWai
 		return len(request.ResumeToken) > 0 && (err.Code != codes.ResourceExhausted || isOfStream)
 	}
 	options := streamOptions{ends: true, resumes: resumes, headers: []string{viewWaitKey, strconv.FormatInt(viewWait.Milliseconds(), 10)}}
-	for part, err := range stream[*sqlv1.ExecuteResponse](ctx, s.client, request, options) {
+	// A node that knew the context's deadline would wait for a view until then, and ignore viewWait.
+	unlimited, cancel := endWith(context.WithoutCancel(ctx), ctx)
+	defer cancel()
+	for part, err := range stream[*sqlv1.ExecuteResponse](unlimited, s.client, request, options) {
+		if ctx.Err() != nil {
+			return interrupted(ctx)
+		}
 		if err != nil {
 			return err
 		}
