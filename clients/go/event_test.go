@@ -123,11 +123,11 @@ func TestReadsAndSubscriptionsSelectEventsAndNoticeATrim(t *testing.T) {
 }
 
 // cuttingProxy forwards to a node, and cuts each connection after so many bytes of responses.
-func cuttingProxy(t *testing.T, target string, limit int64) (address string, cuts *atomic.Int64) {
+func cuttingProxy(t *testing.T, target string, limit int64) (address string, connections *atomic.Int64) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	t.Cleanup(func() { listener.Close() })
-	cuts = new(atomic.Int64)
+	connections = new(atomic.Int64)
 	forward := func(client net.Conn) {
 		defer client.Close()
 		node, err := net.Dial("tcp", target)
@@ -140,7 +140,6 @@ func cuttingProxy(t *testing.T, target string, limit int64) (address string, cut
 			io.Copy(io.Discard, client)
 		}()
 		if _, err := io.CopyN(client, node, limit); err == nil {
-			cuts.Add(1)
 			// A reset could discard what the client has not read yet.
 			client.(*net.TCPConn).CloseWrite()
 			io.Copy(io.Discard, client)
@@ -148,10 +147,11 @@ func cuttingProxy(t *testing.T, target string, limit int64) (address string, cut
 	}
 	go func() {
 		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			connections.Add(1)
 			go forward(client)
 		}
 	}()
-	return listener.Addr().String(), cuts
+	return listener.Addr().String(), connections
 }
 
 func TestAnInterruptedReadContinuesUnlessARestoreHasLostItsEvents(t *testing.T) {
@@ -167,13 +167,13 @@ func TestAnInterruptedReadContinuesUnlessARestoreHasLostItsEvents(t *testing.T) 
 	backup := cluster.Backup()
 	appendLarge(1)
 	read := func(options ...ReadOption) (iter.Seq2[RecordedEvent, error], *atomic.Int64) {
-		address, cuts := cuttingProxy(t, cluster.Endpoints()[0], 2_200_000)
-		return connect(t, Options{Endpoints: []string{address}}).Events.Read(ctx, "s", options...), cuts
+		address, connections := cuttingProxy(t, cluster.Endpoints()[0], 2_200_000)
+		return connect(t, Options{Endpoints: []string{address}}).Events.Read(ctx, "s", options...), connections
 	}
 	for want, option := range map[string]ReadOption{"[1 2 3 4 5 6]": MaxEvents(6), "[7 6 5 4 3 2 1]": Backwards()} {
-		events, cuts := read(option)
+		events, connections := read(option)
 		wantEqual(t, versionsOf(t, events), want)
-		wantEqual(t, cuts.Load() > 0, true)
+		wantEqual(t, connections.Load() > 1, true)
 	}
 	events, _ := read(Backwards())
 	var last error
@@ -209,7 +209,14 @@ func TestASubscriptionResumesAfterARestartAndEndsAfterARestore(t *testing.T) {
 	appendTypes(t, c, "s", "B", "X", "C")
 	expect("B", nil)
 	expect("C", nil)
+	// The backup has all events of this stream, and its subscription must end too.
+	quiet, stop := iter.Pull2(c.Events.Subscribe(ctx, "other"))
+	defer stop()
+	_, err, _ := quiet()
+	check(t, err)
+	subscriptions = append(subscriptions, quiet)
 	cluster.Restore(backup)
+	appendTypes(t, c, "other", "X")
 	appendTypes(t, c, "s", "A", "A", "A", "A")
 	expect("", ReasonWrongIdentity)
 }

@@ -100,27 +100,25 @@ func TestAConsumerThatEndsReturnsTheRestOfItsBatch(t *testing.T) {
 
 func TestADeliveryIsExtendedWhileItsHandlerRuns(t *testing.T) {
 	ctx, c := setup(t)
-	group := unique(t)
-	check(t, c.Groups.Create(ctx, group, GroupOptions{Stream: group, AckTimeout: time.Second}))
 	// On a slow machine a delivery can expire, so one of any number must outlast its timeout.
-	running, cancel := context.WithCancel(ctx)
-	defer cancel()
-	appendTypes(t, c, group, "T")
-	wantError(t, c.Groups.Consume(running, group, func(handling context.Context, d Delivery) error {
-		rival := &groupv1.FetchRequest{Group: group, Consumer: "rival"}
-		setWait(rival, time.Now().Add(2500*time.Millisecond))
-		if taken, err := Call[*groupv1.FetchResponse](ctx, c, rival); err == nil && len(taken.Deliveries) == 0 && handling.Err() == nil {
+	for wasKept := false; !wasKept; {
+		group := newGroup(t, c, GroupOptions{AckTimeout: time.Second}, "T")
+		running, cancel := context.WithCancel(ctx)
+		wantError(t, c.Groups.Consume(running, group, func(handling context.Context, _ Delivery) error {
+			rival := &groupv1.FetchRequest{Group: group, Consumer: "rival"}
+			setWait(rival, time.Now().Add(2500*time.Millisecond))
+			taken, err := Call[*groupv1.FetchResponse](ctx, c, rival)
+			wasKept = err == nil && len(taken.Deliveries) == 0 && handling.Err() == nil
 			cancel()
-		} else {
-			appendTypes(t, c, group, "T")
-		}
-		return nil
-	}), context.Canceled)
+			return nil
+		}), context.Canceled)
+		cancel()
+	}
 }
 
 func TestAHandlersContextEndsWhenTheClusterReportsItsDeliveryAsExpired(t *testing.T) {
 	ctx, c := setup(t)
-	// The short timeout makes extensions frequent. The message distinguishes the report from the local deadline.
+	// The short timeout makes extensions frequent. The unwrapped cause distinguishes the report from the local deadline.
 	group := newGroup(t, c, GroupOptions{AckTimeout: 3 * time.Second, MaxAttempts: 1000}, "T")
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
