@@ -209,14 +209,16 @@ func TestASubscriptionResumesAfterARestartAndEndsAfterARestore(t *testing.T) {
 	appendTypes(t, c, "s", "B", "X", "C")
 	expect("B", nil)
 	expect("C", nil)
-	// The backup has all events of this stream, and its subscription must end too.
-	quiet, stop := iter.Pull2(c.Events.Subscribe(ctx, "other"))
-	defer stop()
-	_, err, _ := quiet()
-	check(t, err)
-	subscriptions = append(subscriptions, quiet)
 	cluster.Restore(backup)
-	appendTypes(t, c, "other", "X")
 	appendTypes(t, c, "s", "A", "A", "A", "A")
+	expect("", ReasonWrongIdentity)
+
+	// A subscription also ends if the backup has all that it has seen.
+	next, stop := iter.Pull2(c.Events.Subscribe(ctx, "other"))
+	defer stop()
+	subscriptions = append(subscriptions[:0], next)
+	expect("X", nil)
+	cluster.Restore(cluster.Backup())
+	appendTypes(t, c, "other", "Y")
 	expect("", ReasonWrongIdentity)
 }
