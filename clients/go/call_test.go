@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -219,4 +220,38 @@ func TestARefusedTokenIsReadAgain(t *testing.T) {
 	mustPut(t, c, "k", "")
 	_, err := c.KV.Put(testContext(t), "k", nil)
 	wantEqual(t, status.Code(err), codes.Unauthenticated)
+}
+
+func TestARequestThatCannotBeEncodedIsInvalid(t *testing.T) {
+	ctx, c := setup(t)
+	_, err := c.Events.Append(ctx, "\xff", []Event{{Type: "T"}})
+	wantError(t, err, ReasonInvalidArgument)
+	wantError(t, drainError(c.Events.Subscribe(ctx, "\xff")), ReasonInvalidArgument)
+}
+
+func TestEachCallThatCloseInterruptsReportsThat(t *testing.T) {
+	t.Parallel()
+	const rounds, calls = 20, 50
+	arrived := make(chan struct{}, calls)
+	address := fakeNode(t, func(call fakeCall) error {
+		arrived <- struct{}{}
+		<-call.Context().Done()
+		return nil
+	})
+	for range rounds {
+		c := connect(t, Options{Endpoints: []string{address}})
+		var callers sync.WaitGroup
+		for range calls {
+			callers.Go(func() {
+				if _, err := c.KV.Put(t.Context(), "k", nil); !errors.Is(err, ErrClosed) || !errors.Is(err, ErrUnknownOutcome) {
+					t.Errorf("got %v, want an unknown outcome and ErrClosed", err)
+				}
+			})
+		}
+		for range calls {
+			<-arrived
+		}
+		c.Close()
+		callers.Wait()
+	}
 }

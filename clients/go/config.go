@@ -65,7 +65,7 @@ func (d *Documents) Delete(ctx context.Context, name string) error {
 // Watch yields the current version of a document, then each new one, until ctx ends. It yields the zero
 // Document while there is none. After an interruption it continues with the newest version.
 func (d *Documents) Watch(ctx context.Context, name string) iter.Seq2[Document, error] {
-	return sequence(func(yield func(Document) bool) error {
+	return sequence(ctx, func(yield func(Document) bool) error {
 		var current Document
 		var last *Document
 		var isComplete bool

@@ -235,7 +235,7 @@ func (d *Discovery) Resolve(ctx context.Context, service string, health ...Healt
 // Successive results share the instances' Metadata, so do not modify that.
 func (d *Discovery) Watch(ctx context.Context, service string, health ...Health) iter.Seq2[[]Instance, error] {
 	health = wantedHealth(health)
-	return sequence(func(yield func([]Instance) bool) error {
+	return sequence(ctx, func(yield func([]Instance) bool) error {
 		if service == "" {
 			return invalid("the name of the service is empty")
 		}

@@ -99,23 +99,23 @@ func (es *Elections) Leader(ctx context.Context, name string) (Leader, error) {
 
 // Observe yields the current leader, and then each change. After an interruption it continues with the newest one.
 func (es *Elections) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
-	return func(yield func(Leader, error) bool) {
+	return sequence(ctx, func(yield func(Leader) bool) error {
 		var last *electionv1.ObserveResponse
 		request := &electionv1.ObserveRequest{Name: name}
 		for r, err := range stream[*electionv1.ObserveResponse](ctx, es.c, request, streamOptions{hasSnapshot: true}) {
 			if err != nil {
-				yield(Leader{}, err)
-				return
+				return err
 			}
 			// The next node may be behind the last one.
 			if r.msg.Revision < last.GetRevision() {
 				continue
 			}
 			leader := leaderOf(r.msg.Leader)
-			if (last == nil || leader != leaderOf(last.Leader)) && !yield(leader, nil) {
-				return
+			if (last == nil || leader != leaderOf(last.Leader)) && !yield(leader) {
+				return nil
 			}
 			last = r.msg
 		}
-	}
+		return nil
+	})
 }

@@ -5,15 +5,22 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
+
+	"quorate.example/client/quoratetest"
 )
 
-func TestSettingsComeFromVariablesThenTheFileThenUp(t *testing.T) {
+func clearSettings(t *testing.T) {
 	for _, variable := range os.Environ() {
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "QUORATE_") {
 			t.Setenv(name, "")
 			os.Unsetenv(name)
 		}
 	}
+}
+
+func TestSettingsComeFromVariablesThenTheFileThenUp(t *testing.T) {
+	clearSettings(t)
 	t.Chdir(t.TempDir())
 	settings := func() string {
 		o, err := OptionsFromEnv()
@@ -41,6 +48,23 @@ func TestSettingsComeFromVariablesThenTheFileThenUp(t *testing.T) {
 	check(t, os.WriteFile("q.toml", []byte("[client]\nendpoint = 'a:1'"), 0o600))
 	_, err := FromEnv()
 	wantEqual(t, fmt.Sprint(err), `q.toml: unknown key "endpoint" in [client]`)
+}
+
+func TestTheVariablesNameAClientCertificate(t *testing.T) {
+	cluster := quoratetest.Start(t, quoratetest.WithNodes(1), quoratetest.WithMutualTLS())
+	clearSettings(t)
+	for _, variable := range cluster.Env() {
+		if name, value, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "QUORATE_") {
+			t.Setenv(name, value)
+		}
+	}
+	o, err := OptionsFromEnv()
+	check(t, err)
+	mustPut(t, connect(t, o), "k", "")
+
+	o.TLS.Certificates, o.Timeout = nil, 500*time.Millisecond
+	_, err = connect(t, o).KV.Put(t.Context(), "k", nil)
+	wantError(t, err, ErrUnavailable)
 }
 
 func TestWrongOptionsAreRejectedWithoutShowingTheToken(t *testing.T) {

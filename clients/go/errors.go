@@ -13,6 +13,7 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // The kinds of errors, for [errors.Is].
@@ -107,6 +108,17 @@ func fromRPC(err error, sent bool) *Error {
 		}
 	}
 	return e
+}
+
+// fromSend is like fromRPC, but recognises a request that cannot be encoded, such as one with a string
+// that is not UTF-8. gRPC reports that as an internal error of an open stream.
+func fromSend(err error, sent bool, request proto.Message) *Error {
+	if status.Code(err) == codes.Internal {
+		if _, err := proto.Marshal(request); err != nil {
+			return asError(invalid("the request cannot be encoded: %v", err))
+		}
+	}
+	return fromRPC(err, sent)
 }
 
 // asError returns the *Error in err, or one that has only its message.

@@ -71,7 +71,7 @@ func Backwards() ReadOption {
 // event was removed, and with [ReasonWrongIdentity] if a restore has lost an event that it has yielded.
 func (e *Events) Read(ctx context.Context, name string, options ...ReadOption) iter.Seq2[RecordedEvent, error] {
 	choices := readChoicesOf(options)
-	return sequence(func(yield func(RecordedEvent) bool) error {
+	return sequence(ctx, func(yield func(RecordedEvent) bool) error {
 		if choices.start.atEnd || choices.isLimited && choices.limit == 0 {
 			return invalid("a read takes neither FromEnd nor MaxEvents(0); for the last events, use Backwards")
 		}
@@ -159,7 +159,7 @@ func (e *Events) Subscribe(ctx context.Context, name string, options ...ReadOpti
 		end, err = e.end(ctx, name)
 		choices.start, cluster = From(end+1), e.client.history.latest()
 	}
-	return sequence(func(yield func(RecordedEvent) bool) error {
+	return sequence(ctx, func(yield func(RecordedEvent) bool) error {
 		if err != nil {
 			return err
 		}
@@ -228,14 +228,4 @@ func numberIn(name string, event *eventv1.RecordedEvent) uint64 {
 		return event.Position
 	}
 	return event.Version
-}
-
-// sequence yields what produce does, and then its error. Once yield has returned false, produce must return nil.
-func sequence[T any](produce func(yield func(T) bool) error) iter.Seq2[T, error] {
-	return func(yield func(T, error) bool) {
-		if err := produce(func(item T) bool { return yield(item, nil) }); err != nil {
-			var none T
-			yield(none, err)
-		}
-	}
 }

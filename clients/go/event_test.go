@@ -222,3 +222,29 @@ func TestASubscriptionResumesAfterARestartAndEndsAfterARestore(t *testing.T) {
 	appendTypes(t, c, "other", "Y")
 	expect("", ReasonWrongIdentity)
 }
+
+func TestALoopGetsNoItemAfterItsContextHasEnded(t *testing.T) {
+	ctx, c := setup(t)
+	name := unique(t)
+	appendTypes(t, c, name, "a", "b", "c")
+	written, err := c.KV.Txn(ctx, Txn{Then: []Op{OpPut(name+"a", nil), OpPut(name+"b", nil)}})
+	check(t, err)
+	wantOneItem(ctx, t, func(ctx context.Context) iter.Seq2[RecordedEvent, error] { return c.Events.Subscribe(ctx, name) })
+	wantOneItem(ctx, t, func(ctx context.Context) iter.Seq2[Entry, error] { return c.KV.Scan(ctx, name, 0) })
+	wantOneItem(ctx, t, func(ctx context.Context) iter.Seq2[Change, error] {
+		return c.KV.WatchPrefix(ctx, name, FromRevision(written.Revision))
+	})
+}
+
+// wantOneItem ends a loop's context at its first item, and expects only the error after that.
+func wantOneItem[T any](ctx context.Context, t *testing.T, open func(context.Context) iter.Seq2[T, error]) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var errs []error
+	for _, err := range open(ctx) {
+		errs = append(errs, err)
+		cancel()
+	}
+	wantEqual(t, fmt.Sprint(errs), "[<nil> context canceled]")
+}

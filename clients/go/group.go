@@ -91,7 +91,7 @@ func (g *Groups) Delete(ctx context.Context, group string) error {
 
 // Parked yields the parked events in the order of their positions. An error ends the iteration.
 func (g *Groups) Parked(ctx context.Context, group string) iter.Seq2[Delivery, error] {
-	return sequence(func(yield func(Delivery) bool) error {
+	return sequence(ctx, func(yield func(Delivery) bool) error {
 		for after := uint64(0); ; {
 			page, err := call[*groupv1.ListParkedResponse](ctx, g.client, &groupv1.ListParkedRequest{Group: group, After: after})
 			if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -35,8 +36,34 @@ func consumeCount(ctx context.Context, t *testing.T, c *Client, group string, co
 	return seen
 }
 
-func TestAHandlersResultSettlesItsEvent(t *testing.T) {
-	ctx, c := setup(t)
+// skipAtFailedFetch is a log. A consumer writes this message in its caller's goroutine.
+type skipAtFailedFetch struct{ t *testing.T }
+
+func (s skipAtFailedFetch) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), "fetch failed") {
+		s.t.Skipf("starting again after %s", line)
+	}
+	return len(line), nil
+}
+
+// withoutFailedFetch is like setup, but repeats the test if a fetch fails. The events of a lost
+// response would return only after the AckTimeout, and with one more attempt.
+func withoutFailedFetch(t *testing.T, test func(context.Context, *testing.T, *Client)) {
+	t.Parallel()
+	ctx := testContext(t)
+	for run, isSkipped := 1, true; isSkipped; run++ {
+		isSkipped = false
+		t.Run(fmt.Sprint(run), func(t *testing.T) {
+			defer func() { isSkipped = t.Skipped() }()
+			logger := slog.New(slog.NewTextHandler(skipAtFailedFetch{t}, nil))
+			test(ctx, t, connect(t, Options{Endpoints: sharedCluster.Endpoints(), Logger: logger}))
+		})
+	}
+}
+
+func TestAHandlersResultSettlesItsEvent(t *testing.T) { withoutFailedFetch(t, settleEachResult) }
+
+func settleEachResult(ctx context.Context, t *testing.T, c *Client) {
 	group := newGroup(t, c, GroupOptions{AckTimeout: time.Hour, MaxAttempts: 2}, "ack", "skip", "park", "retry", "fail")
 	wantError(t, c.Groups.Create(ctx, group, GroupOptions{Stream: group, Strategy: OrderedByKey}), ReasonGroupExists)
 	running, cancel := context.WithCancel(ctx)
@@ -75,25 +102,26 @@ func TestAConsumerThatEndsReturnsTheRestOfItsBatch(t *testing.T) {
 		"its handler panicked": func(func()) error { panic(errors.New("its handler panicked")) },
 	} {
 		t.Run(reason, func(t *testing.T) {
-			ctx, c := setup(t)
-			group := newGroup(t, c, GroupOptions{AckTimeout: time.Hour}, "done", "ends", "rest")
-			running, cancel := context.WithCancel(ctx)
-			defer cancel()
-			var err, panicked any
-			func() {
-				defer func() { panicked = recover() }()
-				err = c.Groups.Consume(running, group, func(_ context.Context, d Delivery) error {
-					if d.Type == "done" {
-						return nil
-					}
-					return end(cancel)
-				}, BatchSize(3))
-			}()
-			if strings.Contains(reason, "panicked") {
-				err = panicked
-			}
-			wantEqual(t, fmt.Sprint(err), reason)
-			wantEqual(t, fmt.Sprint(consumeCount(ctx, t, c, group, 2)), "map[ends:2 "+reason+" rest:2 its consumer did not begin it]")
+			withoutFailedFetch(t, func(ctx context.Context, t *testing.T, c *Client) {
+				group := newGroup(t, c, GroupOptions{AckTimeout: time.Hour}, "done", "ends", "rest")
+				running, cancel := context.WithCancel(ctx)
+				defer cancel()
+				var err, panicked any
+				func() {
+					defer func() { panicked = recover() }()
+					err = c.Groups.Consume(running, group, func(_ context.Context, d Delivery) error {
+						if d.Type == "done" {
+							return nil
+						}
+						return end(cancel)
+					}, BatchSize(3))
+				}()
+				if strings.Contains(reason, "panicked") {
+					err = panicked
+				}
+				wantEqual(t, fmt.Sprint(err), reason)
+				wantEqual(t, fmt.Sprint(consumeCount(ctx, t, c, group, 2)), "map[ends:2 "+reason+" rest:2 its consumer did not begin it]")
+			})
 		})
 	}
 }

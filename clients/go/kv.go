@@ -63,26 +63,25 @@ func (kv *KV) Revision(ctx context.Context, key string) (uint64, error) {
 // Scan yields all keys with a prefix in order, as they were at one revision: this one, or for 0 the newest.
 // It reads page by page, and fails with [ReasonCompacted] if that revision is no longer kept.
 func (kv *KV) Scan(ctx context.Context, prefix string, revision uint64) iter.Seq2[Entry, error] {
-	return func(yield func(Entry, error) bool) {
+	return sequence(ctx, func(yield func(Entry) bool) error {
 		request := &kvv1.RangeRequest{Revision: revision}
 		request.Key, request.RangeEnd = prefixRange(prefix)
 		for {
 			page, err := call[*kvv1.RangeResponse](ctx, kv.c, request)
 			if err != nil {
-				yield(Entry{}, err)
-				return
+				return err
 			}
 			for _, found := range page.Kvs {
-				if !yield(entryOf(found), nil) {
-					return
+				if !yield(entryOf(found)) {
+					return nil
 				}
 			}
 			if !page.More {
-				return
+				return nil
 			}
 			request.Key, request.Revision = page.NextKey, cmp.Or(request.Revision, page.Revision)
 		}
-	}
+	})
 }
 
 // Put writes a value of at most 1.5 MiB, and returns the revision of the write.
@@ -153,7 +152,7 @@ func (kv *KV) WatchPrefix(ctx context.Context, prefix string, options ...WatchOp
 }
 
 func (kv *KV) watch(ctx context.Context, key, end []byte, options []WatchOption) iter.Seq2[Change, error] {
-	return func(yield func(Change, error) bool) {
+	return sequence(ctx, func(yield func(Change) bool) error {
 		request := &kvv1.WatchRequest{Key: key, RangeEnd: end}
 		for _, option := range options {
 			option(request)
@@ -162,8 +161,7 @@ func (kv *KV) watch(ctx context.Context, key, end []byte, options []WatchOption)
 			// A stream that breaks before its first response must resume at a known revision too.
 			revision, err := kv.Revision(ctx, string(key))
 			if err != nil {
-				yield(Change{}, err)
-				return
+				return err
 			}
 			request.StartRevision = revision + 1
 		}
@@ -171,8 +169,7 @@ func (kv *KV) watch(ctx context.Context, key, end []byte, options []WatchOption)
 		delivered, repeated := 0, 0
 		for r, err := range stream[*kvv1.WatchResponse](ctx, kv.c, request, streamOptions{}) {
 			if err != nil {
-				yield(Change{}, err)
-				return
+				return err
 			}
 			if r.first {
 				repeated = delivered
@@ -186,12 +183,13 @@ func (kv *KV) watch(ctx context.Context, key, end []byte, options []WatchOption)
 				delivered += len(r.msg.Events) - skipped
 			}
 			for _, event := range r.msg.Events[skipped:] {
-				if !yield(changeOf(event), nil) {
-					return
+				if !yield(changeOf(event)) {
+					return nil
 				}
 			}
 		}
-	}
+		return nil
+	})
 }
 
 func changeOf(event *kvv1.KvEvent) Change {

@@ -209,7 +209,7 @@ func (ns *nodes) unary(ctx context.Context, n *node, path string, request, respo
 	var header, trailer metadata.MD
 	var reached peer.Peer // gRPC sets it only if the request got a stream.
 	if err := n.conn.Invoke(ctx, path, request, response, grpc.Header(&header), grpc.Trailer(&trailer), grpc.Peer(&reached)); err != nil {
-		return "", ns.explain(ctx, n, fromRPC(err, reached.Addr != nil), token, trailer)
+		return "", ns.explain(ctx, n, fromSend(err, reached.Addr != nil, request), token, trailer)
 	}
 	if leader := headerValue(header, "quorate-leader"); leader != "" {
 		ns.mu.Lock()
@@ -223,6 +223,10 @@ func headerValue(md metadata.MD, key string) string { return strings.Join(md[key
 
 // explain completes the error of an attempt, and marks the node if it is unreachable.
 func (ns *nodes) explain(ctx context.Context, n *node, err *Error, token string, trailer metadata.MD) *Error {
+	// Close may disconnect a moment before it ends ctx, whose cause the caller must see.
+	if ns.closed.Err() != nil {
+		<-ctx.Done()
+	}
 	err.cluster = headerValue(trailer, clusterKey)
 	if err.Code == codes.Canceled && context.Cause(ctx) == errSilent {
 		err.Code, err.Message = codes.Unavailable, errSilent.Error()

@@ -62,7 +62,7 @@ func (s *SQL) Exec(ctx context.Context, statement string, args ...any) (text str
 // a gap or a repeated row. If that is impossible, as after a restore, it fails. Any other query fails with
 // [ErrUnavailable] if it loses its node after the result has begun.
 func (s *SQL) Query(ctx context.Context, statement string, args ...any) iter.Seq2[Row, error] {
-	return sequence(func(yield func(Row) bool) error {
+	return sequence(ctx, func(yield func(Row) bool) error {
 		var columns []*sqlv1.Column
 		return s.execute(ctx, statement, args, func(part *sqlv1.ExecuteResponse) bool {
 			if header := part.GetHeader(); header != nil {
@@ -81,7 +81,7 @@ func (s *SQL) Query(ctx context.Context, statement string, args ...any) iter.Seq
 // Lookup yields the rows of a materialized view whose key begins with the arguments, in the order of the key.
 // Each page of up to 1,000 rows is a consistent result; a later page may include later events.
 func (s *SQL) Lookup(ctx context.Context, view string, key ...any) iter.Seq2[Row, error] {
-	return sequence(func(yield func(Row) bool) error {
+	return sequence(ctx, func(yield func(Row) bool) error {
 		arguments, err := s.parseArguments(key)
 		if err != nil {
 			return err

@@ -53,6 +53,24 @@ func stream[R proto.Message](ctx context.Context, c *Client, request proto.Messa
 	}
 }
 
+// sequence yields what produce does, and then its error. Once yield has returned false, produce must return nil.
+// It drops the items that it has received when ctx ends, so that a loop stops as soon as its lock is lost.
+func sequence[T any](ctx context.Context, produce func(yield func(T) bool) error) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		var none T
+		err := produce(func(item T) bool {
+			if ctx.Err() != nil {
+				yield(none, interrupted(ctx))
+				return false
+			}
+			return yield(item, nil)
+		})
+		if err != nil {
+			yield(none, err)
+		}
+	}
+}
+
 // resumption is the state of a stream across its connections.
 type resumption[R proto.Message] struct {
 	streamOptions
@@ -156,7 +174,7 @@ func (s *resumption[R]) follow(ctx context.Context, n *node) *Error {
 	}
 	// After io.EOF, RecvMsg returns the status.
 	if err := call.SendMsg(s.request); err != nil && err != io.EOF {
-		return nodes.explain(ctx, n, fromRPC(err, true), token, nil)
+		return nodes.explain(ctx, n, fromSend(err, true, s.request), token, nil)
 	}
 	header, _ := call.Header()
 	cluster := headerValue(header, clusterKey)

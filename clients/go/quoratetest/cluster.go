@@ -35,6 +35,7 @@ type settings struct {
 	nodes       int
 	permissions bool
 	tls         bool
+	mutualTLS   bool
 	flags       []string
 }
 
@@ -46,6 +47,9 @@ func WithPermissions() Option { return func(s *settings) { s.permissions = true 
 
 // WithTLS serves clients over TLS, with a certificate that [Cluster.TLS] trusts.
 func WithTLS() Option { return func(s *settings) { s.tls = true } }
+
+// WithMutualTLS is like [WithTLS], and requires a client certificate, which [Cluster.TLS] and [Cluster.Env] have.
+func WithMutualTLS() Option { return func(s *settings) { s.tls, s.mutualTLS = true, true } }
 
 // WithFlags adds flags to each `quorate node`.
 func WithFlags(flags ...string) Option {
@@ -130,6 +134,14 @@ func (c *Cluster) start(s settings) (err error) {
 		}
 		c.flags = append(c.flags, "--tls-cert="+c.path(certFile), "--tls-key="+c.path(keyFile))
 	}
+	if s.mutualTLS {
+		pair, err := tls.LoadX509KeyPair(c.path(certFile), c.path(keyFile))
+		if err != nil {
+			return err
+		}
+		c.tls.Certificates = []tls.Certificate{pair}
+		c.flags = append(c.flags, "--tls-client-ca="+c.path(caFile))
+	}
 	var members []string
 	for id := range uint64(s.nodes) {
 		node := &Node{ID: id + 1, cluster: c}
@@ -174,7 +186,7 @@ func (c *Cluster) Token() string { return c.token }
 func (c *Cluster) TLS() *tls.Config { return c.tls.Clone() }
 
 // Env returns the environment for a child process: that of this process, in which the cluster's
-// endpoints, administrator's token and CA replace all variables that start with QUORATE_.
+// endpoints, administrator's token and certificates replace all variables that start with QUORATE_.
 func (c *Cluster) Env() []string {
 	env := append(foreignEnv(),
 		"QUORATE_ENDPOINTS="+strings.Join(c.Endpoints(), ","),
@@ -184,6 +196,9 @@ func (c *Cluster) Env() []string {
 	}
 	if c.tls != nil {
 		env = append(env, "QUORATE_TLS_CA="+c.path(caFile))
+		if len(c.tls.Certificates) > 0 {
+			env = append(env, "QUORATE_TLS_CLIENT_CERT="+c.path(certFile), "QUORATE_TLS_CLIENT_KEY="+c.path(keyFile))
+		}
 	}
 	return env
 }

@@ -1,5 +1,5 @@
 // The certificates of a cluster with TLS.
-// One CA signs one certificate for loopback, which all nodes share.
+// One CA signs one certificate for loopback, which all nodes share, and with mutual TLS the clients too.
 
 package quoratetest
 
@@ -47,7 +47,7 @@ func writeCertificates(dir string) (*tls.Config, error) {
 		NotBefore:    ca.NotBefore,
 		NotAfter:     ca.NotAfter,
 		KeyUsage:     x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		DNSNames:     []string{"localhost"},
 		IPAddresses:  []net.IP{net.IPv4(127, 0, 0, 1)},
 	}
