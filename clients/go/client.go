@@ -56,6 +56,9 @@ type Options struct {
 }
 
 // Client is a client of one cluster. Goroutines can share it.
+//
+// It has one connection to each node, which carries 10,240 calls, waits and streams by default. Further
+// calls wait, including the renewals of locks, so use several clients for more.
 type Client struct {
 	// KV reads, writes and watches keys.
 	KV *KV
