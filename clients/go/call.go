@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -247,7 +248,9 @@ func (a *attempts) send(ctx context.Context, n *node, request proto.Message, wai
 		ctx, cancel = context.WithDeadline(ctx, a.deadline)
 		defer cancel()
 	}
+	conn := n.calls
 	if waits {
+		conn = n.waits
 		var stop func()
 		ctx, stop = a.c.nodes.watch(ctx, n)
 		defer stop()
@@ -255,12 +258,12 @@ func (a *attempts) send(ctx context.Context, n *node, request proto.Message, wai
 	if token := a.c.nodes.token; waits && a.method.effect == effectWrite && token != nil && token.isRenewable() {
 		return a.sendAcrossTokens(ctx, n, request, token)
 	}
-	return a.sendOnce(ctx, n, request)
+	return a.sendOnce(ctx, n, conn, request)
 }
 
-func (a *attempts) sendOnce(ctx context.Context, n *node, request proto.Message) attemptResult {
+func (a *attempts) sendOnce(ctx context.Context, n *node, conn *grpc.ClientConn, request proto.Message) attemptResult {
 	result := attemptResult{node: n, response: a.response.New().Interface()}
-	result.cluster, result.err = a.c.nodes.unary(ctx, n, a.method.path, request, result.response, a.origins)
+	result.cluster, result.err = a.c.nodes.unary(ctx, n, conn, a.method.path, request, result.response, a.origins)
 	return result
 }
 
@@ -270,7 +273,7 @@ func (a *attempts) sendAcrossTokens(ctx context.Context, n *node, request proto.
 	start := func() <-chan attemptResult {
 		repeated, done := proto.Clone(request), make(chan attemptResult, 1)
 		setWait(repeated, a.waitEnds)
-		go func() { done <- a.sendOnce(ctx, n, repeated) }()
+		go func() { done <- a.sendOnce(ctx, n, n.waits, repeated) }()
 		return done
 	}
 	sent, inDoubt := token.current(), false

@@ -20,9 +20,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	kvv1 "quorate.example/client/pb/kv/v1"
+	lockv1 "quorate.example/client/pb/lock/v1"
 )
 
 type fakeCall struct {
@@ -32,17 +34,17 @@ type fakeCall struct {
 }
 
 // fakeNode returns the address of a node that answers probes, and passes all other calls to handle.
-func fakeNode(t *testing.T, handle func(fakeCall) error) string {
+func fakeNode(t *testing.T, handle func(fakeCall) error, options ...grpc.ServerOption) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
 	var calls atomic.Int64
-	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
+	server := grpc.NewServer(append(options, grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
 		path, _ := grpc.MethodFromServerStream(s)
 		if filepath.Base(path) == "Check" {
 			return s.SendMsg(&emptypb.Empty{})
 		}
 		return handle(fakeCall{s, filepath.Base(path), int(calls.Add(1) - 1)})
-	}))
+	}))...)
 	go server.Serve(listener)
 	t.Cleanup(server.Stop)
 	return listener.Addr().String()
@@ -253,5 +255,38 @@ func TestEachCallThatCloseInterruptsReportsThat(t *testing.T) {
 		}
 		c.Close()
 		callers.Wait()
+	}
+}
+
+func TestARenewalPassesAConnectionThatIsFullOfStreamsOrWaits(t *testing.T) {
+	t.Parallel()
+	const streamsMax = 2
+	for _, occupy := range []func(context.Context, *Client){
+		func(ctx context.Context, c *Client) { c.Elections.Campaign(ctx, "e", "") },
+		func(ctx context.Context, c *Client) { drainError(c.Events.Subscribe(ctx, "s")) },
+	} {
+		ctx, cancel := context.WithCancel(testContext(t))
+		defer cancel()
+		arrived := make(chan struct{})
+		c := connect(t, Options{Endpoints: []string{fakeNode(t, func(call fakeCall) error {
+			if call.method == "Campaign" || call.method == "Subscribe" {
+				select {
+				case arrived <- struct{}{}:
+				case <-ctx.Done():
+				}
+				<-ctx.Done()
+				return refusal(ReasonNoSpace)
+			}
+			if call.method == "Acquire" {
+				return call.SendMsg(&lockv1.AcquireResponse{Ttl: durationpb.New(time.Hour)})
+			}
+			return call.SendMsg(&emptypb.Empty{})
+		}, grpc.MaxConcurrentStreams(streamsMax))}})
+		lock := mustAcquire(t, c, "l")
+		for range streamsMax {
+			go occupy(ctx, c)
+			<-arrived
+		}
+		check(t, errorOf(lock.lease.renew(ctx)))
 	}
 }

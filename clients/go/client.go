@@ -17,6 +17,9 @@
 // If it cannot find out whether a change has taken effect, its error matches [ErrUnknownOutcome].
 // A refusal matches its [Reason], and [errors.As] gives the [*Error] with the facts.
 //
+// An option that a call does not take is a compile error, or else fails with [ReasonInvalidArgument].
+// If a setting such as [TTL] is repeated, the last one counts.
+//
 // A stream is an iterator that continues at another node after a failure. An error is its last item, and
 // the end of its context is such an error. Leaving the loop closes the stream.
 package quorate
@@ -56,9 +59,6 @@ type Options struct {
 }
 
 // Client is a client of one cluster. Goroutines can share it.
-//
-// It has one connection to each node, which carries 10,240 calls, waits and streams by default. Further
-// calls wait, including the renewals of locks, so use several clients for more.
 type Client struct {
 	// KV reads, writes and watches keys.
 	KV *KV

@@ -45,8 +45,9 @@ type Document struct {
 
 // Publish stores a text of at most 512 KiB as the next version of a document, and returns that version.
 // It fails with [ReasonInvalidConfig] if the text does not parse or violates the document's schema.
-func (d *Documents) Publish(ctx context.Context, name string, format Format, content string) (uint64, error) {
-	response, err := call[*configv1.PublishResponse](ctx, d.client, &configv1.PublishRequest{Name: name, Format: format, Content: content})
+func (d *Documents) Publish(ctx context.Context, name string, format Format, content string, options ...ChangeOption) (uint64, error) {
+	request := &configv1.PublishRequest{Name: name, Format: format, Content: content, RequestId: chosenID(options)}
+	response, err := call[*configv1.PublishResponse](ctx, d.client, request)
 	return response.GetVersion(), err
 }
 
@@ -57,8 +58,8 @@ func (d *Documents) Get(ctx context.Context, name string) (Document, error) {
 }
 
 // Delete deletes a document with its history, or fails with [ReasonConfigNotFound].
-func (d *Documents) Delete(ctx context.Context, name string) error {
-	_, err := call[*configv1.DeleteResponse](ctx, d.client, &configv1.DeleteRequest{Name: name})
+func (d *Documents) Delete(ctx context.Context, name string, options ...ChangeOption) error {
+	_, err := call[*configv1.DeleteResponse](ctx, d.client, &configv1.DeleteRequest{Name: name, RequestId: chosenID(options)})
 	return err
 }
 

@@ -64,6 +64,8 @@ type RegisterOptions struct {
 	Metadata map[string]string
 	// Probe lets the nodes check the instance, which is critical until it has passed.
 	Probe *discoveryv1.Probe
+	// RequestID repeats a registration with an unknown outcome; see [RequestID].
+	RequestID string
 }
 
 // A Registration renews an instance, and registers it again if it has expired or was removed.
@@ -72,8 +74,9 @@ type Registration struct {
 	client      *Client
 	service, id string
 	stop        context.CancelFunc
-	stopped     chan struct{}
-	closeErr    error // Set before stopped is closed.
+	stopped     chan struct{} // Closed once the renewals have ended.
+	ending      sync.Once
+	closeErr    error
 
 	// A slot keeps a repeated registration from overwriting a newer state, and guards request.
 	slot    chan struct{}
@@ -98,6 +101,7 @@ func (d *Discovery) Register(ctx context.Context, service, address string, optio
 		Weight:     options.Weight,
 		Metadata:   maps.Clone(options.Metadata),
 		Probe:      proto.CloneOf(options.Probe),
+		RequestId:  asUUID(options.RequestID),
 	}
 	if !c.enter() {
 		return nil, interrupted(c.closing)
@@ -110,7 +114,8 @@ func (d *Discovery) Register(ctx context.Context, service, address string, optio
 		c.tasks.Done()
 		return nil, err
 	}
-	request.InstanceId, request.RegistrationId = response.InstanceId, response.RegistrationId
+	// A later registration is another change, and needs another request id.
+	request.InstanceId, request.RegistrationId, request.RequestId = response.InstanceId, response.RegistrationId, ""
 	r := &Registration{
 		client: c, service: service, id: response.InstanceId, number: response.RegistrationId,
 		request: request, slot: make(chan struct{}, 1), stopped: make(chan struct{}),
@@ -119,9 +124,11 @@ func (d *Discovery) Register(ctx context.Context, service, address string, optio
 	ctx, r.stop = endWith(detached, c.closing)
 	go func() {
 		defer c.tasks.Done()
-		defer close(r.stopped)
 		keepRenewing(ctx, sent, response.Ttl.AsDuration(), r.renew, r.renewed)
-		r.closeErr = r.deregister(detached)
+		close(r.stopped)
+		if c.closing.Err() != nil {
+			_ = r.Close(detached)
+		}
 	}()
 	return r, nil
 }
@@ -137,23 +144,27 @@ func (r *Registration) Err() error {
 }
 
 // SetDraining sets whether the instance refuses new calls. Even if the call fails, a repeated registration has this state.
-func (r *Registration) SetDraining(ctx context.Context, draining bool) error {
+func (r *Registration) SetDraining(ctx context.Context, draining bool, options ...ChangeOption) error {
 	state := discoveryv1.InstanceState_INSTANCE_STATE_SERVING
 	if draining {
 		state = discoveryv1.InstanceState_INSTANCE_STATE_DRAINING
 	}
 	return r.change(ctx, func() error {
 		r.request.State = state
-		request := &discoveryv1.SetInstanceStateRequest{Service: r.service, InstanceId: r.id, RegistrationId: r.number, State: state}
+		request := &discoveryv1.SetInstanceStateRequest{
+			Service: r.service, InstanceId: r.id, RegistrationId: r.number, State: state, RequestId: chosenID(options),
+		}
 		_, err := call[*discoveryv1.SetInstanceStateResponse](ctx, r.client, request)
 		return err
 	})
 }
 
 // SetHealth reports that an instance without a probe is passing, warning or critical. The detail has at most 256 bytes.
-func (r *Registration) SetHealth(ctx context.Context, health Health, detail string) error {
+func (r *Registration) SetHealth(ctx context.Context, health Health, detail string, options ...ChangeOption) error {
 	return r.change(ctx, func() error {
-		request := &discoveryv1.SetInstanceHealthRequest{Service: r.service, InstanceId: r.id, RegistrationId: r.number, Health: health, Detail: detail}
+		request := &discoveryv1.SetInstanceHealthRequest{
+			Service: r.service, InstanceId: r.id, RegistrationId: r.number, Health: health, Detail: detail, RequestId: chosenID(options),
+		}
 		_, err := call[*discoveryv1.SetInstanceHealthResponse](ctx, r.client, request)
 		if !errors.Is(err, ReasonInvalidArgument) {
 			r.request.Health = health
@@ -162,11 +173,17 @@ func (r *Registration) SetHealth(ctx context.Context, health Health, detail stri
 	})
 }
 
-// Close stops the renewals and removes the instance, within [Options.Timeout]. If that fails, the instance
-// expires after its TTL. Further calls return the same result.
-func (r *Registration) Close() error {
-	r.stop()
-	<-r.stopped
+// Close stops the renewals and removes the instance. If that fails, the instance expires after its TTL.
+// Further calls return the same result. Like [Lock.Release], it continues even if ctx has ended.
+func (r *Registration) Close(ctx context.Context) error {
+	r.ending.Do(func() {
+		if r.client.enter() {
+			defer r.client.tasks.Done()
+		}
+		r.stop()
+		<-r.stopped
+		r.closeErr = withoutID(r.deregister(context.WithoutCancel(ctx)))
+	})
 	return r.closeErr
 }
 
@@ -201,7 +218,7 @@ func (r *Registration) renewed(_ time.Time, _ time.Duration, err error) {
 	if err != nil && (r.err == nil || asError(r.err).Reason != asError(err).Reason) {
 		r.client.log.Warn("renewing an instance failed", "service", r.service, "instance", r.id, "error", err)
 	}
-	r.err = err
+	r.err = withoutID(err)
 }
 
 func (r *Registration) deregister(ctx context.Context) error {

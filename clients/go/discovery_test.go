@@ -46,7 +46,7 @@ func TestAWatchOfAServiceFollowsItsUsableInstancesAcrossARestore(t *testing.T) {
 	wantEqual(t, addressesOf(next()), "[lost:1]")
 	cluster.Restore(backup)
 	wantEqual(t, addressesOf(next()), "[b:1]")
-	check(t, b.Close())
+	check(t, b.Close(ctx))
 	wantEqual(t, addressesOf(next()), "[]")
 }
 
@@ -54,20 +54,20 @@ func TestARegistrationReturnsWithItsHealthButDoesNotDisplaceItsSuccessor(t *test
 	ctx, c := setup(t)
 	service := unique(t)
 	// A renewal must finish in a third of the TTL.
-	first := mustRegister(t, c, service, "first:1", RegisterOptions{TTL: 3 * time.Second, Zone: "z"})
+	first := mustRegister(t, c, service, "first:1", RegisterOptions{TTL: 3 * time.Second, Zone: "z", RequestID: service})
 	quoratetest.Eventually(t, "a report of health", func() bool { return first.SetHealth(ctx, HealthWarning, "slow") == nil })
 	successor := mustRegister(t, c, service, "second:1", RegisterOptions{ID: first.ID(), TTL: time.Hour})
 	quoratetest.Eventually(t, "a refused renewal", func() bool { return errors.Is(first.Err(), ReasonInstanceReplaced) })
 	current, err := c.Discovery.Resolve(ctx, service)
 	check(t, err)
 	wantEqual(t, addressesOf(current), "[second:1]")
-	check(t, successor.Close())
+	check(t, successor.Close(ctx))
 	quoratetest.Eventually(t, "the first instance", func() bool {
 		instances, _ := c.Discovery.Resolve(ctx, service, HealthWarning)
 		return addressesOf(instances) == "[first:1]" && instances[0].Zone == "z" && first.Err() == nil
 	})
 	mustRegister(t, c, service, "third:1", RegisterOptions{ID: first.ID(), TTL: time.Hour})
-	check(t, first.Close())
+	check(t, first.Close(ctx))
 	_, err = Call[*discoveryv1.RenewResponse](ctx, c, &discoveryv1.RenewRequest{Service: service, InstanceId: first.ID()})
 	check(t, err)
 }

@@ -24,11 +24,8 @@ type Leadership struct {
 // Campaign waits until the caller leads an election, whose name has 1 to 503 bytes. Observers then see
 // value, such as an address, of at most 1,024 bytes. It takes [TTL], [Owner], [Wait] and [LockDelay], and
 // is otherwise like [Locks.Acquire].
-func (es *Elections) Campaign(ctx context.Context, name, value string, options ...LockOption) (*Leadership, error) {
+func (es *Elections) Campaign(ctx context.Context, name, value string, options ...CampaignOption) (*Leadership, error) {
 	terms := lockTerms(name, options)
-	if terms.Shared || terms.Permits > 0 {
-		return nil, invalid("election %q has one leader; remove the options Shared and Permits", name)
-	}
 	request := &electionv1.CampaignRequest{
 		Name: name, Value: value, Ttl: terms.Ttl, Wait: terms.Wait, Owner: terms.Owner, LockDelay: terms.LockDelay,
 	}
@@ -68,8 +65,8 @@ func (l *Leadership) Token() uint64 { return l.lock.Token() }
 func (l *Leadership) Proof() *kvv1.HeldLock { return l.lock.Proof() }
 
 // Proclaim changes the value that observers see. The error matches [ErrLost] if the leadership has ended.
-func (l *Leadership) Proclaim(ctx context.Context, value string) error {
-	request := &electionv1.ProclaimRequest{Name: l.name, FencingToken: l.Token(), Value: value}
+func (l *Leadership) Proclaim(ctx context.Context, value string, options ...ChangeOption) error {
+	request := &electionv1.ProclaimRequest{Name: l.name, FencingToken: l.Token(), Value: value, RequestId: chosenID(options)}
 	_, err := call[*electionv1.ProclaimResponse](ctx, l.lock.lease.c, request)
 	return err
 }

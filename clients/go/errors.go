@@ -49,6 +49,7 @@ type Error struct {
 	// RetryAfter is the pause that the node asks for, or 0.
 	RetryAfter time.Duration
 	// RequestID makes the repetition of a change with an unknown outcome safe. Otherwise it is empty.
+	// It is also empty if the call acquires or releases a grant, or ends a registration: the client or the TTL ends those.
 	RequestID string
 
 	kind        error  // ErrUnknownOutcome, ErrUnavailable, or nil.
@@ -165,6 +166,16 @@ func (e *Error) unknown(requestID string) *Error {
 		Code: codes.Unknown, Reason: ReasonOutcomeUnknown, Message: "the outcome is unknown: " + e.Message,
 		Metadata: e.Metadata, RequestID: requestID, kind: ErrUnknownOutcome, cause: e.cause,
 	}
+}
+
+// withoutID returns the error of a change that the caller cannot repeat with its id.
+func withoutID(err error) error {
+	if e, ok := err.(*Error); ok {
+		anonymous := *e
+		anonymous.RequestID = ""
+		return &anonymous
+	}
+	return err
 }
 
 // isTransient reports whether another attempt may succeed.

@@ -89,39 +89,47 @@ type Filter struct {
 }
 
 // An AppendOption is [ExpectVersion], [ExpectStream], [ExpectNoMatch], [RequireLock] or [RequestID].
-type AppendOption interface{ applyToAppend(*eventv1.AppendRequest) }
-
-func (option WriteOption) applyToAppend(request *eventv1.AppendRequest) {
-	o := writeOptions{lock: request.RequireLock, requestID: request.RequestId}
-	option(&o)
-	request.RequireLock, request.RequestId = o.lock, o.requestID
+type AppendOption interface {
+	applyToAppend(*eventv1.AppendRequest) error
 }
 
-type appendOption func(*eventv1.AppendRequest)
+type appendOption func(*eventv1.AppendRequest) error
 
-func (o appendOption) applyToAppend(request *eventv1.AppendRequest) { o(request) }
+func (o appendOption) applyToAppend(request *eventv1.AppendRequest) error { return o(request) }
 
 // ExpectVersion appends only if the stream's last event has this version, which is 0 for a new stream.
-// Otherwise the append fails with [ReasonWrongExpectedVersion].
+// Otherwise the append fails with [ReasonWrongExpectedVersion]. An append takes either it or [ExpectStream], once.
 func ExpectVersion(version uint64) AppendOption {
-	return appendOption(func(request *eventv1.AppendRequest) {
-		request.Expected = &eventv1.AppendRequest_ExpectedVersion{ExpectedVersion: version}
-	})
+	return expectation(&eventv1.AppendRequest{Expected: &eventv1.AppendRequest_ExpectedVersion{ExpectedVersion: version}})
 }
 
-// ExpectStream appends only if the stream exists. It replaces an earlier [ExpectVersion].
+// ExpectStream appends only if the stream exists.
 func ExpectStream() AppendOption {
-	return appendOption(func(request *eventv1.AppendRequest) {
-		request.Expected = &eventv1.AppendRequest_ExpectedState{ExpectedState: eventv1.ExpectedState_EXPECTED_STATE_EXISTS}
-	})
+	exists := &eventv1.AppendRequest_ExpectedState{ExpectedState: eventv1.ExpectedState_EXPECTED_STATE_EXISTS}
+	return expectation(&eventv1.AppendRequest{Expected: exists})
+}
+
+// expectation takes a request, because the type of its field Expected is not exported.
+func expectation(model *eventv1.AppendRequest) appendOption {
+	return func(request *eventv1.AppendRequest) error {
+		if request.Expected != nil {
+			return invalid("an append takes one ExpectVersion or ExpectStream; remove the others")
+		}
+		request.Expected = model.Expected
+		return nil
+	}
 }
 
 // ExpectNoMatch appends only if no event of any stream after the position matches one of the filters.
 // Otherwise the append fails with [ReasonEventMatches]. It takes 1 to 32 filters, each with types or tags.
-// Pass it once for each append.
+// An append takes it at most once.
 func ExpectNoMatch(after uint64, filters ...Filter) AppendOption {
-	return appendOption(func(request *eventv1.AppendRequest) {
+	return appendOption(func(request *eventv1.AppendRequest) error {
+		if request.Condition != nil {
+			return invalid("an append takes ExpectNoMatch once; pass all filters to one")
+		}
 		request.Condition = &eventv1.AppendCondition{NoneMatch: encodeFilters(filters), After: after}
+		return nil
 	})
 }
 
@@ -138,19 +146,25 @@ type Appended struct {
 // Append appends 1 to 1,000 events with at most 4 MiB, atomically and at most once.
 // After [ErrUnknownOutcome], a second call is safe with the error's [RequestID], or if the events have ids.
 func (e *Events) Append(ctx context.Context, stream string, events []Event, options ...AppendOption) (Appended, error) {
-	response, err := call[*eventv1.AppendResponse](ctx, e.client, appendRequest(stream, events, options))
+	request, err := appendRequest(stream, events, options)
+	if err != nil {
+		return Appended{}, err
+	}
+	response, err := call[*eventv1.AppendResponse](ctx, e.client, request)
 	return appendedOf(response), err
 }
 
-func appendRequest(stream string, events []Event, options []AppendOption) *eventv1.AppendRequest {
+func appendRequest(stream string, events []Event, options []AppendOption) (*eventv1.AppendRequest, error) {
 	request := &eventv1.AppendRequest{Stream: stream}
 	for _, event := range events {
 		request.Events = append(request.Events, event.encode())
 	}
 	for _, option := range options {
-		option.applyToAppend(request)
+		if err := option.applyToAppend(request); err != nil {
+			return nil, err
+		}
 	}
-	return request
+	return request, nil
 }
 
 func appendedOf(response *eventv1.AppendResponse) Appended {
@@ -164,9 +178,10 @@ func appendedOf(response *eventv1.AppendResponse) Appended {
 }
 
 // Trim deletes the events of a stream before a version. It fails with [ReasonStreamNotFound] without the stream.
-func (e *Events) Trim(ctx context.Context, stream string, beforeVersion uint64) error {
+func (e *Events) Trim(ctx context.Context, stream string, beforeVersion uint64, options ...ChangeOption) error {
 	before := &eventv1.TrimStreamRequest_BeforeVersion{BeforeVersion: beforeVersion}
-	_, err := call[*eventv1.TrimStreamResponse](ctx, e.client, &eventv1.TrimStreamRequest{Stream: stream, Before: before})
+	request := &eventv1.TrimStreamRequest{Stream: stream, Before: before, RequestId: chosenID(options)}
+	_, err := call[*eventv1.TrimStreamResponse](ctx, e.client, request)
 	return err
 }
 

@@ -44,6 +44,8 @@ type GroupOptions struct {
 	AckTimeout time.Duration
 	// MaxAttempts is the number of failed deliveries after which an event is parked; by default 10.
 	MaxAttempts uint32
+	// RequestID repeats a creation with an unknown outcome; see [RequestID].
+	RequestID string
 }
 
 // A Delivery is an event that a group has given to a consumer.
@@ -66,9 +68,10 @@ func (g *Groups) Create(ctx context.Context, group string, options GroupOptions)
 			Strategy:    groupv1.Strategy(options.Strategy),
 			MaxAttempts: options.MaxAttempts,
 		},
-		From:     options.Start.number,
-		FromEnd:  options.Start.atEnd,
-		FromTime: options.Start.time,
+		From:      options.Start.number,
+		FromEnd:   options.Start.atEnd,
+		FromTime:  options.Start.time,
+		RequestId: asUUID(options.RequestID),
 	}
 	if options.AckTimeout != 0 {
 		request.Group.AckTimeout = durationpb.New(options.AckTimeout)
@@ -84,8 +87,8 @@ func (g *Groups) Describe(ctx context.Context, group string) (*groupv1.Progress,
 }
 
 // Delete deletes a group. Its events stay in their streams.
-func (g *Groups) Delete(ctx context.Context, group string) error {
-	_, err := call[*groupv1.DeleteResponse](ctx, g.client, &groupv1.DeleteRequest{Group: group})
+func (g *Groups) Delete(ctx context.Context, group string, options ...ChangeOption) error {
+	_, err := call[*groupv1.DeleteResponse](ctx, g.client, &groupv1.DeleteRequest{Group: group, RequestId: chosenID(options)})
 	return err
 }
 
@@ -110,12 +113,14 @@ func (g *Groups) Parked(ctx context.Context, group string) iter.Seq2[Delivery, e
 }
 
 // Replay delivers up to 1,000 parked events again, with all attempts. It ignores events that are not parked.
-func (g *Groups) Replay(ctx context.Context, group string, positions ...uint64) error {
+func (g *Groups) Replay(ctx context.Context, group string, positions []uint64, options ...ChangeOption) error {
 	// To the cluster, no position means the first 1,000.
 	if len(positions) == 0 {
 		return nil
 	}
-	request := &groupv1.SettleParkedRequest{Group: group, Positions: positions, Action: groupv1.ParkedAction_PARKED_ACTION_REPLAY}
+	request := &groupv1.SettleParkedRequest{
+		Group: group, Positions: positions, Action: groupv1.ParkedAction_PARKED_ACTION_REPLAY, RequestId: chosenID(options),
+	}
 	_, err := call[*groupv1.SettleParkedResponse](ctx, g.client, request)
 	return err
 }

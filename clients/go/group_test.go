@@ -86,7 +86,7 @@ func settleEachResult(ctx context.Context, t *testing.T, c *Client) {
 	check(t, err)
 	wantEqual(t, len(parked), 3)
 	wantEqual(t, parked[0].Reason[:11]+" "+parked[1].Reason+" "+parked[2].Reason, "wrapped: é busy broken")
-	check(t, c.Groups.Replay(ctx, group, parked[1].Position))
+	check(t, c.Groups.Replay(ctx, group, []uint64{parked[1].Position}))
 	wantEqual(t, consumeCount(ctx, t, c, group, 1)["retry"][:2], "1 ")
 	progress, err := c.Groups.Describe(ctx, group)
 	check(t, err)

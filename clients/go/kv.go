@@ -86,14 +86,14 @@ func (kv *KV) Scan(ctx context.Context, prefix string, revision uint64) iter.Seq
 
 // Put writes a value of at most 1.5 MiB, and returns the revision of the write.
 // It takes [RequireLock], [InSession] and [RequestID].
-func (kv *KV) Put(ctx context.Context, key string, value []byte, options ...WriteOption) (uint64, error) {
-	done, err := call[*kvv1.PutResponse](ctx, kv.c, putRequest(key, value, options))
+func (kv *KV) Put(ctx context.Context, key string, value []byte, options ...PutOption) (uint64, error) {
+	o := writeOptionsOf(options)
+	if o.err != nil {
+		return 0, o.err
+	}
+	request := &kvv1.PutRequest{Key: []byte(key), Value: value, SessionId: o.sessionID, RequireLock: o.lock, RequestId: o.requestID}
+	done, err := call[*kvv1.PutResponse](ctx, kv.c, request)
 	return done.GetRevision(), err
-}
-
-func putRequest(key string, value []byte, options []WriteOption) *kvv1.PutRequest {
-	o := newWriteOptions(options)
-	return &kvv1.PutRequest{Key: []byte(key), Value: value, SessionId: o.sessionID, RequireLock: o.lock, RequestId: o.requestID}
 }
 
 // Delete deletes a key, and reports whether it existed. It takes [RequireLock] and [RequestID].
@@ -113,7 +113,10 @@ func (kv *KV) DeletePrefix(ctx context.Context, prefix string, options ...WriteO
 }
 
 func (kv *KV) delete(ctx context.Context, key, end []byte, options []WriteOption) (uint64, error) {
-	o := newWriteOptions(options)
+	o := writeOptionsOf(options)
+	if o.err != nil {
+		return 0, o.err
+	}
 	request := &kvv1.DeleteRangeRequest{Key: key, RangeEnd: end, RequireLock: o.lock, RequestId: o.requestID}
 	done, err := call[*kvv1.DeleteRangeResponse](ctx, kv.c, request)
 	return done.GetDeleted(), err

@@ -10,7 +10,7 @@ import (
 	"quorate.example/client/quoratetest"
 )
 
-func mustPut(t *testing.T, c *Client, key, value string, options ...WriteOption) uint64 {
+func mustPut(t *testing.T, c *Client, key, value string, options ...PutOption) uint64 {
 	t.Helper()
 	revision, err := c.KV.Put(t.Context(), key, []byte(value), options...)
 	check(t, err)

@@ -119,7 +119,7 @@ func (l *lease) obtain(ctx context.Context) (sent time.Time, ttl time.Duration, 
 				// The grant is undone, so the caller has no outcome to find out.
 				err = interrupted(ctx)
 			}
-			return sent, ttl, l.withdraw, err
+			return sent, ttl, l.withdraw, withoutID(err)
 		} else if err != nil {
 			return sent, ttl, nil, err
 		}
@@ -235,7 +235,7 @@ func (l *lease) end(ctx context.Context) error {
 	}
 	l.remaining()
 	l.cancel(nil)
-	err := l.release(ctx)
+	err := withoutID(l.release(ctx))
 	if loss := context.Cause(l.ctx); errors.Is(loss, ErrLost) {
 		return loss
 	}

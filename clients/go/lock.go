@@ -5,6 +5,7 @@ package quorate
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -16,38 +17,66 @@ import (
 // Locks grants locks in the order of the requests.
 type Locks struct{ c *Client }
 
-// LockOption adjusts [Locks.Acquire], [Elections.Campaign] or [Sessions.Open].
-type LockOption func(*lockv1.AcquireRequest)
+// A LockOption is [Shared], [Permits], or a [CampaignOption].
+type LockOption interface{ applyToLock(*lockv1.AcquireRequest) }
+
+// A CampaignOption is [Wait], [LockDelay], or a [SessionOption]. Locks take it too.
+type CampaignOption interface {
+	LockOption
+	fitsCampaign()
+}
+
+// A SessionOption is [TTL] or [Owner]. Locks and campaigns take it too.
+type SessionOption interface {
+	CampaignOption
+	fitsSession()
+}
+
+type grantOption func(*lockv1.AcquireRequest)
+
+func (o grantOption) applyToLock(request *lockv1.AcquireRequest) { o(request) }
+func (grantOption) fitsCampaign()                                {}
+func (grantOption) fitsSession()                                 {}
+
+type permitsOption uint32
+
+func (count permitsOption) applyToLock(request *lockv1.AcquireRequest) {
+	request.Permits = uint32(count)
+}
 
 // TTL is how long after its last renewal a lock, leadership or session expires: 1 s to 24 h, 30 s by default.
-func TTL(ttl time.Duration) LockOption {
-	return func(r *lockv1.AcquireRequest) { r.Ttl = durationpb.New(ttl) }
+func TTL(ttl time.Duration) SessionOption {
+	return grantOption(func(r *lockv1.AcquireRequest) { r.Ttl = durationpb.New(ttl) })
 }
 
 // Owner is a label for operators, of at most 256 bytes. By default it names the host and the process.
-func Owner(label string) LockOption { return func(r *lockv1.AcquireRequest) { r.Owner = label } }
+func Owner(label string) SessionOption {
+	return grantOption(func(r *lockv1.AcquireRequest) { r.Owner = label })
+}
 
 // Wait limits the time in the queue, after which the call fails with [ReasonLockHeld]. 0 tries once.
-func Wait(limit time.Duration) LockOption {
-	return func(r *lockv1.AcquireRequest) { r.Wait = durationpb.New(max(limit, 0)) }
+func Wait(limit time.Duration) CampaignOption {
+	return grantOption(func(r *lockv1.AcquireRequest) { r.Wait = durationpb.New(max(limit, 0)) })
 }
 
 // LockDelay keeps others out for this much longer if the lock expires; at most 60 s.
 // It protects resources that cannot check fencing tokens.
-func LockDelay(delay time.Duration) LockOption {
-	return func(r *lockv1.AcquireRequest) { r.LockDelay = durationpb.New(delay) }
+func LockDelay(delay time.Duration) CampaignOption {
+	return grantOption(func(r *lockv1.AcquireRequest) { r.LockDelay = durationpb.New(delay) })
 }
 
 // Shared holds a lock together with other shared holders.
-func Shared() LockOption { return func(r *lockv1.AcquireRequest) { r.Shared = true } }
+func Shared() LockOption {
+	return grantOption(func(r *lockv1.AcquireRequest) { r.Shared = true })
+}
 
 // Permits takes one permit of a semaphore with this many; 1 to 1,000.
-func Permits(count uint32) LockOption { return func(r *lockv1.AcquireRequest) { r.Permits = count } }
+func Permits(count uint32) LockOption { return permitsOption(count) }
 
-func lockTerms(name string, options []LockOption) *lockv1.AcquireRequest {
+func lockTerms[O LockOption](name string, options []O) *lockv1.AcquireRequest {
 	request := &lockv1.AcquireRequest{Name: name, Owner: processName()}
 	for _, option := range options {
-		option(request)
+		option.applyToLock(request)
 	}
 	return request
 }
@@ -62,6 +91,10 @@ type Lock struct {
 // Acquire waits in the queue of a lock, whose name has 1 to 512 bytes, until it is granted.
 // It keeps its position if a node fails. ctx limits only the wait, not how long the lock is held.
 func (ls *Locks) Acquire(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
+	// To the cluster, no permits mean an exclusive lock.
+	if slices.Contains(options, Permits(0)) {
+		return nil, invalid("semaphore %q has 0 permits; choose 1 to 1,000", name)
+	}
 	lock, request := &Lock{name: name}, lockTerms(name, options)
 	var err error
 	lock.lease, err = hold(ctx, ls.c, grant{

@@ -46,7 +46,9 @@ var errSilent = errors.New("the node has stopped responding")
 
 type node struct {
 	address string
-	conn    *grpc.ClientConn
+	// A node limits the concurrent streams of each connection. Streams and waiting calls have their own,
+	// which connects at its first use, so that they never delay a renewal or a probe.
+	calls, waits *grpc.ClientConn
 	// The number of streams and waiting calls, which have no deadline that would reveal a frozen node.
 	watchers atomic.Int64
 	wake     chan struct{}
@@ -99,7 +101,8 @@ func (ns *nodes) add(address string) error {
 		security = credentials.NewTLS(ns.tls)
 	}
 	// With passthrough, each new connection resolves the name again, so a node may change its IP address.
-	conn, err := grpc.NewClient("passthrough:///"+address,
+	target := "passthrough:///" + address
+	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(security),
 		grpc.WithNoProxy(),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: probeTimeout}),
@@ -108,11 +111,18 @@ func (ns *nodes) add(address string) error {
 			MinConnectTimeout: 10 * time.Second,
 		}),
 		// A transaction returns as many keys as its caller asks for.
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt)),
+	}
+	calls, err := grpc.NewClient(target, options...)
 	if err != nil {
 		return err
 	}
-	n := &node{address: address, conn: conn, wake: make(chan struct{}, 1), problem: "no response"}
+	waits, err := grpc.NewClient(target, options...)
+	if err != nil {
+		calls.Close()
+		return err
+	}
+	n := &node{address: address, calls: calls, waits: waits, wake: make(chan struct{}, 1), problem: "no response"}
 	// The random time spreads the streams of many clients over the nodes.
 	n.failedAt = time.Now().Add(-time.Hour - rand.N(time.Hour))
 	n.alive, n.cut = context.WithCancel(context.Background())
@@ -123,7 +133,8 @@ func (ns *nodes) add(address string) error {
 
 // monitor probes a node while it is not ready or has watchers, and disconnects when the client is closed.
 func (ns *nodes) monitor(n *node) {
-	defer n.conn.Close()
+	defer n.calls.Close()
+	defer n.waits.Close()
 	for {
 		ns.mu.Lock()
 		isReady := n.isReady
@@ -148,7 +159,7 @@ func (ns *nodes) monitor(n *node) {
 func (ns *nodes) probe(n *node) bool {
 	ctx, cancel := context.WithTimeout(ns.closed, probeTimeout)
 	defer cancel()
-	_, err := ns.unary(ctx, n, "/grpc.health.v1.Health/Check", &emptypb.Empty{}, &emptypb.Empty{}, "")
+	_, err := ns.unary(ctx, n, n.calls, "/grpc.health.v1.Health/Check", &emptypb.Empty{}, &emptypb.Empty{}, "")
 	ns.mu.Lock()
 	defer ns.mu.Unlock()
 	if err != nil && isUnreachable(err) {
@@ -204,11 +215,11 @@ func (ns *nodes) outgoing(ctx context.Context, origins string) (context.Context,
 }
 
 // unary makes one attempt, and returns the cluster that the response names.
-func (ns *nodes) unary(ctx context.Context, n *node, path string, request, response proto.Message, origins string) (string, *Error) {
+func (ns *nodes) unary(ctx context.Context, n *node, conn *grpc.ClientConn, path string, request, response proto.Message, origins string) (string, *Error) {
 	ctx, token := ns.outgoing(ctx, origins)
 	var header, trailer metadata.MD
 	var reached peer.Peer // gRPC sets it only if the request got a stream.
-	if err := n.conn.Invoke(ctx, path, request, response, grpc.Header(&header), grpc.Trailer(&trailer), grpc.Peer(&reached)); err != nil {
+	if err := conn.Invoke(ctx, path, request, response, grpc.Header(&header), grpc.Trailer(&trailer), grpc.Peer(&reached)); err != nil {
 		return "", ns.explain(ctx, n, fromSend(err, reached.Addr != nil, request), token, trailer)
 	}
 	if leader := headerValue(header, "quorate-leader"); leader != "" {

@@ -19,11 +19,8 @@ type Session struct {
 }
 
 // Open opens a session. It takes [TTL] and [Owner]. ctx limits only this call.
-func (ss *Sessions) Open(ctx context.Context, options ...LockOption) (*Session, error) {
+func (ss *Sessions) Open(ctx context.Context, options ...SessionOption) (*Session, error) {
 	terms := lockTerms("", options)
-	if terms.Wait != nil || terms.LockDelay != nil || terms.Shared || terms.Permits > 0 {
-		return nil, invalid("a session takes only the options TTL and Owner")
-	}
 	session, request := &Session{}, &sessionv1.OpenSessionRequest{Ttl: terms.Ttl, Owner: terms.Owner}
 	var err error
 	session.lease, err = hold(ctx, ss.c, grant{

@@ -30,7 +30,7 @@ var changingStatement = regexp.MustCompile(`(?i)^(\s|--[^\n]*\n|/\*([^*]|\*+[^*/
 //
 // An argument is nil, a bool, number, string, []byte, [time.Time], [time.Duration], a [encoding/json.Number]
 // for a DECIMAL, or a pointer to one of these. [database/sql.Named] gives the value of a placeholder `:name`.
-// [MinPosition] and [OnNote] may be anywhere among the arguments.
+// [MinPosition] and [OnNote] may be anywhere among the arguments, and so may the [RequestID] of a change.
 type SQL struct{ client *Client }
 
 // MinPosition is an argument that waits until each materialized view includes the event at this position,
@@ -86,6 +86,9 @@ func (s *SQL) Lookup(ctx context.Context, view string, key ...any) iter.Seq2[Row
 		if err != nil {
 			return err
 		}
+		if arguments.requestID != "" {
+			return invalid("a lookup changes nothing; remove its RequestID")
+		}
 		request := &sqlv1.GetRowsRequest{View: view, MinPosition: arguments.minPosition}
 		for _, parameter := range arguments.parameters {
 			if parameter.Name != "" {
@@ -119,6 +122,7 @@ func (s *SQL) execute(ctx context.Context, statement string, args []any, take fu
 	}
 	request := &sqlv1.ExecuteRequest{Sql: statement, Parameters: arguments.parameters, MinPosition: arguments.minPosition}
 	if changingStatement.MatchString(statement) {
+		request.RequestId = arguments.requestID
 		// It has one response, so on the wire it is a unary call, which reports an unknown outcome.
 		part, err := call[*sqlv1.ExecuteResponse](ctx, s.client, request)
 		if err == nil {
@@ -126,6 +130,9 @@ func (s *SQL) execute(ctx context.Context, statement string, args []any, take fu
 			take(part)
 		}
 		return err
+	}
+	if arguments.requestID != "" {
+		return invalid("the statement changes nothing; remove its RequestID")
 	}
 	// With an id, a retry is safe even for a change that the pattern has missed.
 	request.RequestId = s.client.ids.draw()

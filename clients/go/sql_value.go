@@ -67,6 +67,7 @@ type sqlArguments struct {
 	parameters  []*sqlv1.Parameter
 	minPosition uint64
 	onNote      OnNote
+	requestID   string
 }
 
 func (a sqlArguments) notify(notes []string) {
@@ -81,6 +82,8 @@ func (s *SQL) parseArguments(args []any) (sqlArguments, error) {
 		switch arg := arg.(type) {
 		case MinPosition:
 			parsed.minPosition = max(parsed.minPosition, uint64(arg))
+		case RequestID:
+			parsed.requestID = arg.uuid()
 		case OnNote:
 			parsed.onNote = arg
 		default:

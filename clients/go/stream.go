@@ -168,7 +168,7 @@ func (s *resumption[R]) follow(ctx context.Context, n *node) *Error {
 	ctx, stop := nodes.watch(ctx, n)
 	defer stop()
 	ctx, token := nodes.outgoing(ctx, s.origins)
-	call, err := n.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.path)
+	call, err := n.waits.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.path)
 	if err != nil {
 		return nodes.explain(ctx, n, fromRPC(err, false), token, nil)
 	}

@@ -66,9 +66,13 @@ func OpGet(key string) Op {
 	return &kvv1.RequestOp{Request: &kvv1.RequestOp_Range{Range: &kvv1.RangeRequest{Key: []byte(key)}}}
 }
 
-// OpPut writes a key. It takes [InSession]; the cluster refuses other options.
-func OpPut(key string, value []byte, options ...WriteOption) Op {
-	return &kvv1.RequestOp{Request: &kvv1.RequestOp_Put{Put: putRequest(key, value, options)}}
+// OpPut writes a key. It takes [InSession].
+func OpPut(key string, value []byte, options ...OpPutOption) Op {
+	request := &kvv1.PutRequest{Key: []byte(key), Value: value}
+	for _, option := range options {
+		option.applyToOpPut(request)
+	}
+	return &kvv1.RequestOp{Request: &kvv1.RequestOp_Put{Put: request}}
 }
 
 // OpDelete deletes a key.
@@ -78,12 +82,8 @@ func OpDelete(key string) Op {
 
 // Txn runs a transaction atomically. A condition that does not hold is no error: see [TxnResult.Succeeded].
 // It takes [RequestID]. To fence it, use [IfHeld].
-func (kv *KV) Txn(ctx context.Context, txn Txn, options ...WriteOption) (TxnResult, error) {
-	o := newWriteOptions(options)
-	if o.lock != nil || o.sessionID != 0 {
-		return TxnResult{}, invalid("a transaction takes neither RequireLock nor InSession; use IfHeld, or pass InSession to OpPut")
-	}
-	request := &kvv1.TxnRequest{Compare: txn.If, Success: txn.Then, Failure: txn.Else, RequestId: o.requestID}
+func (kv *KV) Txn(ctx context.Context, txn Txn, options ...ChangeOption) (TxnResult, error) {
+	request := &kvv1.TxnRequest{Compare: txn.If, Success: txn.Then, Failure: txn.Else, RequestId: chosenID(options)}
 	done, err := call[*kvv1.TxnResponse](ctx, kv.c, request)
 	return txnResultOf(done), err
 }
@@ -92,9 +92,13 @@ func (kv *KV) Txn(ctx context.Context, txn Txn, options ...WriteOption) (TxnResu
 // transaction does not hold, nothing is written. The other arguments and the errors are those of
 // [Events.Append], but an event whose id exists fails with [ReasonEventIDExists].
 func (kv *KV) TxnWithEvents(ctx context.Context, txn Txn, stream string, events []Event, options ...AppendOption) (TxnResult, error) {
+	appending, err := appendRequest(stream, events, options)
+	if err != nil {
+		return TxnResult{}, err
+	}
 	request := &transactionv1.WriteRequest{
 		Keys:   &kvv1.TxnRequest{Compare: txn.If, Success: txn.Then, Failure: txn.Else},
-		Events: appendRequest(stream, events, options),
+		Events: appending,
 	}
 	request.RequestId, request.Events.RequestId = request.Events.RequestId, ""
 	done, err := call[*transactionv1.WriteResponse](ctx, kv.c, request)

@@ -25,11 +25,6 @@ func TestATransactionRunsOneOfItsLists(t *testing.T) {
 		check(t, err)
 		wantEqual(t, result.Succeeded, false)
 	}
-	// A fence is never ignored.
-	_, err = c.KV.Txn(ctx, claim, RequireLock(lock))
-	wantError(t, err, ReasonInvalidArgument)
-	_, err = c.KV.Txn(ctx, Txn{Then: []Op{OpPut(key, nil, RequireLock(lock))}})
-	wantError(t, err, ReasonInvalidArgument)
 }
 
 func TestKeysAndEventsAreWrittenTogetherOrNotAtAll(t *testing.T) {

@@ -1,8 +1,11 @@
-// The options that changes of keys and of events share.
+// The options that changes share. Each call takes an interface that only its own options implement.
 
 package quorate
 
-import kvv1 "quorate.example/client/pb/kv/v1"
+import (
+	eventv1 "quorate.example/client/pb/event/v1"
+	kvv1 "quorate.example/client/pb/kv/v1"
+)
 
 // Fence proves that a lock is held. [*Lock] and [*Leadership] are fences.
 type Fence interface {
@@ -10,35 +13,82 @@ type Fence interface {
 	Proof() *kvv1.HeldLock
 }
 
-// WriteOption adjusts a change. Each method lists the options that it takes.
-type WriteOption func(*writeOptions)
+// A PutOption is [InSession], [RequireLock] or [RequestID].
+type PutOption interface{ applyToPut(*writeOptions) }
+
+// An OpPutOption is [InSession].
+type OpPutOption interface {
+	PutOption
+	applyToOpPut(*kvv1.PutRequest)
+}
+
+// A WriteOption is [RequireLock] or [RequestID]. Puts, deletions of keys and appends take it.
+type WriteOption interface {
+	PutOption
+	AppendOption
+}
+
+// A ChangeOption is a [RequestID].
+type ChangeOption interface{ uuid() string }
 
 type writeOptions struct {
 	lock      *kvv1.HeldLock
 	requestID string
 	sessionID uint64
+	err       error
 }
 
-func newWriteOptions(options []WriteOption) (o writeOptions) {
+func writeOptionsOf[O PutOption](options []O) (o writeOptions) {
 	for _, option := range options {
-		option(&o)
+		option.applyToPut(&o)
 	}
 	return o
 }
 
-// RequireLock fences a change: the cluster applies it only while the lock is held with this token.
-// Otherwise the change fails with [ReasonWrongFencingToken], which also matches [ErrLost].
-func RequireLock(lock Fence) WriteOption {
-	return func(o *writeOptions) { o.lock = lock.Proof() }
+func chosenID(options []ChangeOption) (id string) {
+	for _, option := range options {
+		id = option.uuid()
+	}
+	return id
 }
 
-// RequestID replaces the id that the client generates. Equal changes with the same id take effect once
-// within about 10 minutes. The id is any text, such as [Error.RequestID]; an empty one selects a new id.
-func RequestID(id string) WriteOption {
-	return func(o *writeOptions) { o.requestID = asUUID(id) }
+// RequireLock fences a change: the cluster applies it only while the lock is held with this token.
+// Otherwise the change fails with [ReasonWrongFencingToken], which also matches [ErrLost].
+// A call takes it at most once.
+func RequireLock(lock Fence) WriteOption { return fenceOption{lock} }
+
+type fenceOption struct{ lock Fence }
+
+func (f fenceOption) applyToPut(o *writeOptions) { o.err = f.set(&o.lock) }
+
+func (f fenceOption) applyToAppend(r *eventv1.AppendRequest) error { return f.set(&r.RequireLock) }
+
+func (f fenceOption) set(field **kvv1.HeldLock) error {
+	if *field != nil {
+		return invalid("a change takes RequireLock once; for several locks, use a transaction with IfHeld")
+	}
+	*field = f.lock.Proof()
+	return nil
+}
+
+// RequestID is an option that replaces the id that the client generates. Equal changes with the same id take
+// effect once within about 10 minutes. The id is any text, such as [Error.RequestID]; an empty one selects a new id.
+type RequestID string
+
+func (id RequestID) uuid() string { return asUUID(string(id)) }
+
+func (id RequestID) applyToPut(o *writeOptions) { o.requestID = id.uuid() }
+
+func (id RequestID) applyToAppend(r *eventv1.AppendRequest) error {
+	r.RequestId = id.uuid()
+	return nil
 }
 
 // InSession binds the key of a put to a session. The key is deleted when the session ends.
-func InSession(session *Session) WriteOption {
-	return func(o *writeOptions) { o.sessionID = session.ID() }
-}
+func InSession(session *Session) OpPutOption { return sessionBinding(session.ID()) }
+
+type sessionBinding uint64
+
+func (id sessionBinding) applyToPut(o *writeOptions) { o.sessionID = uint64(id) }
+
+func (id sessionBinding) applyToOpPut(r *kvv1.PutRequest) { r.SessionId = uint64(id) }
