@@ -83,7 +83,7 @@ impl Checks {
         let changes =
             applied.changes.iter().filter(|change| !Shards::covers(change)).count() as u64;
         // Most runs stay below this, and need no entry decoded.
-        if changes <= limits.keys {
+        if changes <= (limits.keys + limits.released).saturating_mul(entries.len() as u64) {
             return Ok(());
         }
         let most: u64 = entries.iter().map(limit).sum();
