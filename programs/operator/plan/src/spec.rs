@@ -187,6 +187,7 @@ impl Spec {
         if self.archive.is_some() && self.feature_level == Some(1) {
             return Err("archive needs feature level 2; raise featureLevel".to_owned());
         }
+        self.check_version()?;
         self.validity_seconds()?;
         self.template.pod.check("")?;
         self.template.pod.for_jobs(&self.jobs).check("jobs.")?;
@@ -194,6 +195,24 @@ impl Spec {
         self.template.shutdown_delay_seconds()?;
         self.template.service_accounts.as_ref().map_or(Ok(()), ServiceAccounts::check)?;
         self.template.flags().map(drop)
+    }
+
+    /// Refuses fields that become flags which the version lacks. Its pods would exit at their start.
+    fn check_version(&self) -> Result<(), String> {
+        let (backup, restore) = (self.backup.as_ref(), self.restore.as_ref());
+        let has_identity = restore.is_some_and(|restore| restore.identity_secret_name.is_some());
+        let added_in_0_2 = [
+            ("serviceAccounts", self.template.service_accounts.is_some()),
+            ("backup.encryptTo", backup.is_some_and(|backup| !backup.encrypt_to.is_empty())),
+            ("restore.identitySecretName", has_identity),
+        ];
+        let version = self.template.version;
+        match added_in_0_2.into_iter().find(|(_, is_set)| *is_set && version.release() < (0, 2)) {
+            Some((field, _)) => Err(format!(
+                "{field} needs version 0.2.0 or later, not {version}; upgrade first, or remove it"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// How long a new certificate of the nodes is valid.
