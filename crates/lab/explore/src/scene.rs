@@ -10,7 +10,6 @@ use crate::{
     notation::{describe, describe_entry, membership},
     world::{Move, State, Stimulus, World},
 };
-use quorate_raft::{Message, RoleKind};
 use quorate_timeline::{self as timeline, FORMAT, Node, Note, Start, Verdict, What};
 use quorate_types::{NodeId, Planted};
 
@@ -124,18 +123,7 @@ fn describe_event(event: Event) -> String {
 
 fn message(Packet { from, to, content }: &Packet, lost: bool) -> timeline::Message {
     let (kind, text) = match content {
-        Content::Message(message) => {
-            let kind = match message {
-                Message::VoteRequest(_) => "vote",
-                Message::VoteResponse(_) => "vote_answer",
-                Message::AppendRequest(_) => "append",
-                Message::AppendResponse(_) => "append_answer",
-                Message::Heartbeat(_) => "heartbeat",
-                Message::HeartbeatResponse(_) => "heartbeat_answer",
-                Message::TimeoutNow(_) => "transfer",
-            };
-            (kind, describe(message))
-        }
+        Content::Message(message) => (message.kind_name(), describe(message)),
         Content::Read(_, term) => ("forward", format!("read, forwarded in {term:?}")),
         Content::ReadIndex(term, index) => {
             ("forward_answer", format!("read index {index:?} of {term:?}"))
@@ -159,13 +147,6 @@ fn message(Packet { from, to, content }: &Packet, lost: bool) -> timeline::Messa
 
 fn card(id: u64, member: &Member) -> Node {
     let status = member.raft.status();
-    let role = match status.role {
-        RoleKind::Leader => "leader",
-        RoleKind::Candidate => "candidate",
-        RoleKind::PreCandidate => "pre-candidate",
-        RoleKind::Follower if status.membership.is_voter(NodeId::new(id)) => "follower",
-        RoleKind::Follower => "learner",
-    };
     let log = member.raft.entries().map(|entry| {
         timeline::Entry(entry.index.value(), entry.term.value(), describe_entry(entry))
     });
@@ -177,7 +158,7 @@ fn card(id: u64, member: &Member) -> Node {
     ];
     Node {
         id,
-        role: role.to_owned(),
+        role: status.role_name(NodeId::new(id)).to_owned(),
         term: status.term.value(),
         leader: status.leader.map_or(0, NodeId::value),
         last: status.last.value(),

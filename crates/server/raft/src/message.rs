@@ -23,6 +23,22 @@ pub enum Message {
     TimeoutNow(TimeoutNow),
 }
 
+impl Message {
+    /// The name of its kind in recordings.
+    #[must_use]
+    pub const fn kind_name(&self) -> &'static str {
+        match self {
+            Self::VoteRequest(_) => "vote",
+            Self::VoteResponse(_) => "vote_answer",
+            Self::AppendRequest(_) => "append",
+            Self::AppendResponse(_) => "append_answer",
+            Self::Heartbeat(_) => "heartbeat",
+            Self::HeartbeatResponse(_) => "heartbeat_answer",
+            Self::TimeoutNow(_) => "transfer",
+        }
+    }
+}
+
 /// Raft figure 2, RequestVote; thesis §9.6 for the pre-vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VoteRequest {

@@ -378,3 +378,17 @@ pub struct Status {
     /// The membership in force.
     pub membership: Membership,
 }
+
+impl Status {
+    /// The name of the role in recordings. `own_id` is the member that has this status.
+    #[must_use]
+    pub fn role_name(&self, own_id: NodeId) -> &'static str {
+        match self.role {
+            RoleKind::Leader => "leader",
+            RoleKind::Candidate => "candidate",
+            RoleKind::PreCandidate => "pre-candidate",
+            RoleKind::Follower if self.membership.is_voter(own_id) => "follower",
+            RoleKind::Follower => "learner",
+        }
+    }
+}

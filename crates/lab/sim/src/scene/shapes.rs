@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{describe, plan::Fault};
-use quorate_raft::{Entry, Message, Raft, RoleKind};
+use quorate_raft::{Entry, Message, Raft};
 use quorate_timeline as scene;
 use quorate_types::NodeId;
 
@@ -18,13 +18,6 @@ pub(super) const TEXT_BYTES_MAX: usize = 200;
 pub fn member_card(id: u64, raft: &Raft, text: impl Fn(&Entry) -> String) -> scene::Node {
     let status = raft.status();
     let members = &status.membership;
-    let role = match status.role {
-        RoleKind::Leader => "leader",
-        RoleKind::Candidate => "candidate",
-        RoleKind::PreCandidate => "pre-candidate",
-        RoleKind::Follower if members.is_voter(NodeId::new(id)) => "follower",
-        RoleKind::Follower => "learner",
-    };
     let names = |ids: &BTreeSet<NodeId>| {
         ids.iter().map(|id| format!("n{}", id.value())).collect::<Vec<_>>().join(" ")
     };
@@ -40,7 +33,7 @@ pub fn member_card(id: u64, raft: &Raft, text: impl Fn(&Entry) -> String) -> sce
     });
     scene::Node {
         id,
-        role: role.to_owned(),
+        role: status.role_name(NodeId::new(id)).to_owned(),
         term: status.term.value(),
         leader: status.leader.map_or(0, NodeId::value),
         last: status.last.value(),
@@ -55,15 +48,7 @@ pub fn member_card(id: u64, raft: &Raft, text: impl Fn(&Entry) -> String) -> sce
 /// One Raft message, still without sender and receiver. `text` describes its entries.
 #[must_use]
 pub fn raft_message(message: &Message, text: fn(&Entry) -> String) -> scene::Message {
-    let kind = match message {
-        Message::VoteRequest(_) => "vote",
-        Message::VoteResponse(_) => "vote_answer",
-        Message::AppendRequest(_) => "append",
-        Message::AppendResponse(_) => "append_answer",
-        Message::Heartbeat(_) => "heartbeat",
-        Message::HeartbeatResponse(_) => "heartbeat_answer",
-        Message::TimeoutNow(_) => "transfer",
-    };
+    let kind = message.kind_name();
     let text = short(describe::message(message, text), TEXT_BYTES_MAX);
     scene::Message { kind: kind.to_owned(), count: 1, text, ..scene::Message::default() }
 }
