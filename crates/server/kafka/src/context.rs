@@ -18,6 +18,9 @@ use quorate_runtime::step_aside;
 /// The length of the longest name of a topic or a group, without the namespace, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
+/// Stands for the id of a topic that is named or missing.
+pub(crate) const NO_ID: [u8; 16] = [0; 16];
+
 /// The future of a handler. It reads the whole request before it changes anything, and writes the
 /// response after the header. It is dropped when its deadline has passed or the node stops; one that
 /// [may wait](quorate_api::Kind::Wait) also when the client disconnects.

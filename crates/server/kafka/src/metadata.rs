@@ -5,7 +5,7 @@
 
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
-    context::{Context, TopicKey},
+    context::{Context, NO_ID, TopicKey},
     errors::{Code, Failure},
 };
 use quorate_api::{Call, Refusal, kafka::TopicInfo};
@@ -17,9 +17,6 @@ use quorate_proto::{
 
 /// The most topics that one request creates. Clients ask again for the others.
 const CREATED_MAX: usize = 32;
-
-/// Stands for the id of a topic that is named or missing.
-const NO_ID: [u8; 16] = [0; 16];
 
 /// Stands for operations that were not requested or are not known.
 pub(crate) const NO_OPERATIONS: i32 = i32::MIN;

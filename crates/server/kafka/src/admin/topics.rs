@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
-    context::Context,
+    context::{Context, NO_ID},
     errors::{Code, Failure},
 };
 use quorate_api::kafka::{NAMES_MAX, PARTITIONS_MAX};
@@ -18,9 +18,6 @@ use quorate_proto::{
     command::v1::{command::Op, outcome},
     kafka::v1::{CreatePartitionsRequest, DeleteRecordsRequest, DeleteTopicRequest},
 };
-
-/// The id that stands for none.
-const NO_ID: [u8; 16] = [0; 16];
 
 /// A topic of a CreateTopics request.
 pub(crate) struct NewTopic<'a> {

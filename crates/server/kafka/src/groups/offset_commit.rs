@@ -6,11 +6,11 @@ use core::mem::take;
 
 use super::{
     driver::Groups,
-    topics::{Topic, full_names},
+    topics::{decode_topic, full_names},
 };
 use crate::{
     codec::{Decoded, Reader, Writer},
-    context::Context,
+    context::{Context, TopicKey},
     errors::Code,
 };
 use quorate_api::{
@@ -30,7 +30,7 @@ pub(crate) struct Commit<'a> {
     generation: i32,
     member_id: &'a str,
     instance_id: Option<&'a str>,
-    topics: Vec<(Topic<'a>, Vec<Offset>)>,
+    topics: Vec<(TopicKey<'a>, Vec<Offset>)>,
 }
 
 pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commit<'a>> {
@@ -45,7 +45,7 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commi
         Ok(Offset { topic: String::new(), partition, offset, metadata, leader_epoch })
     };
     let topics = request.array(|request| {
-        let topic = (Topic::decode(version, request)?, request.array(offset)?);
+        let topic = (decode_topic(version, request)?, request.array(offset)?);
         request.tags().map(|()| topic)
     })?;
     Ok(Commit { group, generation, member_id, instance_id, topics })

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     driver::Groups,
-    topics::{Topic, full_names},
+    topics::{decode_topic, full_names},
 };
 use crate::{
     codec::{Decoded, Reader, Writer},
-    context::Context,
+    context::{Context, TopicKey},
     errors::Code,
 };
 use quorate_api::kafka::{NAMES_MAX, OffsetAt};
@@ -28,12 +28,12 @@ const SEARCH_BYTES: usize = 1 << 20;
 /// A group, with the partitions that the client names; `None` asks for all.
 pub(crate) struct Wanted<'a> {
     group: &'a str,
-    topics: Option<Vec<(Topic<'a>, Vec<i32>)>>,
+    topics: Option<Vec<(TopicKey<'a>, Vec<i32>)>>,
 }
 
 /// A topic of the response, with its full name or the code for its partitions.
 struct Answered<'a> {
-    topic: Topic<'a>,
+    topic: TopicKey<'a>,
     name: Result<String, Code>,
     partitions: BTreeSet<i32>,
 }
@@ -45,7 +45,7 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Vec<W
             let _member = (request.nullable_string()?, request.i32()?);
         }
         let topics = request.nullable_array(|request| {
-            let topic = (Topic::decode(version, request)?, request.array(Reader::i32)?);
+            let topic = (decode_topic(version, request)?, request.array(Reader::i32)?);
             request.tags().map(|()| topic)
         })?;
         Ok(Wanted { group, topics })
@@ -68,7 +68,7 @@ async fn committed(context: &Context, group: &str) -> Result<Vec<Offset>, Code> 
 /// Adds the start of each wanted partition that has no offset.
 async fn with_starts(
     context: &Context,
-    wanted: &[(Topic<'_>, Vec<i32>)],
+    wanted: &[(TopicKey<'_>, Vec<i32>)],
     mut offsets: Vec<Offset>,
 ) -> Result<Vec<Offset>, Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
@@ -100,9 +100,9 @@ fn find<'a>(offsets: &'a [Offset], topic: &str, partition: i32) -> Option<&'a Of
 /// The partitions that the client names, each once.
 async fn named<'a>(
     context: &Context,
-    named: Vec<(Topic<'a>, Vec<i32>)>,
+    named: Vec<(TopicKey<'a>, Vec<i32>)>,
 ) -> Result<Vec<Answered<'a>>, Code> {
-    let mut topics: BTreeMap<Topic<'a>, BTreeSet<i32>> = BTreeMap::new();
+    let mut topics: BTreeMap<TopicKey<'a>, BTreeSet<i32>> = BTreeMap::new();
     for (topic, partitions) in named {
         topics.entry(topic).or_default().extend(partitions);
     }
@@ -116,7 +116,7 @@ async fn all<'a>(context: &Context, offsets: &'a [Offset]) -> Result<Vec<Answere
     let of_topic = |offsets: &'a [Offset]| {
         let name = &offsets[0].topic;
         let partitions = offsets.iter().map(|offset| offset.partition.cast_signed()).collect();
-        let topic = Topic::Name(context.visible_name(name)?);
+        let topic = TopicKey::Name(context.visible_name(name)?);
         Some(Answered { topic, name: Ok(name.clone()), partitions })
     };
     let topics: Vec<_> = offsets.chunk_by(|a, b| a.topic == b.topic).filter_map(of_topic).collect();
@@ -130,7 +130,7 @@ async fn all<'a>(context: &Context, offsets: &'a [Offset]) -> Result<Vec<Answere
     let mut with_ids = Vec::new();
     for (answered, found) in topics.into_iter().zip(found) {
         match found {
-            Ok(found) => with_ids.push(Answered { topic: Topic::Id(found.id), ..answered }),
+            Ok(found) => with_ids.push(Answered { topic: TopicKey::Id(found.id), ..answered }),
             // It was deleted meanwhile, and its offsets with it.
             Err(refusal) if refusal.reason() == Reason::TopicNotFound => {}
             Err(refusal) => return Err(refused(refusal)),
@@ -142,7 +142,7 @@ async fn all<'a>(context: &Context, offsets: &'a [Offset]) -> Result<Vec<Answere
 /// Writes the topics of a group, adds its work to `read_bytes`, and returns its code.
 async fn write_topics(
     context: &Context,
-    wanted: Option<Vec<(Topic<'_>, Vec<i32>)>>,
+    wanted: Option<Vec<(TopicKey<'_>, Vec<i32>)>>,
     committed: &Result<Vec<Offset>, Code>,
     read_bytes: &mut usize,
     response: &mut Writer,
@@ -173,7 +173,7 @@ async fn write_topics(
             response.string(offset.map_or("", |offset| &offset.metadata));
             // As in Kafka, a name of no topic has no offsets, and an id of none is an error.
             response.code(match (topic, &name) {
-                (Topic::Id(_), Err(code)) => *code,
+                (TopicKey::Id(_), Err(code)) => *code,
                 _ => code,
             });
             response.tags();
