@@ -14,6 +14,7 @@ mod rng;
 mod size;
 mod time;
 mod transaction;
+mod weak_map;
 
 pub use address::{check_address, check_advertised};
 pub use ids::{
@@ -27,3 +28,4 @@ pub use rng::Rng;
 pub use size::parse_bytes;
 pub use time::{Duration, Instant, LogTime};
 pub use transaction::{InvalidTransactionId, TransactionId};
+pub use weak_map::WeakMap;

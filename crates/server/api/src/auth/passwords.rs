@@ -5,9 +5,8 @@
 //! is remembered, because etcd's Go client logs in again for each stream.
 
 use std::{
-    collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
 };
 
 use tokio::{
@@ -25,7 +24,7 @@ use quorate_proto::{
     command::v1::{PasswordHash, Reason, Refusal},
     refusal,
 };
-use quorate_types::{Duration, lock};
+use quorate_types::{Duration, WeakMap, lock};
 
 /// How many hashes a node runs at once.
 const HASHES_MAX: usize = 2;
@@ -61,7 +60,7 @@ pub(crate) struct Passwords {
     decoy: PasswordHash,
     threads: Arc<Semaphore>,
     /// The addresses with calls in flight. Admission bounds the number of these.
-    turns: Mutex<HashMap<Source, Weak<Turns<()>>>>,
+    turns: WeakMap<Source, Turns<()>>,
     /// When each count is back at zero.
     guesses: Mutex<Recent<(Source, Option<u64>), Instant>>,
     remembered: Mutex<Recent<[u8; 32], DerivedKey>>,
@@ -73,7 +72,7 @@ impl Passwords {
             options,
             decoy: password::decoy(options.iterations),
             threads: Arc::new(Semaphore::new(HASHES_MAX)),
-            turns: Mutex::default(),
+            turns: WeakMap::default(),
             guesses: Mutex::new(Recent::new(COUNTS_MAX)),
             remembered: Mutex::new(Recent::new(REMEMBERED_MAX)),
         })
@@ -116,16 +115,7 @@ impl Passwords {
     }
 
     async fn turn(&self, from: Source) -> OwnedMutexGuard<()> {
-        let own = {
-            let mut turns = lock(&self.turns);
-            turns.get(&from).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let new = Arc::default();
-                turns.retain(|_, other| other.strong_count() > 0);
-                turns.insert(from, Arc::downgrade(&new));
-                new
-            })
-        };
-        own.lock_owned().await
+        self.turns.get_or_insert_with(&from, Turns::default).lock_owned().await
     }
 
     /// Runs a hash, which keeps its turn and its thread's permit even if the call is cancelled.

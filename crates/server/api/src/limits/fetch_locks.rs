@@ -1,17 +1,14 @@
 //! Serializes the waiting fetches of a consumer group on this node.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
-};
+use std::sync::Arc;
 
 use quorate_state_machine::SearchCursor;
-use quorate_types::{LogIndex, lock};
+use quorate_types::{LogIndex, WeakMap};
 
 /// One lock for each group with waiting fetches. The fetches search for events one at a time, so
 /// that an event leads to one command of this node and not to one for each consumer.
 #[derive(Debug, Default)]
-pub(crate) struct FetchLocks(Mutex<BTreeMap<String, Weak<FetchLock>>>);
+pub(crate) struct FetchLocks(WeakMap<String, FetchLock>);
 
 type FetchLock = tokio::sync::Mutex<FetchProgress>;
 
@@ -25,14 +22,6 @@ pub(crate) struct FetchProgress {
 
 impl FetchLocks {
     pub(crate) fn of(&self, group: &str) -> Arc<FetchLock> {
-        // Each change of the map is atomic, so a poisoned lock is harmless.
-        let mut locks = lock(&self.0);
-        if let Some(fetch_lock) = locks.get(group).and_then(Weak::upgrade) {
-            return fetch_lock;
-        }
-        locks.retain(|_, fetch_lock| fetch_lock.strong_count() > 0);
-        let fetch_lock = Arc::default();
-        locks.insert(group.to_owned(), Arc::downgrade(&fetch_lock));
-        fetch_lock
+        self.0.get_or_insert_with(group, FetchLock::default)
     }
 }

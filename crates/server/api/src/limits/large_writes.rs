@@ -4,18 +4,13 @@
 //! writes pass one at a time, each after a pause for the work of the one before. Namespaces take turns.
 //! The admission of calls bounds how many wait.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
-};
-
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_types::{Duration, lock};
+use quorate_types::{Duration, WeakMap};
 
 /// The pause for each visited key: several times as long as the visit.
 const PAUSE_PER_KEY: Duration = Duration::from_micros(1);
@@ -24,7 +19,7 @@ const PAUSE_PER_KEY: Duration = Duration::from_micros(1);
 #[derive(Debug, Default)]
 pub(crate) struct LargeWrites {
     /// Only one write of each namespace waits for `next`.
-    namespaces: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    namespaces: WeakMap<String, tokio::sync::Mutex<()>>,
     /// When the next write may pass.
     next: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -37,7 +32,7 @@ impl LargeWrites {
         keys: u32,
         deadline: Option<Instant>,
     ) -> Result<(), Refusal> {
-        let queue = self.queue_of(namespace);
+        let queue = self.namespaces.get_or_insert_with(namespace, tokio::sync::Mutex::default);
         let turn = async {
             let _first = queue.lock().await;
             let mut next = self.next.lock().await;
@@ -55,18 +50,12 @@ impl LargeWrites {
             refusal(Reason::Overloaded, message)
         })
     }
-
-    fn queue_of(&self, namespace: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut namespaces = lock(&self.namespaces);
-        namespaces.retain(|_, queue| queue.strong_count() > 0);
-        let queue = namespaces.get(namespace).and_then(Weak::upgrade).unwrap_or_default();
-        namespaces.insert(namespace.to_owned(), Arc::downgrade(&queue));
-        queue
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

@@ -5,10 +5,7 @@
 //!
 //! A second node confirms that an instance stays critical before it is removed (decision 20).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::{
     sync::Semaphore,
@@ -24,7 +21,7 @@ use quorate_proto::{
     discovery::v1::{Health, Instance, Probe},
 };
 use quorate_replica::Handle;
-use quorate_types::{Duration, LogTime, Rng, lock};
+use quorate_types::{Duration, LogTime, Rng, WeakMap};
 
 /// The most probes and reports in flight on a node. Others wait, and their time limit starts later.
 pub(crate) const IN_FLIGHT_MAX: usize = 256;
@@ -94,7 +91,7 @@ pub(super) struct Probes {
     targets: ProbeTargets,
     tenants: Tenants,
     in_flight: Arc<FairSemaphore>,
-    services: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    services: WeakMap<String, Semaphore>,
 }
 
 impl Probes {
@@ -104,18 +101,12 @@ impl Probes {
             node,
             targets,
             in_flight: FairSemaphore::new(IN_FLIGHT_MAX),
-            services: Mutex::default(),
+            services: WeakMap::default(),
         })
     }
 
     fn service_permits(&self, service: &str) -> Arc<Semaphore> {
-        let mut services = lock(&self.services);
-        services.get(service).and_then(Weak::upgrade).unwrap_or_else(|| {
-            services.retain(|_, share| share.strong_count() > 0);
-            let share = Arc::new(Semaphore::new(PER_SERVICE_MAX));
-            services.insert(service.to_owned(), Arc::downgrade(&share));
-            share
-        })
+        self.services.get_or_insert_with(service, || Semaphore::new(PER_SERVICE_MAX))
     }
 
     /// Probes an instance as long as it is polled.
