@@ -6,14 +6,12 @@ use quorate_proto::{
     cluster::v1::{Archive as Record, ArchiveGap, LogEntry, log_entry::Payload},
     command::v1::{Command, command::Op},
 };
+use quorate_state_machine::GAPS_MAX;
 
 use crate::{
     archive::{Archive, Contents, Range, Tip},
     units::to_timestamp,
 };
-
-/// The most gaps that the cluster accepts.
-const GAPS_MAX: usize = 16;
 
 /// The archiver's own commands are smaller, so larger ones need no decoding.
 const OWN_COMMAND_BYTES_MAX: usize = 16 << 10;

@@ -15,6 +15,7 @@ use crate::{
     local::up::{Error, UpOptions},
     server::Addresses,
 };
+use quorate_connect::CA_FILE;
 use quorate_harness::node::{
     admin_token,
     certificates::{Certificates, LOOPBACK},
@@ -31,9 +32,6 @@ const LOCK_FILE: &str = "up.lock";
 
 /// The client addresses for the command line: one line, separated by commas.
 const ENDPOINTS_FILE: &str = "endpoints";
-
-/// The CA for clients, next to the endpoints; exists only if the nodes use TLS.
-const CA_FILE: &str = "ca.pem";
 
 /// The version of the cluster file's format.
 const VERSION: u32 = 1;

@@ -11,6 +11,7 @@ use tokio::{
 
 use crate::{
     Error,
+    protocol::resolve::CALL_BRANCHES_MAX,
     step::{Observer, Step},
 };
 use quorate_client::Transactions;
@@ -19,8 +20,7 @@ use quorate_proto::transaction::v1::{Branch, BranchId, FinishRequest, FinishedBr
 /// The maximum number of transactions that wait for their report.
 const QUEUE_TRANSACTIONS_MAX: usize = 10_000;
 
-/// The limits of one call of Finish.
-const CALL_BRANCHES_MAX: usize = 1_000;
+/// The maximum number of resources in a call of Finish.
 const CALL_RESOURCES_MAX: usize = 16;
 
 /// The maximum number of branches of a transaction.

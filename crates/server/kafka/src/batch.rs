@@ -12,7 +12,7 @@ use crate::{
     compression::{self, decompress},
     errors::{Code, Failure},
 };
-use quorate_api::kafka::{Partition, RECORDS_MAX, StoredEvent};
+use quorate_api::kafka::{Partition, RECORDS_MAX, StoredEvent, TYPE_BYTES_MAX};
 use quorate_proto::{
     RECORD_TYPE, TYPE_HEADER,
     event::v1::{Event, Header},
@@ -32,9 +32,6 @@ const RECORD_WEIGHT: usize = 3;
 
 /// Beyond 1 MiB, so many bytes of records count as a header. Any batch may have [`RECORDS_MAX`] headers.
 const BYTES_PER_HEADER: usize = 32;
-
-/// The length of the longest type of an event, in bytes.
-const TYPE_BYTES_MAX: usize = 256;
 
 /// The attributes of a batch: the codec, `LogAppendTime`, and the marks of transactions.
 const CODEC_MASK: i16 = 0x07;

@@ -17,8 +17,8 @@ use quorate_types::{Duration, NodeId, plant};
 /// How long a pre-vote that depends on an unverified log waits for the voters that do not respond.
 /// Members that are started together come up within this time.
 const ABSENT_VOTER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The delay before a damaged leader retries a transfer. Writes wait during a transfer.
-const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// The delay before a leader retries a transfer. Writes wait during a transfer.
+pub const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Raft {
     /// Whether this member may lack entries that it acknowledged before its restart.

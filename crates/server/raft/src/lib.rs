@@ -28,6 +28,7 @@ mod timing;
 mod transfer;
 
 pub use config::{Config, ConfigError};
+pub use damage::TRANSFER_RETRY_INTERVAL;
 pub use log::entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
 pub use log::restored::{Restored, Stored};
 pub use message::{

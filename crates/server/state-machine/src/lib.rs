@@ -59,8 +59,8 @@ pub use crate::core::settings::{Limits, MachineConfig, PlantedPanic, Shares};
 pub use crate::core::tenant::rows::{ByteQuota, reserved_bytes};
 pub use crate::core::tenant::subject::IssuerRow;
 pub use auth::issuers::REFRESH_ERROR_BYTES_MAX;
-pub use cluster::archives::ArchiveRecord;
-pub use cluster::clock::repair;
+pub use cluster::archives::{ArchiveRecord, GAPS_MAX};
+pub use cluster::clock::{CLOCKS_DIFFER_MAX, repair};
 pub use cluster::epochs::Epochs;
 pub use cluster::restores::Ancestor;
 pub use cluster::roster::Roster;
@@ -77,10 +77,13 @@ pub use event::start::{check_from, check_past};
 pub use event::stream::{StreamBounds, check_start, check_stream};
 pub use event::{
     APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX, EVENTS_MAX,
-    STREAMS_MAX, needs_record_limits,
+    STREAMS_MAX, TYPE_BYTES_MAX, needs_record_limits,
 };
 pub use group::{Availability, GroupBacklog, OldestEvent, SearchCursor};
-pub use kafka::{GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, TopicInfo};
+pub use kafka::{
+    GROUP_BYTES_MAX, GroupSummary, OFFSET_METADATA_BYTES_MAX, PARTITIONS_MAX, Partition,
+    RECORDS_MAX, TopicInfo,
+};
 pub use kv::deletions::limit_deletion;
 pub use kv::large::Scans;
 pub use kv::listing::{EarlierWrites, EncodedSize, Listing, ListingCost, RangeReader};

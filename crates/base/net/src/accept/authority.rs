@@ -7,8 +7,9 @@
 //! It also counts the frames, and the header block that h2 keeps until it is complete.
 
 /// The length of the client's preface.
-const PREFACE_BYTES: usize = 24;
-const FRAME_HEAD_BYTES: usize = 9;
+pub(super) const PREFACE_BYTES: usize = 24;
+/// The size of an empty frame.
+pub(super) const FRAME_HEAD_BYTES: usize = 9;
 
 const HEADERS: u8 = 0x1;
 const CONTINUATION: u8 = 0x9;

@@ -13,14 +13,11 @@ use std::{
 
 use tokio::time::Sleep;
 
-use super::listener::ListenerShared;
+use super::{authority::PREFACE_BYTES, listener::ListenerShared};
 use crate::Fault;
 
-/// The length of the HTTP/2 preface.
-const PREFACE_BYTES: usize = 24;
-
 /// The first byte of a TLS handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
+pub(super) const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Monitors the first bytes of a connection.
 #[derive(Debug)]

@@ -27,7 +27,7 @@ use tonic::transport::server::Connected;
 use super::{
     authority::AuthorityMask,
     budget::Source,
-    first_bytes::FirstBytes,
+    first_bytes::{FirstBytes, TLS_HANDSHAKE},
     gather::{Gather, Writer},
     listener::ListenOptions,
     listener::ListenerShared,
@@ -59,9 +59,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many bytes of a rejected client are read, so that it receives the reason.
 const LINGER_BYTES_MAX: u64 = 64 << 10;
-
-/// The first byte of a TLS handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The first byte of HTTP/2 in plaintext.
 const H2_PREFACE: u8 = b'P';

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{sync::OwnedSemaphorePermit, task::coop};
 
-use super::{listener::ListenOptions, pool::Audience, pool::Pool};
+use super::{authority::FRAME_HEAD_BYTES, listener::ListenOptions, pool::Audience, pool::Pool};
 use crate::{Caller, Permit, caller::Class};
 
 /// The memory of an idle connection: its task, and its buffers for reading and writing.
@@ -35,9 +35,6 @@ const FRAME_BYTES: usize = 512;
 
 /// The same for a frame on the peer port, which may start a task before its call is counted.
 const PEER_FRAME_BYTES: usize = 2 << 10;
-
-/// The size of an empty frame.
-const FRAME_HEAD_BYTES: usize = 9;
 
 /// What a connection has just read.
 #[derive(Clone, Copy, Debug, Default)]

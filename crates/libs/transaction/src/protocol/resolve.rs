@@ -14,7 +14,7 @@ use quorate_proto::transaction::v1::{
 use quorate_types::{Duration, Instant, plant};
 
 /// The maximum number of branches in a call of Resolve or Finish.
-const CALL_BRANCHES_MAX: usize = 1_000;
+pub(crate) const CALL_BRANCHES_MAX: usize = 1_000;
 
 /// The maximum number of branches in a report.
 const REPORT_BRANCHES_MAX: usize = 100;

@@ -30,8 +30,8 @@ pub use brokers::{Broker, Brokers};
 pub use partitions::{FoundOffset, OffsetAt, ReadPosition};
 pub use quorate_state_machine::Epochs;
 pub use quorate_state_machine::{
-    GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, StoredEvent, TopicInfo,
-    validate,
+    GROUP_BYTES_MAX, GroupSummary, OFFSET_METADATA_BYTES_MAX, PARTITIONS_MAX, Partition,
+    RECORDS_MAX, StoredEvent, TYPE_BYTES_MAX, TopicInfo, validate,
 };
 
 /// The maximum number of topics or partitions that one read may name.

@@ -18,13 +18,10 @@ use quorate_proto::{
 };
 use quorate_replica::to_refusal;
 use quorate_sql::{Counts, Query};
-use quorate_state_machine::View;
+use quorate_state_machine::{CLOCKS_DIFFER_MAX, View};
 
 /// The maximum size of a token, in bytes. Its decoded form can be many times larger.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
-
-/// The most by which the times of day of two nodes differ, in milliseconds (decision 62).
-const SKEW_MS_MAX: i64 = 10_000;
 
 /// What a client has received.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -92,7 +89,8 @@ pub(super) fn set_start(definitions: &mut Definitions, token: &[u8], now: i64, i
     definitions.set_now(now);
     let Some(sent) = ResumeToken::parse(token).filter(|_| !token.is_empty()) else { return };
     definitions.resume_with(sent.semantics);
-    let is_past = |began: &i64| !is_repaired || *began <= now.saturating_add(SKEW_MS_MAX);
+    let latest = now.saturating_add(CLOCKS_DIFFER_MAX.as_millis() as i64);
+    let is_past = |began: &i64| !is_repaired || *began <= latest;
     definitions.set_now(sent.began.filter(is_past).unwrap_or(now));
 }
 

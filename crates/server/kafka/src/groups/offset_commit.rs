@@ -15,15 +15,12 @@ use crate::{
 };
 use quorate_api::{
     Call, Refusal,
-    kafka::{NAMES_MAX, ReadPosition},
+    kafka::{NAMES_MAX, OFFSET_METADATA_BYTES_MAX, ReadPosition},
 };
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome},
     kafka::v1::{CommitOffsetsRequest, Offset},
 };
-
-/// The longest metadata of an offset, in bytes: Kafka's default for `offset.metadata.max.bytes`.
-const METADATA_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) struct Commit<'a> {
     group: &'a str,
@@ -105,7 +102,7 @@ async fn store(
         for offset in offsets {
             codes.push(match name {
                 Err(code) => *code,
-                Ok(_) if offset.metadata.len() > METADATA_BYTES_MAX => {
+                Ok(_) if offset.metadata.len() > OFFSET_METADATA_BYTES_MAX => {
                     Code::OFFSET_METADATA_TOO_LARGE
                 }
                 Ok(name) => {

@@ -12,12 +12,10 @@ use quorate_proto::{
     cluster::v1::MemberState,
     command::v1::{AdvanceTime, RetireMembers, command::Op},
 };
-use quorate_raft::Input;
+use quorate_raft::{Input, TRANSFER_RETRY_INTERVAL};
 use quorate_state_machine::Roster;
 use quorate_types::{Duration, Instant, LogTime};
 
-/// The delay before a leadership transfer is retried. Writes wait during a transfer.
-const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a preferred voter must follow one leader without trouble before it asks to lead.
 const CLAIM_DELAY: Duration = Duration::from_secs(3);
 /// How often [`CLAIM_DELAY`] doubles at most, if the voter does not get the leadership or loses it

@@ -7,13 +7,11 @@ use crate::{
     repair::{Context, RepairEvent, anchor_request},
     replica::{Jobs, Loaded, Replica, state::Route},
 };
-use quorate_raft::{Input, RoleKind};
+use quorate_raft::{Input, RoleKind, TRANSFER_RETRY_INTERVAL};
 use quorate_types::{Duration, Instant, NodeId};
 
 /// How long a leader repairs its state before it hands over.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
-/// The delay before a stuck leader tries again. Writes wait during a transfer.
-const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// A hold from this length on is an outage. It is longer than a round that fails.
 const OUTAGE_AFTER: Duration = Duration::from_secs(4);
 

@@ -25,7 +25,7 @@ use quorate_types::{Duration, LogIndex, LogTime, plant};
 /// The most archives of a cluster.
 const ARCHIVES_MAX: usize = 16;
 /// The most gaps in a report.
-const GAPS_MAX: usize = 16;
+pub const GAPS_MAX: usize = 16;
 /// The longest name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 /// The longest URL, in bytes.

@@ -23,7 +23,7 @@ use quorate_raft::quorum::{self, VoteResult};
 use quorate_types::{Duration, LogTime, NodeId};
 
 /// How far the clocks of a majority may differ for a repair to trust them.
-const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(10);
+pub const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(10);
 /// The minimum skew between log time and the clocks that is repaired. Asking the nodes for their
 /// clocks takes up to a second.
 const LEAD_MIN: Duration = Duration::from_secs(2);

@@ -43,7 +43,7 @@ use quorate_store::StoreError;
 use quorate_types::plant;
 
 /// The longest type or media type of an event, in bytes.
-const TYPE_BYTES_MAX: usize = 256;
+pub const TYPE_BYTES_MAX: usize = 256;
 /// The most data of one event, in bytes.
 pub const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// The largest record of Kafka's clients, in bytes. An event is alone in a response if it is large, so

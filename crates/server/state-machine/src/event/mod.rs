@@ -23,6 +23,6 @@ pub(crate) mod write;
 
 pub use append::{
     APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENT_KEY_BYTES_MAX, EVENTS_MAX,
-    STREAMS_MAX, needs_record_limits,
+    STREAMS_MAX, TYPE_BYTES_MAX, needs_record_limits,
 };
 pub(crate) use append::{append, append_own};

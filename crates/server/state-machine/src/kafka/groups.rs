@@ -38,8 +38,8 @@ pub const GROUP_BYTES_MAX: usize = 2 << 20;
 const GROUP_BYTES_FREE: usize = 16 << 10;
 /// The maximum number of offsets of one commit.
 const OFFSETS_MAX: usize = 10_000;
-/// The longest metadata of an offset, in bytes.
-const METADATA_BYTES_MAX: usize = 4 << 10;
+/// The longest metadata of an offset, in bytes: Kafka's default for `offset.metadata.max.bytes`.
+pub const METADATA_BYTES_MAX: usize = 4 << 10;
 /// How long an idle, empty group is kept: Kafka's default for `offsets.retention.minutes`.
 const KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
 

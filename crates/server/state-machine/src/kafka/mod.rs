@@ -21,7 +21,7 @@ mod settings;
 mod tests;
 mod topics;
 
-pub use groups::GROUP_BYTES_MAX;
+pub use groups::{GROUP_BYTES_MAX, METADATA_BYTES_MAX as OFFSET_METADATA_BYTES_MAX};
 pub(crate) use groups::{dismiss_members, expire_group, is_overdue};
 pub use produce::RECORDS_MAX;
 pub(crate) use produce::check_first_level_batch;
