@@ -50,6 +50,9 @@ pub use self::{
     state::{Outage, Replica},
 };
 
+/// The most events in one turn.
+pub const EVENTS_PER_TURN_MAX: usize = 1_024;
+
 impl Replica {
     /// Starts a replica with the state that the disk returned.
     #[must_use]

@@ -11,7 +11,7 @@ use quorate_proto::command::v1::{Outcome, command};
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_replica::{
     replica::{Event, Installed, Loaded},
-    threads::complete::{self, Callers, Learned, complete, feed_head, learn},
+    threads::complete::{self, Callers, ENTRIES_PER_BATCH, Learned, complete, feed_head, learn},
 };
 use quorate_state_machine::{
     Applied, ApplyError, Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader,
@@ -25,9 +25,6 @@ use super::{
     links::Transfer,
     node::{ApplyJob, Boot, Process, place},
 };
-
-/// The maximum number of entries per batch of the store.
-const ENTRIES_PER_BATCH: usize = 1_024;
 
 /// The outcomes of a run of entries for the calls of a process.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use quorate_raft::{Append, AppendResult, Message, RoleKind};
 use quorate_replica::{
     calls::Reply,
     limits::{disk_space::Shortage, event_space::EventLimit},
-    replica::{Event, Jobs, WalJob},
+    replica::{EVENTS_PER_TURN_MAX, Event, Jobs, WalJob},
 };
 use quorate_types::{Duration, Instant, NodeId, Term};
 
@@ -21,8 +21,6 @@ use super::{
     node::{ApplyJob, Boot, place},
 };
 
-/// The maximum number of events per turn.
-const EVENTS_PER_TURN_MAX: usize = 1_024;
 /// The maximum sleep of a driver.
 const SLEEP_MAX: Duration = Duration::from_millis(500);
 /// After this time with a stalled disk, a node stops being the leader.

@@ -12,7 +12,7 @@ use crate::{
     repair::{Hold, HoldJob, RepairEvent},
     replica::{Event, Loaded},
     threads::{
-        complete::{Callers, Learned, complete, feed_head, learn, load},
+        complete::{Callers, ENTRIES_PER_BATCH, Learned, complete, feed_head, learn, load},
         shared::{ApplierJob, NewState, NodeShared, Prepared},
     },
 };
@@ -24,9 +24,6 @@ use quorate_state_machine::{
 use quorate_storage::{LOST_MEMBER, Step, reached, with_advice};
 use quorate_store::StoreError;
 use quorate_types::Instant;
-
-/// How many entries are applied in one batch of the store, approximately.
-const ENTRIES_PER_BATCH: usize = 1_024;
 
 /// The state machine and its dependencies.
 pub(crate) struct Applier {

@@ -14,6 +14,9 @@ use quorate_state_machine::{Applied, Head, Machine, View, revocation};
 use quorate_store::StoreError;
 use quorate_types::{ClusterId, NodeId};
 
+/// How many entries are applied in one batch of the store, approximately.
+pub const ENTRIES_PER_BATCH: usize = 1_024;
+
 /// The callers in this process that wait for outcomes.
 pub trait Callers {
     /// Completes a call; `false` if no caller waits for it any more.

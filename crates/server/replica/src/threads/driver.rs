@@ -23,7 +23,7 @@ use crate::{
     },
     limits::disk::Disk,
     repair::{RepairJobs, WorkerJob},
-    replica::{Event, Jobs, Outage, PurgeJob, Replica, WalJob},
+    replica::{EVENTS_PER_TURN_MAX, Event, Jobs, Outage, PurgeJob, Replica, WalJob},
     threads::{
         clock_monitor::ClockMonitor,
         shared::{ApplierJob, Committed, DriverInput, NodeShared},
@@ -36,8 +36,6 @@ use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
 use quorate_storage::{LOST_MEMBER, with_advice};
 use quorate_types::{Instant, LogIndex, NodeId, lock};
 
-/// The most events in one turn.
-const EVENTS_PER_TURN_MAX: usize = 1_024;
 /// The number of entries that an observer gets.
 const TAIL_ENTRIES: usize = 24;
 /// The longest sleep, well below the time that the replica treats as a pause of the process.
