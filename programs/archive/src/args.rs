@@ -2,7 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, ValueEnum};
+use clap::Args;
+use quorate_connect::companion::{ClusterFlags, Format};
 
 use crate::{archive::Archive, failure::Failure, keys::Identities, store::Store, units::duration};
 
@@ -46,31 +47,8 @@ pub(crate) struct Globals {
         value_name = "FILE"
     )]
     pub(crate) config: Option<PathBuf>,
-    /// Addresses of the nodes [default: ./quorate-data/endpoints, else 127.0.0.1:7401 to 7403]
-    #[arg(long, global = true, env = "QUORATE_ENDPOINTS", hide_env_values = true)]
-    #[arg(value_name = "HOST:PORT,...", value_delimiter = ',')]
-    pub(crate) endpoints: Option<Vec<String>>,
-    /// Connect to the nodes with TLS and trust these CAs (PEM) [default: ./quorate-data/ca.pem, if it exists]
-    #[arg(
-        long,
-        global = true,
-        env = "QUORATE_TLS_CA",
-        hide_env_values = true,
-        value_name = "FILE"
-    )]
-    pub(crate) tls_ca: Option<PathBuf>,
-    /// Client certificate for nodes that require one (PEM, with intermediates)
-    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_CERT", hide_env_values = true)]
-    #[arg(value_name = "FILE")]
-    pub(crate) tls_client_cert: Option<PathBuf>,
-    /// Private key of --tls-client-cert (PEM)
-    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_KEY", hide_env_values = true)]
-    #[arg(value_name = "FILE")]
-    pub(crate) tls_client_key: Option<PathBuf>,
-    /// File with your token; or set QUORATE_TOKEN [default: ./quorate-data/admin.token, if it exists]
-    #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", hide_env_values = true)]
-    #[arg(value_name = "FILE")]
-    pub(crate) token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
     /// Time limit of each call to the nodes, including retries [default: 5s]
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "DURATION", value_parser = duration)]
@@ -79,11 +57,4 @@ pub(crate) struct Globals {
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
     #[arg(value_name = "FORMAT")]
     pub(crate) output: Option<Format>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    Table,
-    Json,
-    Jsonl,
 }

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use prost_types::Timestamp;
+use quorate_connect::companion::{parse_duration, scaled};
 
 /// Parses a duration above zero, such as `250ms` or `1.5s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0)];
-    let seconds = scaled(text, &units).filter(|all| (0.001..=3_650.0 * 86_400.0).contains(all));
-    let wrong = || format!("`{text}` is no duration from 1ms to 3650d, such as 30s");
-    seconds.map(Duration::from_secs_f64).ok_or_else(wrong)
+    parse_duration(text, 3_650)
 }
 
 /// Parses a number of bytes above zero, such as `512MiB`.
@@ -19,10 +17,6 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let bytes = scaled(text, &units.map(|(unit, power)| (unit, 2_f64.powi(power))));
     let bytes = bytes.filter(|bytes| (1.0..1e18).contains(bytes));
     bytes.map(|bytes| bytes as u64).ok_or_else(|| format!("`{text}` is no size, such as 512MiB"))
-}
-
-fn scaled(text: &str, units: &[(&str, f64)]) -> Option<f64> {
-    units.iter().find_map(|(unit, one)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * one))
 }
 
 /// Parses RFC 3339, `now` or `10m ago` into milliseconds since 1970.

@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Parser, Subcommand};
+use quorate_connect::companion::{ClusterFlags, Format, parse_duration};
 
 /// The commands of Quorate that connect to PostgreSQL, MySQL or MariaDB
 #[derive(Parser)]
@@ -148,31 +149,8 @@ pub(crate) struct Globals {
         value_name = "FILE"
     )]
     pub(crate) config: Option<PathBuf>,
-    /// Addresses of the nodes [default: ./quorate-data/endpoints, else 127.0.0.1:7401 to 7403]
-    #[arg(long, global = true, env = "QUORATE_ENDPOINTS", hide_env_values = true)]
-    #[arg(value_name = "HOST:PORT,...", value_delimiter = ',')]
-    pub(crate) endpoints: Option<Vec<String>>,
-    /// Connect to the nodes with TLS and trust these CAs (PEM) [default: ./quorate-data/ca.pem, if it exists]
-    #[arg(
-        long,
-        global = true,
-        env = "QUORATE_TLS_CA",
-        hide_env_values = true,
-        value_name = "FILE"
-    )]
-    pub(crate) tls_ca: Option<PathBuf>,
-    /// Client certificate for nodes that require one (PEM, with intermediates)
-    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_CERT", hide_env_values = true)]
-    #[arg(value_name = "FILE")]
-    pub(crate) tls_client_cert: Option<PathBuf>,
-    /// Private key of --tls-client-cert (PEM)
-    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_KEY", hide_env_values = true)]
-    #[arg(value_name = "FILE")]
-    pub(crate) tls_client_key: Option<PathBuf>,
-    /// File with your token; or set QUORATE_TOKEN [default: ./quorate-data/admin.token, if it exists]
-    #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", hide_env_values = true)]
-    #[arg(value_name = "FILE")]
-    pub(crate) token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
     /// Time limit of each call to the nodes, including retries [default: 5s]
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "DURATION", value_parser = duration)]
@@ -181,13 +159,6 @@ pub(crate) struct Globals {
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
     #[arg(value_name = "FORMAT")]
     pub(crate) output: Option<Format>,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-pub(crate) enum Format {
-    Table,
-    Json,
-    Jsonl,
 }
 
 /// Parses IP:PORT. IPv6 needs no brackets, because Kubernetes puts none around a pod's address.
@@ -202,11 +173,5 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 
 /// Parses a duration above zero and up to a year, such as `250ms` or `1.5s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0)];
-    let seconds = units
-        .iter()
-        .find_map(|(unit, seconds)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * seconds));
-    let seconds = seconds.filter(|seconds| (0.001..=365.0 * 86_400.0).contains(seconds));
-    let wrong = || format!("`{text}` is no duration from 1ms to 365d, such as 30s");
-    seconds.map(Duration::from_secs_f64).ok_or_else(wrong)
+    parse_duration(text, 365)
 }

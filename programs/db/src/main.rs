@@ -16,7 +16,7 @@ mod transactions;
 
 use std::{io, process::ExitCode};
 
-use clap::{Parser as _, error::ErrorKind};
+use quorate_connect::companion::parse_arguments;
 use tracing::Level;
 use tracing_subscriber::{filter::Targets, prelude::*};
 
@@ -32,16 +32,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Result<(), Failure> {
-    let cli = Cli::try_parse().map_err(|error| {
-        if !error.use_stderr()
-            || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-        {
-            error.exit();
-        }
-        let text = error.to_string();
-        let lines = text.trim_start_matches("error: ").lines().take_while(|line| !line.is_empty());
-        Failure::usage(Vec::from_iter(lines.map(str::trim)).join(" "))
-    })?;
+    let cli: Cli = parse_arguments().map_err(Failure::usage)?;
     // The drivers would log parameters of URLs.
     let ours = Targets::new().with_target("quorate", Level::INFO);
     let format = tracing_subscriber::fmt::layer().with_writer(io::stderr).with_target(false);

@@ -5,15 +5,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::ValueEnum as _;
 use quorate_client::Client;
-use quorate_connect as connect;
+use quorate_connect::{
+    self as connect,
+    companion::{Format, read_file},
+};
 use quorate_transaction::{Database, outbox::Outbox};
 use serde::{Deserialize, de::IgnoredAny};
 use sqlx::{MySqlPool, PgPool};
 
 use crate::{
-    args::{Databases, Format, Globals, duration},
+    args::{Databases, Globals, duration},
     failure::Failure,
     pool,
 };
@@ -85,12 +87,7 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) fn load(globals: Globals) -> Result<Self, Failure> {
         let file = globals.config.as_deref().map(read).transpose()?.unwrap_or_default();
-        let format = match (globals.output, &file.client.output) {
-            (None, Some(name)) => Format::from_str(name, false).map_err(|_| {
-                Failure::usage(format!("there is no output {name:?} here; use -o table or -o json"))
-            })?,
-            (format, _) => format.unwrap_or(Format::Table),
-        };
+        let format = Format::choose(globals.output, &file.client).map_err(Failure::usage)?;
         Ok(Self { format, globals, file })
     }
 
@@ -147,22 +144,7 @@ impl Settings {
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let (globals, table) = (&self.globals, &self.file.client);
-        let flags = connect::Settings {
-            endpoints: globals.endpoints.clone(),
-            tls_ca: globals.tls_ca.clone(),
-            tls_client_cert: globals.tls_client_cert.clone(),
-            tls_client_key: globals.tls_client_key.clone(),
-            token_file: globals.token_file.clone(),
-            ..connect::Settings::default()
-        };
-        let (saved, variable) = (Path::new(connect::ENDPOINTS_FILE), connect::token_variable());
-        let target = connect::Target::find(&flags, table, saved, variable.as_deref())
-            .map_err(Failure::usage)?;
-        let mut builder = target
-            .credentials
-            .builder()
-            .endpoints(&target.endpoints)
-            .discover(target.up_dir.is_some());
+        let mut builder = globals.cluster.builder(table).map_err(Failure::usage)?;
         let timeout = table.timeout.as_deref().map(duration).transpose().map_err(Failure::usage)?;
         if let Some(timeout) = globals.timeout.or(timeout) {
             builder = builder.timeout(timeout);
@@ -172,17 +154,11 @@ impl Settings {
 }
 
 fn read(path: &Path) -> Result<File, Failure> {
-    let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let text = fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-    // The whole error would quote the line, with its password.
-    let mut file: File = toml::from_str(&text).map_err(|error| {
-        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-        let line = before.filter(|byte| *byte == b'\n').count() + 1;
-        wrong(format!("line {line}: {}", error.message()))
-    })?;
+    let mut file: File = read_file(path).map_err(Failure::usage)?;
     for (at, Entry { name, .. }) in file.database.iter().enumerate() {
         if file.database[..at].iter().any(|earlier| earlier.name == *name) {
-            return Err(wrong(format!("two databases have the name {name:?}; rename one")));
+            let why = format!("two databases have the name {name:?}; rename one");
+            return Err(Failure::usage(format!("{}: {why}", path.display())));
         }
     }
     file.client.relative_to(path);

@@ -18,12 +18,13 @@ use super::{
 };
 use crate::{
     archive::{self, Archive, Recorded},
-    args::{Format, Source},
+    args::Source,
     failure::Failure,
     output,
     settings::Settings,
     units,
 };
+use quorate_connect::companion::Format;
 use quorate_storage::backup::{StandbyDir, StandbyNotes};
 use quorate_store::{Overlay, Reader};
 

@@ -16,11 +16,12 @@ use super::{
 };
 use crate::{
     archive::{Archive, Base},
-    args::{Format, Source},
+    args::Source,
     failure::Failure,
     settings::Settings,
     units::show_time,
 };
+use quorate_connect::companion::Format;
 use quorate_state_machine::Names;
 use quorate_types::KeyRange;
 
