@@ -41,6 +41,10 @@ type Options struct {
 	Kafka bool
 	// Flags are added to each `quorate node` command.
 	Flags []string
+	// Programs has the first value of each Node.Program; by default they are empty.
+	Programs []string
+	// Settings is the section [node] of a file that each node gets, unless it is empty.
+	Settings string
 	// DataDir is the existing data directory of a cluster's only node.
 	DataDir string
 	// Machines gives each node a network of its own, instead of ports on loopback. It needs TLS and PeerTLS.
@@ -71,6 +75,8 @@ type Cluster struct {
 	Dir string
 	// Token is the credential of the method Quorate, if it needs one.
 	Token string
+	// Program is what that method runs instead of QUORATE_PROGRAM, unless it is empty.
+	Program string
 
 	clientTLS *tls.Config
 }
@@ -143,6 +149,9 @@ func (c *Cluster) start(options Options) error {
 			ID: id, Client: own[0], Peer: own[1], Admin: own[2], Etcd: own[3],
 			DataDir: cmp.Or(options.DataDir, dir), LogFile: dir + ".log", tls: options.TLS,
 		})
+		if options.Programs != nil {
+			c.Nodes[id-1].Program = options.Programs[id-1]
+		}
 		if options.Kafka {
 			c.Nodes[id-1].Kafka = own[4]
 		}
@@ -157,6 +166,12 @@ func (c *Cluster) start(options Options) error {
 			return err
 		}
 		node.flags = slices.Concat(node.listenFlags(), flags, []string{"--bootstrap", "--initial-cluster", strings.Join(members, ",")}, options.Flags)
+		if options.Settings != "" {
+			if err := node.WriteSettings(options.Settings); err != nil {
+				return err
+			}
+			node.flags = append(node.flags, "--config", node.settingsFile())
+		}
 		if options.XDS {
 			_, port, _ := net.SplitHostPort(addresses[0])
 			own := slices.Clone(host.To4())
@@ -245,7 +260,7 @@ func (c *Cluster) Quorate(args ...string) ([]byte, error) {
 		}
 	}
 	var messages bytes.Buffer
-	command := program(nil, args...)
+	command := program(nil, c.Program, args...)
 	command.Dir = c.Dir
 	command.Stderr = &messages
 	command.Env = append(command.Env, "QUORATE_ENDPOINTS="+strings.Join(endpoints, ","), "QUORATE_TIMEOUT=60s")
@@ -276,8 +291,8 @@ func (c *Cluster) Close(keep bool) error {
 }
 
 // program returns a quorate command that inherits no settings from the environment. `enter` is as in Machine.
-func program(enter []string, args ...string) *exec.Cmd {
-	args = slices.Concat(enter, []string{os.Getenv("QUORATE_PROGRAM")}, args)
+func program(enter []string, path string, args ...string) *exec.Cmd {
+	args = slices.Concat(enter, []string{cmp.Or(path, os.Getenv("QUORATE_PROGRAM"))}, args)
 	command := exec.Command(args[0], args[1:]...)
 	command.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
 		return strings.HasPrefix(variable, "QUORATE_")

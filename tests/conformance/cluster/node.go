@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"runtime"
 	"strings"
 	"sync"
@@ -21,6 +22,8 @@ type Node struct {
 	// The listeners, as HOST:PORT.
 	Client, Peer, Admin, Etcd, Kafka, XDS string
 	DataDir, LogFile                      string
+	// Program is what Start runs instead of QUORATE_PROGRAM, unless it is empty.
+	Program string
 
 	tls      bool
 	flags    []string
@@ -67,6 +70,21 @@ func (n *Node) URL() string {
 	return "http://" + n.Etcd
 }
 
+func (n *Node) settingsFile() string { return n.DataDir + ".toml" }
+
+// WriteSettings replaces the file of Options.Settings. A running node never reads a part of it.
+func (n *Node) WriteSettings(settings string) error {
+	if err := os.WriteFile(n.settingsFile()+".new", []byte("[node]\n"+settings), 0o644); err != nil {
+		return err
+	}
+	return os.Rename(n.settingsFile()+".new", n.settingsFile())
+}
+
+// Command returns what Start runs.
+func (n *Node) Command() *exec.Cmd {
+	return program(n.machine.Enter, n.Program, append([]string{"node", "--id", fmt.Sprint(n.ID), "--data-dir", n.DataDir}, n.flags...)...)
+}
+
 // Start starts the process. It does not wait until the node is ready: Cluster.WaitLeader does.
 func (n *Node) Start() error {
 	n.mutex.Lock()
@@ -79,7 +97,7 @@ func (n *Node) Start() error {
 		return err
 	}
 	defer log.Close()
-	command := program(n.machine.Enter, append([]string{"node", "--id", fmt.Sprint(n.ID), "--data-dir", n.DataDir}, n.flags...)...)
+	command := n.Command()
 	command.Stdout, command.Stderr = log, log
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 

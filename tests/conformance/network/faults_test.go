@@ -45,11 +45,11 @@ func (n *network) inject(kind string, random *rand.Rand) {
 	if random.IntN(6) == 0 {
 		f.duration += 35 * time.Second
 	}
-	term := n.metric(f.nodes[0], termMetric)
+	term := n.Metric(f.nodes[0], termMetric)
 	fmt.Printf("%s   %s, led by %d:", time.Now().Format(time.TimeOnly), kind, f.nodes[0].ID)
 	defer fmt.Println()
 	faults[kind](f)
-	terms := n.metric(rig.Leader(n.t, n.cluster), termMetric) - term
+	terms := n.Metric(rig.Leader(n.t, n.cluster), termMetric) - term
 	f.report("%d new terms", terms)
 	n.AwaitProgress()
 	n.Count("faults: "+kind, 1)

@@ -27,9 +27,9 @@ func (n *network) testLatencies(t *testing.T) {
 	measure := func(layout string, separate func([]*host), position int, place string) (result latencies) {
 		rig.Await(t, "a measurement has one leader", func() (err error) {
 			nodes := n.leaderFirst(t)
-			term := n.metric(nodes[0], termMetric)
+			term := n.Metric(nodes[0], termMetric)
 			separate(n.hostsOf(nodes...))
-			if result, err = n.measure(nodes[position]); err == nil && n.metric(nodes[0], termMetric) != term {
+			if result, err = n.measure(nodes[position]); err == nil && n.Metric(nodes[0], termMetric) != term {
 				err = fmt.Errorf("term %d has ended", term)
 			}
 			return err

@@ -7,12 +7,10 @@ package network
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -147,28 +145,6 @@ func (n *network) hostsOf(nodes ...*cluster.Node) (hosts []*host) {
 		hosts = append(hosts, n.hosts.nodes[node.ID-1])
 	}
 	return hosts
-}
-
-// metric returns the sum of a node's series with this name.
-func (n *network) metric(node *cluster.Node, name string) (sum int) {
-	var text []byte
-	rig.Await(n.t, "the node reports its metrics", func() error {
-		response, err := node.Get("/metrics")
-		if err == nil {
-			defer response.Body.Close()
-			text, err = io.ReadAll(response.Body)
-		}
-		return err
-	})
-	require.Contains(n.t, string(text), "# TYPE "+strings.TrimSuffix(name, "_total"))
-	for line := range strings.Lines(string(text)) {
-		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") {
-			value, err := strconv.ParseFloat(strings.TrimSpace(line[strings.LastIndex(line, " "):]), 64)
-			require.NoError(n.t, err)
-			sum += int(value)
-		}
-	}
-	return sum
 }
 
 func (n *network) testProofs(t *testing.T) {

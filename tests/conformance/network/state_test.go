@@ -34,19 +34,10 @@ func targetValue(row int) string {
 	return half + targetMarker(row) + half
 }
 
-func (n *network) put(node *cluster.Node, key, value string) {
-	rig.Await(n.t, key+" is written", func() error {
-		ctx, cancel := context.WithTimeout(n.t.Context(), rig.Timeout/10)
-		defer cancel()
-		_, err := n.Etcd(node).Put(ctx, key, value)
-		return err
-	})
-}
-
 // writeTargets writes the rows in which bits flip. They are never written again, so only a repair can restore them.
 func (n *network) writeTargets() {
 	for row := range targets * targetSpacing {
-		n.put(n.cluster.Nodes[0], targetKey(row), targetValue(row))
+		n.Put(n.cluster.Nodes[0], targetKey(row), targetValue(row))
 	}
 }
 
@@ -163,7 +154,7 @@ func (f *fault) flip(node *cluster.Node, row int) {
 func (n *network) repairs() map[*cluster.Node]int {
 	counts := map[*cluster.Node]int{}
 	for _, node := range n.cluster.Nodes {
-		counts[node] = n.metric(node, repairsMetric)
+		counts[node] = n.Metric(node, repairsMetric)
 	}
 	return counts
 }
@@ -179,13 +170,13 @@ func (n *network) withoutRepair(before map[*cluster.Node]int) (nodes []*cluster.
 
 // lag cuts a node off while the others write more than their logs keep.
 func (f *fault) lag() {
-	before, value := f.metric(f.victim, snapshotsMetric), strings.Repeat(".", lagValueBytes)
-	for size := lagBytes; f.metric(f.victim, snapshotsMetric) == before; size *= 2 {
+	before, value := f.Metric(f.victim, snapshotsMetric), strings.Repeat(".", lagValueBytes)
+	for size := lagBytes; f.Metric(f.victim, snapshotsMetric) == before; size *= 2 {
 		require.Less(f.t, size, lagBytesMax, "node %d has never needed a snapshot", f.victim.ID)
 		f.filter.add(f.isolation()...)
 		f.expect(f.others(), []*cluster.Node{f.victim})
 		for range size / lagValueBytes {
-			f.put(f.others()[0], traffic.SparePrefix+"large", value)
+			f.Put(f.others()[0], traffic.SparePrefix+"large", value)
 		}
 		f.report("%d MiB written", size>>20)
 		f.heal()
