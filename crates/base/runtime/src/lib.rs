@@ -15,6 +15,7 @@ pub mod private;
 #[cfg(feature = "simulated")]
 pub mod simulated;
 mod suspended;
+mod system;
 pub mod tcp;
 
 pub use aside::{aside, may_step_aside, step_aside};
@@ -23,6 +24,7 @@ pub use clock::Clock;
 pub use dedicated::Dedicated;
 pub use panic::{Panic, catch_panic, catch_panic_async};
 pub use suspended::suspended;
+pub use system::is_linux;
 
 use tokio::{sync::mpsc, task::JoinError};
 use uuid::Uuid;

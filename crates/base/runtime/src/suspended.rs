@@ -29,7 +29,16 @@ pub fn suspended() -> Duration {
         let with_suspensions = read(ClockId::Boottime);
         KNOWN.take(with_suspensions.saturating_sub(read(ClockId::Monotonic)))
     }
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(target_os = "macos")]
+    {
+        use nix::{libc, time::ClockId};
+
+        // These two differ only by the time asleep, and `Instant` reads the second.
+        let read = |clock| Duration::from(ClockId::from_raw(clock).now().expect("macOS has it"));
+        let with_suspensions = read(libc::CLOCK_MONOTONIC_RAW);
+        KNOWN.take(with_suspensions.saturating_sub(read(libc::CLOCK_UPTIME_RAW)))
+    }
+    #[cfg(not(any(target_os = "linux", target_os = "macos")))]
     KNOWN.take(Duration::ZERO)
 }
 
