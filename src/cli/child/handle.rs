@@ -148,7 +148,7 @@ impl Watchdog {
         // A shell sends its hang-up to the whole job, and `nohup` cannot protect a CMD that reloads on it.
         let is_exposed = setup.reload == Some(Signal::SIGHUP) && is_ignored(Signal::SIGHUP);
         let shares_group = !setup.own_group && !is_exposed && has_terminal();
-        let tree = Tree::new();
+        let tree = Tree::new(shares_group);
         let pid = Spawn {
             program: own_program()?.as_os_str(),
             arguments: &[NAME, "watchdog"].map(OsString::from),
@@ -196,7 +196,7 @@ impl Watchdog {
             Ok(ending) => return Ok(ending),
             Err(error) => error,
         };
-        // Its children become those of this process.
+        // On Linux its children become those of this process.
         let _ = kill(self.pid, Signal::SIGKILL);
         let _ = waitpid(self.pid, None);
         let mut tree = std::mem::take(&mut self.tree);

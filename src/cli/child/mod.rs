@@ -2,10 +2,11 @@
 //!
 //! `quorate` starts a watchdog process, and the watchdog starts CMD. Each of the two stops CMD's
 //! processes if the other dies. `handle` is the side of `quorate`, `watchdog` the other side, and
-//! `messages` what they exchange. `tree` finds and signals CMD's processes. A command directs its
-//! CMD through `orders`.
+//! `messages` what they exchange. `tree` finds and signals CMD's processes, on macOS through
+//! `lineage`. A command directs its CMD through `orders`.
 
 mod handle;
+mod lineage;
 mod messages;
 mod orders;
 mod signals;

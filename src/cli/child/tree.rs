@@ -1,7 +1,8 @@
 //! The processes of CMD: its descendants, except daemons, which have started a session of their own.
 //!
 //! On Linux this process adopts orphans, so `/proc` shows all of them as its descendants. Other
-//! systems show only CMD's first process, and its process group if it has its own.
+//! systems use `lineage`. Without a listing, only CMD's first process is known, and its process
+//! group if it has its own.
 
 use std::{collections::BTreeMap, fs, thread};
 
@@ -12,11 +13,17 @@ use nix::{
 };
 use rustix::process::{WaitOptions, wait};
 
-use super::messages::{Status, now};
+use super::{
+    lineage::{Lineage, Process},
+    messages::{Status, now},
+};
 use quorate_types::Duration;
 
 /// How often processes that are being stopped are checked for their end.
 const STOP_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How much earlier SIGKILL is due if `ps` must run first.
+const LISTING_TIME: Duration = Duration::from_millis(200);
 
 /// The processes of one CMD.
 #[derive(Debug, Default)]
@@ -29,6 +36,8 @@ pub(super) struct Tree {
     group: Option<Pid>,
     /// Children that this process had before, such as those of a shell that it replaced.
     foreign: Vec<Pid>,
+    /// `None` on Linux.
+    lineage: Option<Lineage>,
     pub(super) status: Option<Status>,
 }
 
@@ -41,18 +50,13 @@ pub(super) struct Receivers {
     pub(super) others: bool,
 }
 
-/// A process that is no zombie.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Process {
-    pid: Pid,
-    parent: Pid,
-    group: Pid,
-    session: Pid,
-}
-
 impl Tree {
     /// Makes this process the parent of orphans. Its present children are not part of the tree.
-    pub(super) fn new() -> Self {
+    /// With `shares_group`, CMD will run in the group of this process.
+    pub(super) fn new(shares_group: bool) -> Self {
+        if !quorate_runtime::is_linux() {
+            return Self { lineage: Some(Lineage::new(shares_group)), ..Self::default() };
+        }
         #[cfg(target_os = "linux")]
         let _ = nix::sys::prctl::set_child_subreaper(true);
         let own = getpid();
@@ -60,17 +64,24 @@ impl Tree {
         Self { foreign: children.map(|process| process.pid).collect(), ..Self::default() }
     }
 
-    pub(super) const fn started(&mut self, command: Pid, group: Pid) {
+    pub(super) fn started(&mut self, command: Pid, group: Pid) {
         self.running = Some(command);
         self.command = Some(command);
         self.group = Some(group);
+        if let Some(lineage) = &mut self.lineage {
+            lineage.started(command, group);
+        }
     }
 
     /// Collects the children that have ended, and returns whether no process of CMD is left.
     pub(super) fn has_ended(&mut self) -> bool {
         let has_children = self.reap();
-        if cfg!(target_os = "linux") && !has_children {
-            return true;
+        match &self.lineage {
+            None if !has_children => return true,
+            Some(lineage) if lineage.is_known_to_run() => return false,
+            // Only a listing shows whose child a process is before it becomes an orphan.
+            Some(_) if self.running.is_some() => drop(self.members()),
+            _ => {}
         }
         // A watchdog may have collected it before it died.
         if self.running.is_some_and(|pid| kill(pid, None) != Err(Errno::ESRCH)) {
@@ -102,7 +113,7 @@ impl Tree {
     }
 
     /// Sends a signal. Parents get it first, so that no script continues after its killed child.
-    pub(super) fn signal(&self, signal: Signal, to: Receivers) {
+    pub(super) fn signal(&mut self, signal: Signal, to: Receivers) {
         // A process may have ended just now; the signal then has no receiver.
         let Some(members) = self.members() else {
             let _ = match (self.own_group(), self.running) {
@@ -131,7 +142,7 @@ impl Tree {
     }
 
     /// Sends a signal to CMD's first process; after its end, to all that are left.
-    pub(super) fn notify(&self, signal: Signal) {
+    pub(super) fn notify(&mut self, signal: Signal) {
         match self.running {
             Some(command) => {
                 let _ = kill(command, signal);
@@ -144,7 +155,9 @@ impl Tree {
     #[expect(clippy::disallowed_methods, reason = "only children report their end")]
     pub(super) fn stop(&mut self, grace: Duration) {
         let all = Receivers { group: true, others: true };
-        let kill_at = now() + grace;
+        let early =
+            if self.lineage.is_some() { LISTING_TIME.min(grace / 2) } else { Duration::ZERO };
+        let kill_at = now() + grace - early;
         self.signal(Signal::SIGTERM, all);
         self.signal(Signal::SIGCONT, all);
         while !self.has_ended() {
@@ -161,8 +174,11 @@ impl Tree {
         self.group.filter(|group| *group != getpgrp())
     }
 
-    /// Parents come before their children. `None` without `/proc`.
-    fn members(&self) -> Option<Vec<Process>> {
+    /// Parents come before their children. `None` without a listing.
+    fn members(&mut self) -> Option<Vec<Process>> {
+        if let Some(lineage) = &mut self.lineage {
+            return lineage.members(self.command?, self.group?);
+        }
         let mut children = BTreeMap::<_, Vec<_>>::new();
         for process in processes()?.filter(|process| !self.foreign.contains(&process.pid)) {
             children.entry(process.parent).or_default().push(process);

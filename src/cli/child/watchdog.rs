@@ -1,25 +1,33 @@
 //! `quorate watchdog`: the parent of CMD. It stops CMD if `quorate` dies or misses a deadline.
 //!
 //! It is a process because a thread would survive neither SIGKILL nor SIGSTOP. It starts with all
-//! signals blocked and installs no handler, so CMD inherits the ignored signals of the caller. It
-//! never prints, and never talks to the cluster.
+//! signals blocked and handles none of the forwarded ones before CMD starts, so CMD inherits the
+//! ignored signals of the caller. It never prints, and never talks to the cluster.
 
 use std::{
     collections::BTreeMap,
-    fs,
+    ffi::OsString,
+    fs::{self, File},
     io::{self, BufRead as _, BufReader, Write as _},
     os::{
-        fd::AsFd as _,
+        fd::{AsFd as _, AsRawFd as _},
         unix::{net::UnixStream, process::CommandExt as _},
     },
     process::{Command, Stdio},
-    sync::mpsc::{Receiver, sync_channel},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, sync_channel},
+    },
     thread,
 };
 
 use nix::{
     errno::Errno,
-    sys::signal::{SigSet, Signal, kill},
+    sys::{
+        signal::{SigSet, Signal, kill},
+        wait::{WaitStatus, waitpid},
+    },
     unistd::{Pid, close, getpgrp, getpid},
 };
 
@@ -29,6 +37,7 @@ use super::{
     spawn::{Spawn, own_program},
     tree::{Receivers, Tree},
 };
+use quorate_runtime::is_linux;
 use quorate_types::Duration;
 
 /// The process name, so that `pkill quorate` does not kill the watchdog too.
@@ -46,8 +55,12 @@ const LINGER_LIMIT: Duration = Duration::from_secs(1);
 /// The most events that wait for the main thread.
 const EVENTS_MAX: usize = 64;
 
-/// Marks the end of the pending signals, which Linux returns in the order of their numbers.
+/// Marks the end of the pending signals, which the system returns in the order of their numbers.
 const MARKER: Signal = Signal::SIGVTALRM;
+
+/// On macOS these have the highest numbers, so no marker can follow them. Handlers set their flags.
+const AFTER_MARKER: [Signal; 2] = [Signal::SIGUSR1, Signal::SIGUSR2];
+static FLAGS: OnceLock<[(Signal, Arc<AtomicBool>); 2]> = OnceLock::new();
 
 enum Event {
     Order(Order),
@@ -72,9 +85,13 @@ pub(crate) fn run() -> io::Result<()> {
     let _ = nix::sys::prctl::set_name(&std::ffi::CString::new(NAME)?);
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut lines = BufReader::new(socket.try_clone()?).lines().map_while(Result::ok);
-    let tree = Tree::new();
     let Some(first) = lines.next() else { return Ok(()) };
-    let start = serde_json::from_str(&first)?;
+    let start: Start = serde_json::from_str(&first)?;
+    let tree = Tree::new(start.shares_group);
+    if !is_linux() {
+        // macOS discards a SIGCHLD that has no handler, even if a thread waits for it.
+        flag(Signal::SIGCHLD);
+    }
     let (orders, events) = sync_channel(EVENTS_MAX);
     let children = orders.clone();
     thread::Builder::new().spawn(move || {
@@ -141,13 +158,16 @@ impl Watch {
         }
         let (command, group) = (started?, group.unwrap_or_else(getpgrp));
         self.tree.started(command, group);
+        if !is_linux() {
+            FLAGS.get_or_init(|| AFTER_MARKER.map(|signal| (signal, flag(signal))));
+        }
         self.report(&Report::Started { command: command.as_raw(), group: group.as_raw() });
         Ok(())
     }
 
     fn restart(&mut self) -> io::Result<()> {
         self.tree.stop(self.start.grace);
-        self.tree = Tree::new();
+        self.tree = Tree::new(self.start.shares_group);
         self.received.clear();
         self.is_interrupted = false;
         self.unterminated = Receivers { group: true, others: true };
@@ -278,14 +298,51 @@ fn not_started(error: &io::Error) -> Report {
 /// Takes the forwarded signals that this process has received.
 fn pending() -> Vec<Signal> {
     kill(getpid(), MARKER).expect("a process may signal itself");
-    let signals: SigSet = FORWARDED.into_iter().chain([MARKER]).collect();
-    std::iter::from_fn(|| signals.wait().ok().filter(|signal| *signal != MARKER)).collect()
+    let mut signals: SigSet = FORWARDED.into_iter().chain([MARKER]).collect();
+    let mut received = Vec::new();
+    for (signal, flag) in FLAGS.get().into_iter().flatten() {
+        signals.remove(*signal);
+        // The handler of a pending signal runs before the call that unblocks it returns.
+        let only = SigSet::from(*signal);
+        let _ = only.thread_unblock().and_then(|()| only.thread_block());
+        received.extend(flag.swap(false, Ordering::SeqCst).then_some(*signal));
+    }
+    received.extend(std::iter::from_fn(|| signals.wait().ok().filter(|signal| *signal != MARKER)));
+    received
 }
 
-/// Whether the caller of `quorate` ignored a signal, as `nohup` does. Known only on Linux.
+/// Installs a handler that sets the returned flag.
+fn flag(signal: Signal) -> Arc<AtomicBool> {
+    let flag = Arc::default();
+    signal_hook::flag::register(signal as i32, Arc::clone(&flag)).expect("it can be handled");
+    flag
+}
+
+/// Whether the caller of `quorate` ignored a signal, as `nohup` does.
 pub(super) fn is_ignored(signal: Signal) -> bool {
+    if !is_linux() {
+        return shell_ignores(signal).unwrap_or(false);
+    }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (signal as i32 - 1) & 1 == 1)
+}
+
+/// A shell cannot trap a signal that it has inherited as ignored (POSIX, `trap`).
+fn shell_ignores(signal: Signal) -> io::Result<bool> {
+    let script = format!("trap 'exit 1' {0}; kill -{0} $$; exit 0", signal as i32);
+    let input = File::open("/dev/null")?;
+    let shell = Spawn {
+        program: "/bin/sh".as_ref(),
+        arguments: &["sh", "-c", &script].map(OsString::from),
+        environment: &[],
+        input: input.as_raw_fd(),
+        errors: None,
+        blocked: SigSet::empty(),
+        restored: None,
+        group: Some(Pid::from_raw(0)),
+    }
+    .start()?;
+    Ok(matches!(waitpid(shell, None)?, WaitStatus::Exited(_, 0)))
 }

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM};
 use quorate::pb::lock::v1::BreakRequest;
 
-use super::{LOOP, Trial, Wrapper, search, send, state};
+use super::{LOOP, PORTABLE, Trial, Wrapper, search, send, state};
 
 /// A child, an orphan, and a process in another group. Each takes long to shut down.
 const WORKERS: [&str; 3] = ["child", "orphan", "grouped"];
@@ -19,18 +19,27 @@ enum Ending {
 }
 
 /// Starts a script with the workers and a daemon; returns when all of them run.
-async fn start(trial: &mut Trial, has_terminal: bool, ttl: &str) {
+async fn start(trial: &mut Trial, (has_terminal, is_portable): (bool, bool), ttl: &str) {
     trial.write("worker", &format!("trap '' HUP; trap 'echo >>$1-term' TERM; echo $$ >$1; {LOOP}"));
-    let script =
-        "sh worker child & (sh worker orphan &); bash -c 'set -m; sh worker grouped &' 2>&-
+    // The portable code finds a process in another group only while that has its parent.
+    let (variables, grouped) = match is_portable {
+        true => (PORTABLE, "bash -c 'set -m; sh worker grouped & wait' 2>&- &"),
+        false => ("", "bash -c 'set -m; sh worker grouped &' 2>&-"),
+    };
+    let script = format!(
+        "sh worker child & (sh worker orphan &); {grouped}
         setsid sh -c 'echo $$ >daemon; while [ -e worker ]; do sleep 0.5; done' &
         echo $PPID >watchdog; echo $$ >command
-        while [ ! -e exit ] && [ -e run ]; do sleep 0.1; done; exit 3";
-    trial.write("cmd", script);
-    trial.start(has_terminal, &format!("{} sh cmd 2>>log", trial.quorate(ttl)));
+        while [ ! -e exit ] && [ -e run ]; do sleep 0.1; done; exit 3"
+    );
+    trial.write("cmd", &script);
+    trial.start(has_terminal, &format!("{variables} {} sh cmd 2>>log", trial.quorate(ttl)));
     for file in WORKERS.into_iter().chain(["daemon", "command"]) {
         trial.pid_in(file).await;
     }
+    let (orphan, watchdog) = (trial.pid_in("orphan").await, trial.pid_in("watchdog").await);
+    let status = std::fs::read_to_string(format!("/proc/{orphan}/status")).expect("it runs");
+    assert_eq!(status.contains(&format!("PPid:\t{watchdog}\n")), !is_portable, "who adopts it");
 }
 
 /// How many workers run. The daemon must run in any case.
@@ -43,8 +52,10 @@ async fn running(trial: &Trial) -> usize {
     count
 }
 
-fn with_and_without_terminal<C: Copy>(cases: &[C]) -> impl Iterator<Item = (C, bool)> {
-    cases.iter().flat_map(|case| [(*case, false), (*case, true)])
+/// Each case with and without a terminal, with Linux's code and with the portable one.
+fn in_each_setting<C: Copy>(cases: &[C]) -> impl Iterator<Item = (C, (bool, bool))> {
+    let settings = [(false, false), (true, false), (false, true), (true, true)];
+    cases.iter().flat_map(move |case| settings.map(|setting| (*case, setting)))
 }
 
 #[tokio::test]
@@ -57,26 +68,37 @@ async fn the_release_waits_for_all_processes_however_long_they_shut_down() {
         (Ending::Signal(SIGQUIT), 131),
         (Ending::CommandKilled, 137),
     ];
-    search(with_and_without_terminal(&cases), async |mut trial, ((ending, code), has_terminal)| {
-        start(&mut trial, has_terminal, "60s").await;
-        match ending {
-            Ending::Signal(signal) => send(trial.pid(), signal),
-            Ending::CommandKilled => send(trial.pid_in("command").await, SIGKILL),
-            _ => trial.write("exit", ""),
-        }
-        trial.shows("log", "waiting for the processes that it started").await;
-        let terms = if ending == Ending::Exit { "" } else { "\n" };
-        for worker in WORKERS {
-            trial.shows(&format!("{worker}-term"), terms).await;
-        }
-        assert!(trial.is_held().await && running(&trial).await == 3, "{}", trial.what);
-        trial.finish();
-        assert_eq!((trial.code().await, running(&trial).await), (code, 0), "{}", trial.what);
-        assert!(!trial.is_held().await, "{}", trial.what);
-        for worker in WORKERS {
-            assert_eq!(trial.read(&format!("{worker}-term")), terms, "{}: {worker}", trial.what);
-        }
-    })
+    search(
+        in_each_setting(&cases),
+        async |mut trial, ((ending, code), (has_terminal, is_portable))| {
+            if is_portable && trial.wrapper != Wrapper::Lock {
+                return;
+            }
+            start(&mut trial, (has_terminal, is_portable), "60s").await;
+            match ending {
+                Ending::Signal(signal) => send(trial.pid(), signal),
+                Ending::CommandKilled => send(trial.pid_in("command").await, SIGKILL),
+                _ => trial.write("exit", ""),
+            }
+            trial.shows("log", "waiting for the processes that it started").await;
+            let terms = if ending == Ending::Exit { "" } else { "\n" };
+            for worker in WORKERS {
+                trial.shows(&format!("{worker}-term"), terms).await;
+            }
+            assert!(trial.is_held().await && running(&trial).await == 3, "{}", trial.what);
+            trial.finish();
+            assert_eq!((trial.code().await, running(&trial).await), (code, 0), "{}", trial.what);
+            assert!(!trial.is_held().await, "{}", trial.what);
+            for worker in WORKERS {
+                assert_eq!(
+                    trial.read(&format!("{worker}-term")),
+                    terms,
+                    "{}: {worker}",
+                    trial.what
+                );
+            }
+        },
+    )
     .await;
 }
 
@@ -88,31 +110,37 @@ async fn all_processes_are_killed_if_the_lock_cannot_be_kept() {
         (Ending::LockBroken, 74),
         (Ending::WatchdogKilled, 1),
     ];
-    search(with_and_without_terminal(&cases), async |mut trial, ((ending, code), has_terminal)| {
-        if trial.wrapper == Wrapper::Register && code == 74 {
-            return;
-        }
-        start(&mut trial, has_terminal, "8s").await;
-        match ending {
-            Ending::Signal(signal) => send(trial.pid(), signal),
-            Ending::WatchdogKilled => send(trial.pid_in("watchdog").await, SIGKILL),
-            _ => {
-                let (name, reason) = (trial.lock(), "a test".to_owned());
-                let request = BreakRequest { name, reason, ..Default::default() };
-                trial.client.locks().break_lock(request).await.expect("it is held");
+    search(
+        in_each_setting(&cases),
+        async |mut trial, ((ending, code), (has_terminal, is_portable))| {
+            if trial.wrapper == Wrapper::Register && code == 74 {
+                return;
             }
-        }
-        if let Ending::Signal(signal) = ending {
-            // The processes end without any help from `quorate`.
-            for worker in WORKERS {
-                let pid = trial.pid_in(worker).await;
-                trial.until(worker, || state(pid).is_none()).await;
+            if is_portable && trial.wrapper != Wrapper::Lock {
+                return;
             }
-            if signal == SIGSTOP {
-                send(trial.pid(), SIGCONT);
+            start(&mut trial, (has_terminal, is_portable), "8s").await;
+            match ending {
+                Ending::Signal(signal) => send(trial.pid(), signal),
+                Ending::WatchdogKilled => send(trial.pid_in("watchdog").await, SIGKILL),
+                _ => {
+                    let (name, reason) = (trial.lock(), "a test".to_owned());
+                    let request = BreakRequest { name, reason, ..Default::default() };
+                    trial.client.locks().break_lock(request).await.expect("it is held");
+                }
             }
-        }
-        assert_eq!((trial.code().await, running(&trial).await), (code, 0), "{}", trial.what);
-    })
+            if let Ending::Signal(signal) = ending {
+                // The processes end without any help from `quorate`.
+                for worker in WORKERS {
+                    let pid = trial.pid_in(worker).await;
+                    trial.until(worker, || state(pid).is_none()).await;
+                }
+                if signal == SIGSTOP {
+                    send(trial.pid(), SIGCONT);
+                }
+            }
+            assert_eq!((trial.code().await, running(&trial).await), (code, 0), "{}", trial.what);
+        },
+    )
     .await;
 }

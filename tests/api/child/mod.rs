@@ -41,6 +41,9 @@ use crate::{LIMIT, PROGRAM, eventually};
 /// Runs until the file `run` is gone.
 const LOOP: &str = "while [ -e run ]; do sleep 0.1; done";
 
+/// The variable that makes `quorate` follow processes and signals as it does on macOS.
+const PORTABLE: &str = "QUORATE_TEST_PORTABLE=1";
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Wrapper {
     Lock,

@@ -7,7 +7,7 @@ use nix::{
     unistd::Pid,
 };
 
-use super::{LOOP, search, send};
+use super::{LOOP, PORTABLE, search, send};
 
 /// The flags of `env` for what the caller of `quorate` has done with its signals.
 const INHERITED: [&str; 4] = [
@@ -23,7 +23,8 @@ fn environments() -> impl Iterator<Item = (&'static str, bool)> {
 
 #[tokio::test]
 async fn each_signal_for_quorate_or_its_group_reaches_the_command_once() {
-    search(environments(), async |mut trial, (inherited, has_terminal)| {
+    let cases = environments().chain([(PORTABLE, true)]);
+    search(cases, async |mut trial, (inherited, has_terminal)| {
         let signals = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM];
         let traps = signals
             .map(|signal| format!("trap 'echo {signal} >>got' {}\n", signal as i32))

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::{LOOP, Trial, Wrapper, search, state};
+use super::{LOOP, PORTABLE, Trial, Wrapper, search, state};
 use crate::PROGRAM;
 
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,8 @@ enum Session {
     SuspendTooLong,
     HangUp,
     Nohup,
-    NohupWithReload,
+    /// With these variables.
+    NohupWithReload(&'static str),
 }
 
 #[tokio::test]
@@ -34,7 +35,8 @@ async fn a_terminal_controls_the_command_as_it_does_without_quorate() {
         Suspend,
         HangUp,
         Nohup,
-        NohupWithReload,
+        NohupWithReload(""),
+        NohupWithReload(PORTABLE),
     ];
     search(sessions, async |mut trial, session| {
         let is_short = matches!(session, SuspendTooLong) && trial.wrapper != Wrapper::Register;
@@ -106,9 +108,9 @@ async fn a_terminal_controls_the_command_as_it_does_without_quorate() {
                 trial.shows("got", "survived").await;
                 trial.is_released().await;
             }
-            NohupWithReload => {
+            NohupWithReload(variables) => {
                 let Trial { endpoint, name, .. } = &trial;
-                let config = format!("'{PROGRAM}' --endpoints {endpoint} config");
+                let config = format!("env {variables} '{PROGRAM}' --endpoints {endpoint} config");
                 trial.write("loop", &format!("echo $$ >pid; {LOOP}; echo survived >got"));
                 trial.press(&format!("{config} publish {name} rc --format text\n"));
                 shell.prompt().await;
