@@ -11,7 +11,10 @@ use std::{ffi::OsString, io, os::fd::AsFd as _};
 
 use clap::Args;
 use nix::poll::{PollFd, PollFlags, poll};
-use rustix::fs::{FileType, fstat};
+use rustix::{
+    fs::{FileType, fstat},
+    io::ioctl_fionread,
+};
 use uuid::Uuid;
 
 use self::{
@@ -105,17 +108,24 @@ pub(super) async fn consume(context: &Context, args: ConsumeArgs) -> Result<(), 
 /// Blocks until the pipe of standard output is empty; fails if its reader leaves before that.
 fn wait_until_read() -> io::Result<()> {
     let pipe = io::stdout();
+    // At the writing end, Linux reports the unread bytes only in the first way, and macOS in the second.
+    let is_empty = || io::Result::Ok(ioctl_fionread(&pipe)? == 0 && fstat(&pipe)?.st_size == 0);
     let mut pause_ms = 0_u8;
     loop {
-        // No event reports an empty pipe. Without flags, `poll` waits only for a closed one.
-        let mut closed = [PollFd::new(pipe.as_fd(), PollFlags::empty())];
-        let is_closed = poll(&mut closed, pause_ms).is_ok_and(|count| count > 0);
-        if rustix::io::ioctl_fionread(&pipe)? == 0 {
+        let was_empty = is_empty()?;
+        let mut state = [PollFd::new(pipe.as_fd(), PollFlags::POLLOUT)];
+        let _ = poll(&mut state, 0_u8);
+        let closed = PollFlags::POLLERR | PollFlags::POLLHUP;
+        if state[0].revents().is_some_and(|events| events.intersects(closed)) {
+            // macOS discards the unread bytes with the reader, so the event counts as unread.
+            let is_read = cfg!(target_os = "linux") && is_empty()?;
+            return if is_read { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) };
+        }
+        if was_empty {
             return Ok(());
         }
-        if is_closed {
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
+        // No event reports an empty pipe. Without flags, `poll` waits only for a closed one.
         pause_ms = (pause_ms + 1).min(PIPE_PAUSE_MAX_MS);
+        let _ = poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::empty())], pause_ms);
     }
 }
