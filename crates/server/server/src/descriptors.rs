@@ -11,6 +11,9 @@ const RESERVED_DESCRIPTORS: usize = 256;
 /// The fewest descriptors for the listeners of clients and peers with which a node starts.
 const LISTENERS_MIN: usize = 192;
 
+/// The limit of open files that macOS always grants; it starts processes with 256.
+const MACOS_OPEN_MAX: u64 = 10_240;
+
 /// Raises the limit of open files as far as the system allows; many start at 1,024. If that is not
 /// enough, it lowers the limits of connections.
 ///
@@ -47,8 +50,11 @@ fn raise(needed: usize) -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
     // macOS reports no maximum, but refuses to lift the limit entirely.
-    if set(maximum).is_err() && current.is_some_and(|current| current < needed as u64) {
-        let _kept = set(Some(needed as u64));
+    if set(maximum).is_err() {
+        let _kept = [needed as u64, MACOS_OPEN_MAX]
+            .into_iter()
+            .take_while(|limit| current.is_some_and(|current| current < *limit))
+            .any(|limit| set(Some(limit)).is_ok());
     }
     let allowed = getrlimit(Resource::Nofile).current;
     allowed.and_then(|allowed| allowed.try_into().ok()).unwrap_or(usize::MAX)

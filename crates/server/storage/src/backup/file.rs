@@ -153,10 +153,12 @@ impl BackupFile {
 }
 
 /// A file in the temporary directory that has no name there, so that it disappears even if this
-/// process is killed. It holds the plaintext of an encrypted backup.
+/// process is killed. It holds the plaintext of an encrypted backup. Only Linux can open such a file
+/// again; on other systems it keeps its name until it is dropped.
 #[derive(Debug)]
 pub struct Unnamed {
     _file: File,
+    _name: Option<Partial>,
     path: PathBuf,
 }
 
@@ -164,13 +166,20 @@ impl Unnamed {
     /// Creates an empty one.
     ///
     /// # Errors
-    /// If the temporary directory is not writable, or the system has no `/proc`.
+    /// If the temporary directory is not writable, or Linux has no `/proc`.
     pub fn create() -> Result<Self, BackupError> {
+        Self::create_with(!quorate_runtime::is_linux())
+    }
+
+    pub(super) fn create_with(keeps_name: bool) -> Result<Self, BackupError> {
+        let (file, name) =
+            Partial::create(std::env::temp_dir().join(format!("quorate-{}", Uuid::new_v4())))?;
+        if keeps_name {
+            return Ok(Self { path: name.0.clone(), _name: Some(name), _file: file });
+        }
         let own = Path::new("/proc/self");
         let own = own.canonicalize().map_err(|error| io("read", own, error))?;
-        let (file, _name) =
-            Partial::create(std::env::temp_dir().join(format!("quorate-{}", Uuid::new_v4())))?;
-        Ok(Self { path: own.join(format!("fd/{}", file.as_raw_fd())), _file: file })
+        Ok(Self { path: own.join(format!("fd/{}", file.as_raw_fd())), _name: None, _file: file })
     }
 
     /// The path by which this user's processes can open it while this value lives.

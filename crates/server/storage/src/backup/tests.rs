@@ -216,3 +216,14 @@ fn an_empty_state_is_no_backup() {
     }
     assert!(file.finish().is_err());
 }
+
+#[test]
+fn plaintext_that_needs_a_name_is_private_and_is_deleted() {
+    let plain = super::Unnamed::create_with(true).unwrap();
+    let path = plain.path().to_owned();
+    std::io::Write::write_all(&mut plain.open().unwrap(), b"secret").unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"secret");
+    assert_eq!(fs::symlink_metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    drop(plain);
+    assert!(!path.exists());
+}

@@ -11,7 +11,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    io::Errno,
+};
 
 use crate::files::{File, Files, blocks, unreadable};
 use quorate_runtime::private;
@@ -78,7 +81,7 @@ impl Files for DiskFiles {
         let file = private::options().read(true).write(true).create_new(true).open(path)?;
         let allocate = || fallocate(&file, FallocateFlags::empty(), 0, len);
         let allocated = allocate().or_else(|error| match &self.reserve {
-            Some(reserve) if error == rustix::io::Errno::NOSPC => {
+            Some(reserve) if error == Errno::NOSPC => {
                 // A truncation frees the blocks before it returns; a removal may do that later.
                 private::create(reserve).and_then(|file| file.sync_all()).map_err(|_| error)?;
                 allocate()
@@ -87,8 +90,8 @@ impl Files for DiskFiles {
         });
         match allocated {
             // Some file systems do not support this; writing the zeroes below allocates the blocks
-            // too.
-            Err(rustix::io::Errno::OPNOTSUPP) => {}
+            // too. On macOS the two errors differ.
+            Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {}
             result => result?,
         }
         let zeroes = vec![0; FILL_BYTES];
@@ -141,7 +144,7 @@ impl DiskFile {
         // A task may be the caller. Only a read from the page cache may keep its thread.
         #[cfg(target_os = "linux")]
         {
-            use rustix::io::{Errno, ReadWriteFlags, preadv2};
+            use rustix::io::{ReadWriteFlags, preadv2};
 
             let parts = &mut [io::IoSliceMut::new(buffer)];
             match preadv2(&self.0, parts, offset, ReadWriteFlags::NOWAIT) {
