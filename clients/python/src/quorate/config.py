@@ -6,6 +6,7 @@ import dataclasses
 import hashlib
 import json
 import os
+import sys
 import tempfile
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing
@@ -313,6 +314,17 @@ def _checksum(documents: object) -> str:
     return hashlib.sha256(json.dumps(documents, sort_keys=True).encode()).hexdigest()
 
 
+def _sync(descriptor: int) -> None:
+    """On macOS, `fsync` leaves the data in the drive's cache. Some file systems there offer nothing better."""
+    if sys.platform == "darwin":
+        import fcntl
+
+        with contextlib.suppress(OSError):
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+    os.fsync(descriptor)  # noqa: TID251
+
+
 def _replace(file: Path, text: str) -> None:
     """Replaces a file atomically and durably. Only its owner can read it."""
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -321,7 +333,7 @@ def _replace(file: Path, text: str) -> None:
         with open(descriptor, "w") as new:
             new.write(text)
             new.flush()
-            os.fsync(descriptor)
+            _sync(descriptor)
         os.replace(temporary, file)
     finally:
         with contextlib.suppress(FileNotFoundError):
@@ -329,6 +341,6 @@ def _replace(file: Path, text: str) -> None:
     if os.name == "posix":
         folder = os.open(file.parent, os.O_RDONLY)
         try:
-            os.fsync(folder)
+            _sync(folder)
         finally:
             os.close(folder)
