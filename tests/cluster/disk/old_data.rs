@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate::testing::Cluster;
-use quorate_state_machine::LEVEL_DRAFT;
+use quorate_state_machine::{FEATURE_LEVEL, draft_of};
 
 use crate::PROGRAM;
 
@@ -32,6 +32,10 @@ fn sealed(text: &str) -> String {
 
 /// Starts node 1 in a directory, which it must refuse for this version without a change.
 fn is_refused(dir: &Path, version: u32) {
+    is_refused_with(dir, &format!("format version {version}, from a development"));
+}
+
+fn is_refused_with(dir: &Path, text: &str) {
     let before = contents(dir);
     let mut node = Command::new(PROGRAM);
     node.args(["node", "--id=1", "--data-dir"]).arg(dir);
@@ -41,7 +45,7 @@ fn is_refused(dir: &Path, version: u32) {
     let output = node.output().expect("it runs");
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{error}");
-    assert!(error.contains(&format!("format version {version}, from a development")), "{error}");
+    assert!(error.contains(text), "{error}");
     assert_eq!(contents(dir), before);
 }
 
@@ -52,9 +56,14 @@ async fn a_data_directory_of_an_earlier_draft_of_the_level_is_refused_and_left_u
     cluster.kill(1).await;
     let file = cluster.data_dir(1).join("draft");
     let text = fs::read_to_string(&file).expect("the node has recorded its draft");
-    assert!(text.contains(&format!("format = {LEVEL_DRAFT}\n")), "{text}");
-    fs::write(file, sealed(&format!("format = {}\n", LEVEL_DRAFT - 1))).expect("it is writable");
-    is_refused(cluster.data_dir(1), LEVEL_DRAFT - 1);
+    let draft = draft_of(FEATURE_LEVEL);
+    assert!(text.contains(&format!("format = {draft}\n")), "{text}");
+    let write = |draft: u32| fs::write(&file, sealed(&format!("format = {draft}\n")));
+    let earlier = draft_of(2) - 1;
+    write(earlier).expect("it is writable");
+    is_refused(cluster.data_dir(1), earlier);
+    write(draft + 1).expect("it is writable");
+    is_refused_with(cluster.data_dir(1), "start the program that wrote it, or a newer one");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Rolling upgrades and feature levels.
 //!
-//! The program of the tests plays the next release with the level for tests. The test with the
-//! previous release needs its program in `QUORATE_PREVIOUS_PROGRAM`, which `.ci/previous` builds;
-//! without it, it is skipped.
+//! The program of the tests plays the next release with the level for tests. The tests with the
+//! previous release need the program of 0.1.0 in `QUORATE_PREVIOUS_PROGRAM`, which
+//! `.ci/previous 0.1.0` builds; without it, they are skipped.
 
 use std::{env, fs, process::Command};
 
@@ -25,7 +25,11 @@ use crate::{
 /// With so little log, a node that was stopped needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--retained-log-bytes", "1048576"];
 
+/// The program of release 0.1.0, which has level 1.
 pub(crate) fn previous() -> Option<String> {
+    if let Ok(version) = env::var("QUORATE_PREVIOUS_VERSION") {
+        assert_eq!(version, "0.1.0", "these tests need `.ci/previous 0.1.0`");
+    }
     let program = env::var("QUORATE_PREVIOUS_PROGRAM").ok();
     if program.is_none() {
         crate::skip::because("QUORATE_PREVIOUS_PROGRAM is not set");

@@ -1,9 +1,8 @@
 //! Rejects incompatible changes of the protos.
 //!
 //! The protos are written as facts, one per line, so that a compatible change only adds lines.
-//! Each fact of the previous release must still hold: released clients, nodes of that version and
-//! stored data rely on them. `.ci/previous` provides the sources of the newest tag `v*`; until there
-//! is one, the protos may change in place.
+//! Each fact of each release must still hold: released clients, nodes of that version and stored
+//! data rely on them. `.ci/previous --sources` provides the sources of the releases.
 
 use std::{collections::BTreeSet, env, fs, path::PathBuf};
 
@@ -15,9 +14,13 @@ use prost_types::{
 
 use crate::DESCRIPTORS;
 
-/// The sources of the previous release, if `.ci/previous` has provided them.
-pub(crate) fn previous_release() -> Option<PathBuf> {
-    env::var_os("QUORATE_PREVIOUS_SOURCE").map(PathBuf::from)
+/// The sources of all releases, if `.ci/previous --sources` has provided them.
+pub(crate) fn releases() -> Vec<PathBuf> {
+    let Some(paths) = env::var_os("QUORATE_RELEASE_SOURCES") else {
+        eprintln!("skipped: QUORATE_RELEASE_SOURCES is not set");
+        return Vec::new();
+    };
+    env::split_paths(&paths).collect()
 }
 
 pub(crate) fn today() -> FileDescriptorSet {
@@ -109,22 +112,21 @@ fn broken(baseline: &str, protos: &FileDescriptorSet) -> Vec<String> {
 }
 
 #[test]
-fn the_protos_are_compatible_with_the_last_release() {
-    let Some(root) = previous_release() else {
-        eprintln!("skipped: QUORATE_PREVIOUS_SOURCE is not set");
-        return;
-    };
-    let bytes =
-        fs::read(root.join("crates/base/proto/generated/descriptors.bin")).expect("it exists");
-    let released = FileDescriptorSet::decode(&bytes[..]).expect("they are descriptors");
-    let baseline = facts(&released).into_iter().collect::<Vec<_>>().join("\n");
-    let broken = broken(&baseline, &today());
-    assert!(
-        broken.is_empty(),
-        "incompatible change: the last release has these, and they must not be removed or changed:\
-         \n{}\nAdd new fields, values and RPCs instead.",
-        broken.join("\n")
-    );
+fn the_protos_are_compatible_with_each_release() {
+    for root in releases() {
+        let path = root.join("crates/base/proto/generated/descriptors.bin");
+        let bytes = fs::read(path).expect("it exists");
+        let released = FileDescriptorSet::decode(&bytes[..]).expect("they are descriptors");
+        let baseline = facts(&released).into_iter().collect::<Vec<_>>().join("\n");
+        let broken = broken(&baseline, &today());
+        assert!(
+            broken.is_empty(),
+            "incompatible change: {} has these, and they must not be removed or changed:\n{}\n\
+             Add new fields, values and RPCs instead.",
+            root.display(),
+            broken.join("\n")
+        );
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, env, fs, path::Path};
 
 use prost_types::{DescriptorProto, EnumDescriptorProto};
 
-use crate::compatibility_tests::{previous_release, today};
+use crate::compatibility_tests::{releases, today};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
 const LIST: &str = "crates/server/state-machine/levels.txt";
@@ -140,32 +140,37 @@ fn released(list: &str, up_to: u32) -> Vec<String> {
     facts
 }
 
-/// The list with all facts, sorted. Only released levels keep lines that no longer hold. What a
-/// merge may have left is dropped: markers of conflicts, repeated lines, and levels above the newest.
-fn renewed(list: &str, facts: &BTreeSet<String>, newest: u32) -> String {
+/// The list with all facts, sorted. New ones get the level `open`, the first that no release has. Only
+/// released levels keep lines that no longer hold. What a merge may have left is dropped: markers of
+/// conflicts, repeated lines, and higher levels.
+fn renewed(list: &str, facts: &BTreeSet<String>, open: u32) -> String {
     let is_kept = |&(level, fact): &(u32, &str)| {
         let holds = facts.contains(fact) || fact.starts_with("limit ");
-        (1..newest).contains(&level) || level <= newest && holds
+        (1..open).contains(&level) || level <= open && holds
     };
     let mut kept: BTreeSet<_> = lines(list).filter(is_kept).collect();
     let listed: BTreeSet<_> = kept.iter().map(|(_, fact)| *fact).collect();
     let new = facts.iter().map(String::as_str).filter(|fact| !listed.contains(fact));
-    kept.extend(new.map(|fact| (newest, fact)));
+    kept.extend(new.map(|fact| (open, fact)));
     let head = list.lines().filter(|line| line.starts_with('#')).map(|line| format!("{line}\n"));
     head.chain(kept.iter().map(|(level, fact)| format!("{level} {fact}\n"))).collect()
 }
 
+/// The value of a constant in `level.rs`.
+fn level_named(name: &str) -> u32 {
+    let source = read("crates/server/state-machine/src/core/level.rs");
+    let (_, rest) = source.split_once(&format!("const {name}: u32 = ")).expect("it is defined");
+    rest.split(';').next().and_then(|level| level.parse().ok()).expect("a number")
+}
+
 #[test]
 fn everything_that_is_replicated_has_a_level() {
-    let source = read("crates/server/state-machine/src/core/level.rs");
-    let newest =
-        source.split("FEATURE_LEVEL: u32 = ").nth(1).and_then(|rest| rest.split(';').next());
-    let newest: u32 = newest.expect("it is defined there").parse().expect("a number");
+    let (newest, open) = (level_named("FEATURE_LEVEL"), level_named("RELEASED_LEVEL") + 1);
     let facts = facts();
     let holds = |fact: &str| facts.contains(fact) || fact.starts_with("limit ");
     let mut list = read(LIST);
     if env::var_os("UPDATE_EXPECT").is_some() {
-        list = renewed(&list, &facts, newest);
+        list = renewed(&list, &facts, open);
         fs::write(Path::new(ROOT).join(LIST), &list).expect("the list is writable");
     }
     let listed: BTreeSet<_> = lines(&list).map(|(_, fact)| fact).collect();
@@ -176,17 +181,23 @@ fn everything_that_is_replicated_has_a_level() {
         "changed, although old entries must apply as before: {changed:#?}\nwithout a level: \
          {new:#?}\nSee the head of {LIST}"
     );
-    assert!(lines(&list).all(|(level, _)| level <= newest), "raise FEATURE_LEVEL");
+    assert!(
+        lines(&list).all(|(level, _)| level <= newest),
+        "open level {open}, as CONTRIBUTING.md shows"
+    );
 }
 
-/// This test compares nothing before the first release.
 #[test]
 fn released_levels_do_not_change() {
-    let list = read(LIST);
-    let advice = "a released level has changed: give the change a new FEATURE_LEVEL";
-    let before = previous_release().and_then(|root| fs::read_to_string(root.join(LIST)).ok());
-    if let Some(before) = before {
+    let (list, last) = (read(LIST), level_named("RELEASED_LEVEL"));
+    for root in releases() {
+        let before = fs::read_to_string(root.join(LIST)).expect("each release has the list");
         let level = lines(&before).map(|(level, _)| level).max().expect("it has lines");
-        assert!(released(&list, level) == released(&before, level), "{advice}");
+        assert!(level <= last, "a release has level {level}: raise RELEASED_LEVEL");
+        assert!(
+            released(&list, level) == released(&before, level),
+            "a released level has changed: give the change level {}, as CONTRIBUTING.md shows",
+            last + 1
+        );
     }
 }

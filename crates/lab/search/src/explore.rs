@@ -242,6 +242,10 @@ impl Explorer {
             self.propose_own(op)?;
         }
         self.erase_personal_stream()?;
+        let reports = |checker: &mut Checker| subjects::reports(&checker.leader.view());
+        for op in self.checker.require("state-is-readable", reports)? {
+            self.propose_own(op)?;
+        }
         self.checker.finish()
     }
 
@@ -280,7 +284,7 @@ impl Explorer {
 
     fn restore(&mut self, mut step: Step) -> Result<(), Failure> {
         if self.level >= 2 {
-            step.raises_level = chance(&mut self.rng, 70);
+            step.raises_to = self.level * u32::from(chance(&mut self.rng, 70));
             step.lock_wait_ms = pick(&mut self.rng, &[None, Some(0), Some(50), Some(2_000)]);
         }
         self.found(Step { restores: true, ..step })

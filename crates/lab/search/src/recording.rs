@@ -3,7 +3,7 @@
 //! Later versions must apply them in the same way, or the members of a cluster would differ during an
 //! upgrade. A recording is made once, with the code of the release, and never renewed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -14,6 +14,7 @@ use crate::{
     requests::{OPERATIONS, operation_of},
 };
 use quorate_proto::command::v1::{command::Op, outcome};
+use quorate_state_machine::FIRST_LEVEL;
 
 /// The first bytes of the keys of some tables, which no level changes.
 const HEAD_TABLE: u8 = 0x01;
@@ -34,6 +35,8 @@ pub enum Feature {
     Effect(&'static str),
     /// A timer of this kind fires.
     Timer(u8),
+    /// A row of this table is written.
+    Row(u8),
     /// This command is refused for this reason.
     Refusal(&'static str, i32),
     /// This command writes (true) or deletes a row of this table.
@@ -42,10 +45,13 @@ pub enum Feature {
     TimerChange(u8, u8, bool),
 }
 
+/// What happens at each feature level.
+pub type Features = BTreeMap<u32, BTreeSet<Feature>>;
+
 impl Feature {
-    /// A recording must have each command and each timer.
+    /// A recording must have each command, timer and table that any log has.
     const fn weight(&self) -> usize {
-        if matches!(self, Self::Effect(_) | Self::Timer(_)) { 1_000 } else { 1 }
+        if matches!(self, Self::Effect(_) | Self::Timer(_) | Self::Row(_)) { 100_000 } else { 1 }
     }
 }
 
@@ -55,15 +61,17 @@ pub fn commands(level: u32) -> impl Iterator<Item = &'static str> {
 }
 
 impl Recording {
-    /// Explores so many seeds, and keeps the logs that add most features for their size, up to
-    /// `bytes_max`. A log ends before an entry that this program cannot apply.
+    /// Explores so many seeds, and keeps the logs that add most features at this level for their
+    /// size, up to `bytes_max`. A log ends before an entry that this program cannot apply.
     #[must_use]
     pub fn record(seeds: u64, level: u32, bytes_max: usize) -> Self {
         let candidate = |seed| {
-            let found = explore(seed, Options { level, ..Options::default() });
+            let found =
+                explore(seed, Options { level, tries_freeing: false, ..Options::default() });
             let mut log = found.log;
             log.steps.truncate(found.result.err().map_or(usize::MAX, |failure| failure.index - 1));
-            let features = stamp(&mut log).expect("these entries were applied before");
+            let mut features = stamp(&mut log).expect("these entries were applied before");
+            let features = features.remove(&level).unwrap_or_default();
             (prost::Message::encoded_len(&log), log, features)
         };
         let mut candidates: Vec<_> = (0..seeds).map(candidate).collect();
@@ -129,28 +137,32 @@ impl Recording {
     ///
     /// # Errors
     /// If an entry cannot be applied.
-    pub fn features(&self) -> Result<BTreeSet<Feature>, Error> {
-        let mut features = BTreeSet::new();
+    pub fn features(&self) -> Result<Features, Error> {
+        let mut all = Features::new();
         for log in &self.logs {
-            features.extend(stamp(&mut log.clone())?);
+            for (level, features) in stamp(&mut log.clone())? {
+                all.entry(level).or_default().extend(features);
+            }
         }
-        Ok(features)
+        Ok(all)
     }
 }
 
 /// Applies a log and writes the hashes into it. Returns what happens in it.
-fn stamp(log: &mut Log) -> Result<BTreeSet<Feature>, Error> {
-    let (mut member, mut features) = (Member::new(log.config()), BTreeSet::new());
+fn stamp(log: &mut Log) -> Result<Features, Error> {
+    let (mut member, mut all) = (Member::new(log.config()), Features::new());
+    let level = |member: &Member| member.machine.feature_level().max(FIRST_LEVEL);
     for step in &mut log.steps {
         let op = step.decode_command().op;
         let name = op.as_ref().map_or("none", |op| &*operation_of(op).name);
         let mut without = None;
-        if !features.contains(&Feature::Effect(name)) {
+        if !all.entry(level(&member)).or_default().contains(&Feature::Effect(name)) {
             let other = without.insert(member.fork()?);
             other.follow(&Step { command: Bytes::new(), ..step.clone() })?;
         }
         let (entry, applied) = member.follow(step)?;
         (step.state_hash, step.outcome_hash) = (member.state().hash, member.outcome_hash);
+        let features = all.entry(level(&member)).or_default();
         let changes = member.state().changes;
         let fired = changes.iter().filter_map(|(key, row)| {
             let (deadline, rest) = key.strip_prefix(&[TIMER_TABLE])?.split_first_chunk()?;
@@ -160,6 +172,8 @@ fn stamp(log: &mut Log) -> Result<BTreeSet<Feature>, Error> {
         let fired: BTreeSet<u8> = fired.collect();
         features.extend(fired.iter().copied().map(Feature::Timer));
         let tables = || changes.iter().map(|(key, row)| (key[0], row.is_some()));
+        let written = tables().filter(|(_, is_written)| *is_written);
+        features.extend(written.map(|(table, _)| Feature::Row(table)));
         if let Some(outcome::Result::Refusal(refusal)) = step.result(&applied) {
             features.insert(Feature::Refusal(name, refusal.reason));
             continue;
@@ -182,7 +196,7 @@ fn stamp(log: &mut Log) -> Result<BTreeSet<Feature>, Error> {
             features.extend(tables().map(|(table, written)| Feature::Change(name, table, written)));
         }
     }
-    Ok(features)
+    Ok(all)
 }
 
 /// Whether two states differ in more than the requests that they remember.

@@ -9,7 +9,7 @@ use quorate_proto::{
         Binding, CreateIssuerRequest, ListBindingsRequest, ListRolesRequest, Match, PublicKey,
         SetBindingRequest,
     },
-    command::v1::{CreateIssuer, JwtIdentity, command::Op},
+    command::v1::{CreateIssuer, JwtIdentity, ReportIssuerKeys, command::Op},
 };
 use quorate_state_machine::View;
 
@@ -42,6 +42,17 @@ pub(crate) fn identity(view: &View, tenant: usize) -> Option<JwtIdentity> {
         groups: vec![TENANTS[tenant].to_owned()],
         ..JwtIdentity::default()
     })
+}
+
+/// Reports a failed fetch for each issuer. Random reports seldom have its revision.
+pub(crate) fn reports(view: &View) -> Result<Vec<Op>, Error> {
+    let reports = view.issuer_rows()?.into_iter().map(|row| ReportIssuerKeys {
+        name: row.issuer.name,
+        revision: row.revision,
+        keys: Vec::new(),
+        error: "no answer".to_owned(),
+    });
+    Ok(reports.map(Op::ReportIssuerKeys).collect())
 }
 
 /// Checks that the user and the roles of each binding exist, so that no later one inherits it.

@@ -1,39 +1,50 @@
-//! The `draft` file: the draft of the unreleased feature level that has applied entries here.
+//! The `draft` file: the draft of the highest feature level that has applied entries here.
 //!
 //! The state has that number too, but it may lag the log, and opening it changes the directory. A
-//! directory at a released level has no such file.
+//! directory at level 1 has no such file. Drafts are numbered across levels, so the file names no level.
 
 use std::path::Path;
 
 use crate::{Error, sealed};
-use quorate_state_machine::{LEVEL_DRAFT, draft_of};
+use quorate_state_machine::{FEATURE_LEVEL, draft_of};
 
 const DRAFT_FILE: &str = "draft";
 
-/// The draft is the version of the file, which has no other field.
-fn read(directory: &Path) -> Result<Option<toml::Table>, Error> {
-    sealed::read(directory, DRAFT_FILE, |text, file| sealed::open(text, file, LEVEL_DRAFT.into()))
-}
-
-/// Refuses a directory of another draft. [`record_draft`] replaces a damaged file.
-pub(crate) fn check(directory: &Path) -> Result<(), Error> {
-    match read(directory) {
-        Err(Error::UnknownVersion { file, version }) => Err(Error::Obsolete { file, version }),
-        _ => Ok(()),
+/// The draft is the version of the file, which has no other field. `None` if it is absent or damaged.
+fn read(directory: &Path) -> Option<u64> {
+    // No file has the version 0, so an intact one reports its own.
+    let open = |text: &str, file: &str| sealed::open::<toml::Table>(text, file, 0);
+    match sealed::read(directory, DRAFT_FILE, open) {
+        Err(Error::UnknownVersion { version, .. }) => Some(version),
+        _ => None,
     }
 }
 
-/// Records durably that the state in a data directory has this feature level, if that is a draft.
+/// Refuses a draft that no level of this program has. [`record_draft`] replaces a damaged file.
+pub(crate) fn check(directory: &Path) -> Result<(), Error> {
+    let Some(version) = read(directory) else { return Ok(()) };
+    let file = directory.join(DRAFT_FILE).display().to_string();
+    if (0..=FEATURE_LEVEL).any(|level| u64::from(draft_of(level)) == version) {
+        Ok(())
+    } else if version > u64::from(draft_of(FEATURE_LEVEL)) {
+        Err(Error::UnknownVersion { file, version })
+    } else {
+        Err(Error::Obsolete { file, version })
+    }
+}
+
+/// Records durably that the state in a data directory has reached this feature level.
 ///
 /// # Errors
 /// If the disk fails.
 pub fn record_draft(directory: &Path, level: u32) -> Result<(), Error> {
-    if draft_of(level) == 0 || matches!(read(directory), Ok(Some(_))) {
+    let draft = u64::from(draft_of(level));
+    if draft == 0 || read(directory) >= Some(draft) {
         return Ok(());
     }
     let text = format!(
         "# The draft of feature level {level}. Written by quorate; not to be edited.\n\
-         format = {LEVEL_DRAFT}\n"
+         format = {draft}\n"
     );
     sealed::replace(directory, DRAFT_FILE, &sealed::seal(text))
 }

@@ -14,9 +14,12 @@ use quorate_store::Store;
 /// The newest feature level that this program supports. The level is also the format of the state.
 pub const FEATURE_LEVEL: u32 = 2;
 
-/// Counts the changes of [`FEATURE_LEVEL`] before its release. Data of another draft is refused, because
-/// its entries were applied differently.
-pub const LEVEL_DRAFT: u32 = 14;
+/// The newest level that a release has. No level up to it changes; CONTRIBUTING.md shows how to open the next.
+pub const RELEASED_LEVEL: u32 = 2;
+
+/// The draft of each level from 0 on. Each change of an unreleased level takes the next number, and a
+/// released level keeps its last one. Data of another draft is refused: its entries were applied differently.
+const DRAFTS: [u32; FEATURE_LEVEL as usize + 1] = [0, 0, 14];
 
 /// The level that every node supports.
 pub const FIRST_LEVEL: u32 = 1;
@@ -79,10 +82,11 @@ pub(crate) fn too_old(level: u32, supported: u32) -> String {
     )
 }
 
-/// The draft of a level in this program; 0 for a released level.
+/// The draft of a level in this program; 0 for level 1. The level for tests has that of the newest.
 #[must_use]
 pub const fn draft_of(level: u32) -> u32 {
-    if level > FIRST_LEVEL { LEVEL_DRAFT } else { 0 }
+    let level = if level < FEATURE_LEVEL { level } else { FEATURE_LEVEL };
+    DRAFTS[level as usize]
 }
 
 /// Messages and enums; the first is `Command`.
