@@ -50,6 +50,9 @@ pub const VIEW_WAIT_KEY: &str = "quorate-view-wait-ms";
 /// The TTL of locks and sessions if a request has none.
 pub const TTL_DEFAULT: core::time::Duration = core::time::Duration::from_secs(30);
 
+/// The maximum number of puts per message of a put stream.
+pub const MESSAGE_PUTS_MAX: usize = 10_000;
+
 /// The service under which the nodes of a cluster register themselves. Clients cannot change it.
 pub const NODE_SERVICE: &str = "quorate";
 

@@ -25,8 +25,11 @@ use crate::{
     call::{Attempts, ESTABLISHED_AFTER, Limit},
 };
 use quorate_balance::Picked;
-use quorate_proto::kv::v1::{
-    PutStreamRequest, PutStreamResponse, StreamedPut, kv_service_client::KvServiceClient,
+use quorate_proto::{
+    MESSAGE_PUTS_MAX,
+    kv::v1::{
+        PutStreamRequest, PutStreamResponse, StreamedPut, kv_service_client::KvServiceClient,
+    },
 };
 use quorate_types::Revision;
 
@@ -35,9 +38,6 @@ const TASK: &str = "the put stream";
 
 /// The default maximum number of puts per message.
 const MESSAGE_PUTS: usize = 512;
-
-/// The maximum number of puts per message that a node accepts.
-const MESSAGE_PUTS_MAX: usize = 10_000;
 
 /// The maximum size of a message in bytes, unless a single put is larger.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;

@@ -29,6 +29,7 @@ use crate::{
     operation::Permission,
 };
 use quorate_proto::{
+    MESSAGE_PUTS_MAX,
     command::v1::{Outcome, PutBatch, PutBatchDone, Reason, Refusal, command::Op, outcome},
     kv::v1::{PutStreamRequest, PutStreamResponse, StreamedPut},
     refusal,
@@ -40,9 +41,6 @@ use quorate_replica::{
 };
 use quorate_state_machine::{COMMAND_BYTES_MAX, validate_streamed_put};
 use quorate_types::Duration;
-
-/// The maximum number of puts per message.
-const MESSAGE_PUTS_MAX: usize = 10_000;
 
 /// The maximum number of messages that are read before other tasks can run.
 const MESSAGES_PER_POLL_MAX: usize = 64;
