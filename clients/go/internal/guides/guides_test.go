@@ -27,6 +27,8 @@ import (
 const (
 	module = "../.."
 	root   = module + "/../.."
+	// The examples of the guide to permissions run as the user that it creates.
+	asTenant = "_guides_auth_"
 )
 
 var (
@@ -37,7 +39,7 @@ var (
 )
 
 // The guides that must have an example.
-var guides = []string{"config", "discovery", "election", "event", "go", "group", "kv", "lock", "session", "sql", "sql-views", "transaction"}
+var guides = []string{"auth", "config", "discovery", "election", "event", "go", "group", "kv", "lock", "session", "sql", "sql-views", "transaction"}
 
 // A block needs no imports for these. MODULE is the client's path.
 var imports = map[string]string{
@@ -94,7 +96,16 @@ func TestTheExamplesOfThePagesPrintWhatTheirCommentsShow(t *testing.T) {
 	// The example of a lookup reads the view that its page creates first.
 	cluster.Run("sql", "-e", statements.FindStringSubmatch(read(t, root+"/docs/guides/sql-views.md"))[1])
 	env := append(cluster.Env(), "QUORATE_PROGRAM="+os.Getenv("QUORATE_PROGRAM"))
-	t.Log(run(t, project, env, "./examples", "-test.v", "-test.timeout=5m"))
+	t.Log(run(t, project, env, "./examples", "-test.v", "-test.timeout=5m", "-test.skip="+asTenant))
+
+	cluster = quoratetest.Start(t, quoratetest.WithNodes(1), quoratetest.WithPermissions())
+	cluster.Run("namespace", "create", "shop")
+	cluster.Run("user", "create", "shop/web", "--role", "shop/writer")
+	write(t, project+"/web.token", cluster.Run("token", "create", "shop/web"))
+	env = append(cluster.Env(), "QUORATE_TOKEN_FILE=web.token")
+	if output := run(t, project, env, "./examples", "-test.v", "-test.run="+asTenant); !strings.Contains(output, "--- PASS") {
+		t.Errorf("no example matches %s:\n%s", asTenant, output)
+	}
 }
 
 // source returns the test file for a block. The client has the module path.
