@@ -46,4 +46,4 @@ scrape_configs:
     #     target_label: instance
 
   # For `quorate saga run --metrics-listen`. Runners are no nodes, so this name lacks "quorate".
-  # - { job_name: sagas, static_configs: [{ targets: ["127.0.0.1:7461"], labels: { cluster: main } }] }
+  # - { job_name: sagas, static_configs: [{ targets: ["127.0.0.1:7493"], labels: { cluster: main } }] }
