@@ -3,7 +3,10 @@
 //!
 //! This needs no lock and no allocation for a call. If no slot is free, the call has no timestamps.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicU64,
+    Ordering::{Acquire, Relaxed, Release},
+};
 
 use quorate_types::{Instant, NodeId};
 
@@ -63,7 +66,7 @@ impl Stamps {
             let index = (sequence + n * (SLOTS / CLAIM_ATTEMPTS)) % SLOTS;
             let index = u16::try_from(index).expect("there are fewer slots");
             let slot = &self.0[usize::from(index)];
-            if slot.sequence.compare_exchange(0, sequence, Relaxed, Relaxed).is_ok() {
+            if slot.sequence.compare_exchange(0, sequence, Acquire, Relaxed).is_ok() {
                 slot.taken.store(taken.as_nanos(), Relaxed);
                 slot.sent.store(0, Relaxed);
                 return SlotId(index);
@@ -76,14 +79,15 @@ impl Stamps {
     pub(crate) fn stamp(&self, sent: Sent, now: Instant) -> Option<Instant> {
         let slot = self.0.get(usize::from(sent.slot.0))?;
         slot.leader.store(sent.leader.value(), Relaxed);
-        slot.sent.store(now.as_nanos(), Relaxed);
+        // A caller that times out reads both without waiting for the driver.
+        slot.sent.store(now.as_nanos(), Release);
         Some(Instant::from_nanos(slot.taken.load(Relaxed)))
     }
 
     /// When the call was last sent, and to which node.
     pub(crate) fn sent(&self, slot: SlotId) -> Option<(Instant, NodeId)> {
         let slot = self.0.get(usize::from(slot.0))?;
-        let sent = Some(slot.sent.load(Relaxed)).filter(|sent| *sent != 0)?;
+        let sent = Some(slot.sent.load(Acquire)).filter(|sent| *sent != 0)?;
         Some((Instant::from_nanos(sent), NodeId::new(slot.leader.load(Relaxed))))
     }
 
@@ -91,7 +95,7 @@ impl Stamps {
     /// call; then only the reported stages of that call are wrong.
     pub(crate) fn release(&self, slot: SlotId) {
         if let Some(slot) = self.0.get(usize::from(slot.0)) {
-            slot.sequence.store(0, Relaxed);
+            slot.sequence.store(0, Release);
         }
     }
 }
