@@ -1,6 +1,6 @@
 """Prints what the released programs contain of other projects, with the licence texts and notices.
 
-Usage: python3 .ci/licenses.py TARGET PROGRAM=FOLDER...
+Usage: python3 .ci/licenses.py PROGRAM=FOLDER...
 
 It copies each crate's own files, also those of C code inside it. Which licences are allowed is in deny.toml.
 """
@@ -17,6 +17,8 @@ def run(*command):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
+# One list holds for both, so a crate that only one of them links is in it too.
+TARGETS = ["aarch64-unknown-linux-musl", "x86_64-unknown-linux-musl"]
 LEGAL_FILE = re.compile(r"((un)?licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.IGNORECASE)
 STANDARD_TEXTS = Path(run("rustc", "--print", "sysroot").strip(), "share/doc/rust/licenses")
 
@@ -30,13 +32,14 @@ RUNTIME = [
 COPIES = [("flagd's schemas, of the OpenFeature Maintainers", "Apache-2.0", ["Apache-2.0.txt"])]
 
 
-def crates(target, program, folder):
+def crates(program, folder):
     """The metadata of other projects' crates that are linked into a program."""
     manifest = ["--locked", "--manifest-path", f"{folder}/Cargo.toml"]
+    targets, platforms = ([f"{option}={target}" for target in TARGETS] for option in ("--target", "--filter-platform"))
     # Only `cargo tree` knows the features of this one program.
-    tree = run("cargo", "tree", *manifest, "-p", program, "--target", target, "--edges=normal,no-proc-macro", "--prefix=none")
+    tree = run("cargo", "tree", *manifest, "-p", program, *targets, "--edges=normal,no-proc-macro", "--prefix=none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-    packages = json.loads(run("cargo", "metadata", *manifest, "--format-version=1", "--filter-platform", target))["packages"]
+    packages = json.loads(run("cargo", "metadata", *manifest, "--format-version=1", *platforms))["packages"]
     return [crate for crate in packages if crate["source"] and (crate["name"], f"v{crate['version']}") in linked]
 
 
@@ -55,10 +58,10 @@ def describe(crate):
     return name, licence, files
 
 
-def main(target, *programs):
+def main(*programs):
     rows, texts = defaultdict(list), defaultdict(set)
     for program, folder in (argument.split("=") for argument in programs):
-        parts = [*map(describe, crates(target, program, folder)), *RUNTIME, *(COPIES if program == "quorate" else [])]
+        parts = [*map(describe, crates(program, folder)), *RUNTIME, *(COPIES if program == "quorate" else [])]
         for name, licence, files in parts:
             rows[name, licence].append(program)
             for file in files:

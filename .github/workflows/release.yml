@@ -15,19 +15,23 @@ jobs:
   # Only this job runs the code of dependencies, so it can write nothing and sees no secret.
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     permissions:
       contents: read
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - name: Make the artifacts, and install and run each
-        # Both scripts install packages, and the tests mount file systems.
+      - uses: mamba-org/setup-micromamba@v2
+      # The scripts install packages, and the tests mount file systems.
+      - name: Make the artifacts for x86-64
+        run: sudo env "PATH=$PATH" "HOME=$HOME" bash .ci/release
+      - name: Make the artifacts for ARM64
+        run: sudo env "PATH=$PATH" "HOME=$HOME" RELEASE_ARCH=arm64 bash .ci/release
+      - name: Install and run each
         run: |
-          sudo env "PATH=$PATH" "HOME=$HOME" bash .ci/release
-          sudo env "PATH=$PATH" "HOME=$HOME" QUORATE_PROGRAM=target/x86_64-unknown-linux-musl/release/quorate \
-            RELEASE_DIST=target/dist RELEASE_CHECKS=artifacts bash .ci/conformance release
+          sudo env "PATH=$PATH" "HOME=$HOME" QUORATE_PROGRAM=target/pgo/quorate \
+            RELEASE_DIST=target/dist RELEASE_CHECKS=artifacts bash .ci/conformance release arm64
       - uses: actions/upload-artifact@v6
         with:
           name: dist
@@ -60,14 +64,18 @@ jobs:
       - uses: actions/download-artifact@v7
         with:
           name: dist
-      - name: Push the images
+      - name: Push each image, with one name for both architectures
         env:
           REGISTRY: ${{ vars.REGISTRY }}
           REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
         run: |
           version=${GITHUB_REF_NAME#v}
-          skopeo login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}" <<<"$REGISTRY_PASSWORD"
+          buildah login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}" <<<"$REGISTRY_PASSWORD"
           for name in quorate quorate-db quorate-operator; do
-            skopeo copy "oci-archive:$name-$version-amd64.oci.tar" "docker://$REGISTRY/$name:$version"
+            buildah manifest create "$name-all"
+            for arch in amd64 arm64; do
+              buildah manifest add "$name-all" "oci-archive:$name-$version-$arch.oci.tar"
+            done
+            buildah manifest push --all "$name-all" "docker://$REGISTRY/$name:$version"
           done

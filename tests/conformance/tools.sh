@@ -3,6 +3,7 @@
 GO_VERSION=1.26.8
 HELM_VERSION=4.2.0
 SEAWEEDFS_VERSION=4.18
+ZIG_VERSION=0.13.0
 
 say() { printf '\n== %s (%dm%02ds)\n' "$1" $((SECONDS / 60)) $((SECONDS % 60)); }
 have() { command -v "$1" >/dev/null 2>&1; }
@@ -56,16 +57,30 @@ install_go() {
     PATH="$folder/bin:$PATH"
 }
 
-# Installs a package of conda-forge into the folder $TOOLS/NAME-VERSION. Usage: install_from_conda_forge NAME VERSION
+# Installs a package of conda-forge into the folder $TOOLS/NAME-VERSION. Usage: install_from_conda_forge NAME VERSION [OPTION...]
 install_from_conda_forge() {
     [[ ! -d $TOOLS/$1-$2/bin ]] || return 0
     have micromamba || { echo "micromamba is missing; install it, so that $1 can come from conda-forge" >&2 && return 1; }
-    micromamba create --yes --quiet --prefix "$TOOLS/$1-$2" --override-channels --channel conda-forge "$1=$2"
+    micromamba create --yes --quiet --prefix "$TOOLS/$1-$2" --override-channels --channel conda-forge "${@:3}" "$1=$2"
 }
 
 install_helm() {
     have helm || install_from_conda_forge kubernetes-helm "$HELM_VERSION"
     PATH=$PATH:$TOOLS/kubernetes-helm-$HELM_VERSION/bin
+}
+
+# Lets cargo build for aarch64-unknown-linux-musl. Debian's and Ubuntu's cross compiler knows only glibc's headers, which
+# -nostdinc hides. Zig's package has those of musl and Linux; Rust brings musl itself.
+install_arm_compiler() {
+    install_packages aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu
+    install_from_conda_forge zig "$ZIG_VERSION" --no-deps
+    local folder flags=-nostdinc
+    for folder in "$TOOLS/zig-$ZIG_VERSION"/lib/zig/libc/include/{aarch64-linux-musl,generic-musl,aarch64-linux-any,any-linux-any} \
+        "$(aarch64-linux-gnu-gcc -print-file-name=include)"; do
+        flags+=" -isystem $folder"
+    done
+    export {CC_aarch64_unknown_linux_musl,CARGO_TARGET_AARCH64_UNKNOWN_LINUX_MUSL_LINKER}=aarch64-linux-gnu-gcc
+    export AR_aarch64_unknown_linux_musl=aarch64-linux-gnu-ar CFLAGS_aarch64_unknown_linux_musl=$flags
 }
 
 install_seaweedfs() {

@@ -1,22 +1,10 @@
 #!/usr/bin/env bash
-# Installs an artifact in $DIST as docs/operations/install.md does, and uses it. Usage: installed.sh TEST
+# Installs an artifact of $ARCH in $DIST as docs/operations/install.md does, and uses it. Usage: installed.sh TEST
 #
-# `run` starts this in new namespaces. So the usual ports are free, and changes of /etc, /usr and /var are discarded.
+# It runs through isolated.sh. So the usual ports are free, and changes of /etc, /usr and /var are discarded.
 set -Eeuo pipefail
 (($$ == 1)) || { echo "run this through .ci/conformance release" >&2 && exit 2; }
 trap '((BASH_SUBSHELL)) || echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
-
-mkdir "$WORK/$1"
-cd "$WORK/$1"
-ip link set lo up
-# This also hides the machine's systemd from the package's scripts.
-mount -t tmpfs tmpfs /run
-for folder in etc usr var; do
-    mkdir -p /run/changes/$folder /run/overlay/$folder
-    mount -t overlay overlay -o lowerdir=/$folder,upperdir=/run/changes/$folder,workdir=/run/overlay/$folder /$folder
-done
-export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
-unset "${!QUORATE_@}"
 
 fails() { ! "$@"; }
 
@@ -58,7 +46,18 @@ quick_start() {
 follow_guide() {
     local commands
     commands=$(block docs/operations/install.md sh "$1")
+    commands=${commands//'$(dpkg --print-architecture)'/$ARCH}
+    commands=${commands//'$(uname -m)'/$MACHINE}
+    commands=${commands//docker:\/\/registry.example.com/oci:$PWD}
     (cd "$DIST" && bash -euc "${commands//sudo /}")
+}
+
+is_built_for_the_architecture() {
+    local -A names=([amd64]=X86-64 [arm64]=AArch64)
+    readelf --file-header "$1" | grep "Machine:.*${names[$ARCH]}"
+    fails grep -E 'INTERP|\.symtab' <(readelf --wide --program-headers --sections "$1")
+    # Kernels for ARM have pages of 4, 16 or 64 KiB.
+    [[ $ARCH != arm64 || $(readelf --wide --program-headers "$1" | awk '$1 == "LOAD" { print $NF }' | sort -u) == 0x10000 ]]
 }
 
 # Usage: has_programs_and_documents PREFIX
@@ -66,7 +65,7 @@ has_programs_and_documents() {
     local program
     for program in quorate quorate-db quorate-archive; do
         [[ $(command -v $program) == "$1/bin/$program" ]]
-        fails grep -E 'INTERP|\.symtab' <(readelf --wide --program-headers --sections "$1/bin/$program")
+        is_built_for_the_architecture "$1/bin/$program"
     done
     # `quorate` passes this to `quorate-db`.
     [[ $(quorate outbox status --help) == *--database* ]]
@@ -98,7 +97,7 @@ test_the_archive_runs_the_quick_start() {
     quick_start
 }
 
-install_again() { dpkg --install "$DIST"/quorate_*.deb; }
+install_again() { dpkg --install "$DIST"/quorate_*_"$ARCH".deb; }
 
 # Replaces the shell with the unit's command, as the unit's user. Usage: service [UNIT]
 service() {
@@ -116,6 +115,7 @@ test_the_package_founds_a_cluster_only_on_request_and_a_purge_keeps_the_data() {
     groupadd --system quorate # An administrator may have prepared it.
     follow_guide 'apt install'
     [[ -z $(dpkg --verify quorate) ]]
+    [[ $(dpkg-query --show --showformat '${Architecture}' quorate) == "$ARCH" ]]
     has_programs_and_documents /usr
     [[ $(stat -c '%U:%G %a' /etc/quorate /var/lib/quorate | xargs) == 'root:quorate 750 quorate:quorate 700' ]]
     [[ $(systemctl --root / is-enabled quorate) == disabled ]]
@@ -183,11 +183,13 @@ buildah() { BUILDAH_ISOLATION=chroot command buildah --root /run/images --runroo
 
 # Creates a container, and sets `container` and `files`. Usage: create IMAGE
 create() {
-    local archive=("$DIST/$1"-[0-9]*.oci.tar)
+    local archive=("$DIST/$1"-[0-9]*-"$ARCH".oci.tar)
     container=$(buildah from --quiet "oci-archive:${archive[0]}")
     files=$(buildah mount "$container")
     has_licences "$files/usr"
     [[ $(buildah inspect --format '{{.OCIv1.Config.User}}' "$container") == 65532:65532 ]]
+    [[ $(buildah inspect --format '{{.OCIv1.OS}}/{{.OCIv1.Architecture}}' "$container") == "linux/$ARCH" ]]
+    is_built_for_the_architecture "$files/usr/local/bin/$1"
 }
 
 # Runs the image's entry point with these arguments, or else with the image's. `buildah run` alone ignores both.
@@ -233,6 +235,18 @@ test_the_image_of_the_operator_has_the_resource_of_the_chart() {
     create quorate-operator
     entry_point crd >crd.out
     tar -xOf "$DIST"/quorate-operator-*.tgz --wildcards 'quorate-operator/crds/*' | diff - crd.out
+}
+
+# A folder plays the registry.
+test_the_guide_gives_each_image_one_name_for_all_architectures() {
+    export -f buildah
+    follow_guide 'buildah manifest'
+    local name index
+    for name in quorate quorate-db quorate-operator; do
+        index=$(jq -r '.manifests[0].digest | sub(":"; "/")' $name/index.json)
+        diff <(jq -r '.manifests[].platform | "\(.os)/\(.architecture)"' "$name/blobs/$index") \
+            <(printf '%s\n' "$DIST/$name"-[0-9]*.oci.tar | sed -E 's|.*-(\w+).oci.tar|linux/\1|')
+    done
 }
 
 test_the_wheel_runs_the_example_of_the_readme() {
