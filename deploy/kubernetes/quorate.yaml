@@ -30,9 +30,8 @@ spec:
       enableServiceLinks: false
       # The shutdown delay, and 20 seconds to stop.
       terminationGracePeriodSeconds: 25
-      # The image is for x86-64.
       nodeSelector:
-        kubernetes.io/arch: amd64
+        kubernetes.io/os: linux
       securityContext:
         runAsNonRoot: true
         # The group of the image. Delete the next line where the platform chooses the ids, as OpenShift does.

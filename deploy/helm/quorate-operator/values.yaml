@@ -28,9 +28,9 @@ resources:
   limits: { memory: 256Mi }
 podLabels: {}
 podAnnotations: {}
-# The images are for x86-64. For an image of your own, change the value or set it to ''.
+# If your registry has the images of only one architecture, add kubernetes.io/arch here and in each QuorateCluster.
 nodeSelector:
-  kubernetes.io/arch: amd64
+  kubernetes.io/os: linux
 tolerations: []
 affinity: {}
 topologySpreadConstraints: []

@@ -168,7 +168,7 @@ func leaveIDsToThePlatform(t *testing.T, shop qc) {
 	values := filepath.Join(t.TempDir(), "values.json")
 	require.NoError(t, os.WriteFile(values, []byte("{"+verbatim+`, "serviceAccount": {"name": "other"}}`), 0o600))
 	c.helm(t, "upgrade", "--values", values)
-	require.NoError(t, c.create(`"size": 1, "version": "0.1.0", "storage": {"size": "1Gi", "whenDeleted": "Delete"},
+	require.NoError(t, c.create(`"size": 1, "version": "0.2.0", "storage": {"size": "1Gi", "whenDeleted": "Delete"},
 		"backup": {"schedule": "0 0 29 2 *", "claimName": "backups"}, `+calm))
 	c.settle(t)
 	require.Nil(t, field(c.jobTemplate(t), "spec securityContext fsGroup"))
@@ -233,7 +233,7 @@ func TestTheChartAdaptsTheOperatorAlsoAsASubchart(t *testing.T) {
 	output, err := renderWith(t, parent, `"global": {"any": 1}, "quorate-operator": {`+adapted+`}`)
 	require.NoError(t, err, output)
 	for _, text := range []string{
-		"team: shop", `"inject":"true"`, `priorityClassName: "high"`, "ndots", "nodeAffinity", `"kubernetes.io/arch":"amd64"`,
+		"team: shop", `"inject":"true"`, `priorityClassName: "high"`, "ndots", "nodeAffinity", `"kubernetes.io/os":"linux"`,
 		`"runAsNonRoot":true,"runAsUser":1234`, `"readOnlyRootFilesystem":false`, `"drop":["ALL"]`,
 	} {
 		require.Contains(t, output, text)
@@ -242,10 +242,10 @@ func TestTheChartAdaptsTheOperatorAlsoAsASubchart(t *testing.T) {
 
 func TestTheChartKeepsNumbersAndOmitsWhatIsUnset(t *testing.T) {
 	output, err := renderWith(t, chart, `"image": {"tag": 20261231}, "watchNamespace": 1234567, "prometheusRule": {"enabled": true},
-		"podSecurityContext": {"runAsUser": null}, "nodeSelector": {"kubernetes.io/arch": ""}`)
+		"podSecurityContext": {"runAsUser": null}, "nodeSelector": {"kubernetes.io/os": null}`)
 	require.NoError(t, err, output)
 	require.Contains(t, output, "quorate-operator:20261231")
-	for _, text := range []string{"e+06", "runAsUser", "kubernetes.io/arch", "ClusterRole"} {
+	for _, text := range []string{"e+06", "runAsUser", "kubernetes.io/os", "kubernetes.io/arch", "ClusterRole"} {
 		require.NotContains(t, output, text)
 	}
 }

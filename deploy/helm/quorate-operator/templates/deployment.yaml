@@ -28,12 +28,7 @@ spec:
       {{ $field }}: {{ toJson . }}
       {{- end }}
       {{- end }}
-      {{- /* Helm loses a null in the values of a parent chart, so an empty architecture is none. */}}
-      {{- $selector := .Values.nodeSelector | default dict }}
-      {{- if not (get $selector "kubernetes.io/arch") }}
-      {{- $selector = omit $selector "kubernetes.io/arch" }}
-      {{- end }}
-      {{- with $selector }}
+      {{- with .Values.nodeSelector }}
       nodeSelector: {{ include "quorate-operator.fields" . }}
       {{- end }}
       {{- /* The image names its user, so a platform may choose another. */}}
