@@ -26,6 +26,8 @@ pub use panic::{Panic, catch_panic, catch_panic_async};
 pub use suspended::suspended;
 pub use system::is_linux;
 
+use core::any::Any;
+
 use tokio::{sync::mpsc, task::JoinError};
 use uuid::Uuid;
 
@@ -52,6 +54,14 @@ pub fn seed() -> u64 {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
+    let result = spawn_erased(Box::new(|| Box::new(work()))).await?;
+    Ok(*result.downcast().expect("the work returns a `T`"))
+}
+
+/// Not generic, because tokio's code for a task is compiled again for each type of work and result.
+async fn spawn_erased(
+    work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
+) -> Result<Box<dyn Any + Send>, JoinError> {
     #[cfg(feature = "simulated")]
     if simulated::is_on() {
         return tokio::spawn(async { work() }).await;

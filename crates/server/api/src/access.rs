@@ -326,7 +326,7 @@ impl Api {
     pub(crate) async fn authorize(
         &self,
         call: &Call,
-        request: &(impl Requires + Sync),
+        request: &(dyn Requires + Sync),
     ) -> Result<Arc<Rights>, Refusal> {
         self.node.run_intact(call.deadline, || self.try_authorize(call, request)).await
     }
@@ -334,7 +334,7 @@ impl Api {
     async fn try_authorize(
         &self,
         call: &Call,
-        request: &(impl Requires + Sync),
+        request: &(dyn Requires + Sync),
     ) -> Result<Arc<Rights>, Refusal> {
         let mut rights = self.rights(call)?;
         let mut authorization = self.auth.authorize(&self.node.view(), &rights, request)?;

@@ -5,7 +5,10 @@
 //! permit, and reads its rows through a [`Reader`] that ends early once the caller is gone, so
 //! that every scan stops at the next row. Its result is then discarded.
 
-use std::sync::{Arc, Weak};
+use std::{
+    any::Any,
+    sync::{Arc, Weak},
+};
 
 use bytes::Bytes;
 
@@ -87,6 +90,20 @@ async fn run<T: Send + 'static>(
     view: View,
     read: impl FnOnce(&View) -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
+    let read: ErasedRead = Box::new(|view| Ok(Box::new(read(view)?)));
+    let response = run_erased(permits, tenant, view, read).await?;
+    Ok(*response.downcast().expect("the read returns a `T`"))
+}
+
+/// Any read. With it, the code that runs one is compiled once instead of for each RPC.
+type ErasedRead = Box<dyn FnOnce(&View) -> Result<Box<dyn Any + Send>, Refusal> + Send>;
+
+async fn run_erased(
+    permits: &Arc<FairSemaphore>,
+    tenant: Tenant,
+    view: View,
+    read: ErasedRead,
+) -> Result<Box<dyn Any + Send>, Refusal> {
     let permit = permits.acquire(tenant).await;
     // This handle is dropped together with the future, which stops the read.
     let caller = Arc::new(());

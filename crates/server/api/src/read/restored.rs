@@ -11,7 +11,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::DescribeStreamRequest,
     group::v1::DescribeRequest,
-    kept::{Counter, kept},
+    kept::{Counter, Kept, kept},
     kv::v1::RangeRequest,
     refusal,
 };
@@ -45,7 +45,15 @@ impl Api {
         request: &R,
         call: &Call,
     ) -> Result<(), Refusal> {
-        let numbers = kept(request);
+        self.check_numbers(&kept(request), request, call).await
+    }
+
+    async fn check_numbers(
+        &self,
+        numbers: &[Kept<'_>],
+        request: &(dyn Requires + Sync),
+        call: &Call,
+    ) -> Result<(), Refusal> {
         if numbers.is_empty() {
             return Ok(());
         }

@@ -76,7 +76,7 @@ impl Api {
     pub(crate) async fn await_views(
         &self,
         (names, min_position): (&[String], u64),
-        request: &(impl Requires + Sync),
+        request: &(dyn Requires + Sync),
         call: &Call,
     ) -> Result<View, Refusal> {
         let began = Instant::now();
@@ -101,7 +101,7 @@ impl Api {
     pub(crate) async fn await_replacement(
         &self,
         (new, pending): (&Definition, String),
-        request: &(impl Requires + Sync),
+        request: &(dyn Requires + Sync),
         call: &Call,
         began: Instant,
     ) -> String {
@@ -121,7 +121,7 @@ impl Api {
     /// do so from `end` on.
     async fn await_state<T: Send>(
         &self,
-        request: &(impl Requires + Sync),
+        request: &(dyn Requires + Sync),
         call: &Call,
         end: Instant,
         check: impl Fn(View) -> Result<Option<T>, Refusal> + Send + Sync,
