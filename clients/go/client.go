@@ -41,6 +41,8 @@ type Options struct {
 	Endpoints []string
 	// TLS turns TLS on. For nodes that require a client certificate, set its Certificates.
 	TLS *tls.Config
+	// TLSFiles turns TLS on too, with certificates that can be rotated. They replace those of TLS.
+	TLSFiles TLSFiles
 	// Token is a token or a JWT. It needs TLS, except on loopback. Set at most one source of tokens.
 	Token string
 	// TokenFile is a file with the token. It is read again each second, and after each refusal.
@@ -111,11 +113,16 @@ func New(o Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	log := cmp.Or(o.Logger, slog.Default())
+	security, err := newSecurity(o, log)
+	if err != nil {
+		return nil, err
+	}
 	closing, beginClose := context.WithCancelCause(context.Background())
 	closed, endClose := context.WithCancelCause(context.Background())
 	c := &connection{
-		nodes:            &nodes{closed: closed, tls: o.TLS.Clone(), token: token, changed: make(chan struct{})},
-		log:              cmp.Or(o.Logger, slog.Default()),
+		nodes:            &nodes{closed: closed, tls: security, token: token, changed: make(chan struct{})},
+		log:              log,
 		timeout:          cmp.Or(o.Timeout, 5*time.Second),
 		reconnectTimeout: min(cmp.Or(o.ReconnectTimeout, forever), forever),
 		closing:          closing,

@@ -4,9 +4,6 @@ package quorate
 
 import (
 	"cmp"
-	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -65,8 +62,8 @@ func OptionsFromEnv() (o Options, err error) {
 	if o.ReconnectTimeout, err = parseSpan("reconnect_timeout", setting("reconnect_timeout")); err != nil {
 		return o, err
 	}
-	o.TLS, err = LoadTLS(ca, setting("tls_client_cert"), setting("tls_client_key"))
-	return o, err
+	o.TLSFiles = TLSFiles{CA: ca, Cert: setting("tls_client_cert"), Key: setting("tls_client_key")}
+	return o, nil
 }
 
 // fileOfUp returns the path of a file that `quorate up` has written, or "".
@@ -123,31 +120,4 @@ func parseSpan(key, text string) (time.Duration, error) {
 	}
 	// In Options, 0 selects the default.
 	return max(span, time.Nanosecond), nil
-}
-
-// LoadTLS returns [Options.TLS] from PEM files: the CAs to trust, and optionally the client's
-// certificate and key. It returns nil if all three are empty.
-func LoadTLS(caFile, certFile, keyFile string) (*tls.Config, error) {
-	if (certFile == "") != (keyFile == "") || certFile != "" && caFile == "" {
-		return nil, errors.New("a client certificate needs tls_client_cert, tls_client_key and tls_ca")
-	}
-	if caFile == "" {
-		return nil, nil
-	}
-	pem, err := os.ReadFile(caFile)
-	if err != nil {
-		return nil, err
-	}
-	config := &tls.Config{RootCAs: x509.NewCertPool()}
-	if !config.RootCAs.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("%s has no certificate in PEM format", caFile)
-	}
-	if certFile != "" {
-		pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-		if err != nil {
-			return nil, err
-		}
-		config.Certificates = []tls.Certificate{pair}
-	}
-	return config, nil
 }

@@ -3,6 +3,7 @@ package quorate
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -62,9 +63,40 @@ func TestTheVariablesNameAClientCertificate(t *testing.T) {
 	check(t, err)
 	mustPut(t, connect(t, o), "k", "")
 
-	o.TLS.Certificates, o.Timeout = nil, 500*time.Millisecond
+	o.TLSFiles.Cert, o.TLSFiles.Key, o.Timeout = "", "", 500*time.Millisecond
 	_, err = connect(t, o).KV.Put(t.Context(), "k", nil)
 	wantError(t, err, ErrUnavailable)
+}
+
+func TestNewConnectionsUseRotatedCertificatesOrElseTheLastValidOnes(t *testing.T) {
+	t.Parallel()
+	start := func() *quoratetest.Cluster {
+		return quoratetest.Start(t, quoratetest.WithNodes(1), quoratetest.WithMutualTLS())
+	}
+	// Each cluster has a CA of its own. As in Kubernetes, a link leads to the current files.
+	link := filepath.Join(t.TempDir(), "tls")
+	rotateTo := func(cluster *quoratetest.Cluster) {
+		for _, variable := range cluster.Env() {
+			if ca, ok := strings.CutPrefix(variable, "QUORATE_TLS_CA="); ok {
+				check(t, os.Symlink(filepath.Dir(ca), link+".new"))
+			}
+		}
+		check(t, os.Rename(link+".new", link))
+	}
+	cluster := start()
+	o := Options{Endpoints: cluster.Endpoints(), TLSFiles: TLSFiles{CA: link + "/ca.pem", Cert: link + "/node.pem", Key: link + "/node-key.pem"}}
+	rotateTo(start())
+	c := connect(t, o)
+	quoratetest.Eventually(t, "the client rejects the node's certificate", func() bool {
+		return strings.Contains(c.nodes.unreachable().Message, "unknown authority")
+	})
+
+	rotateTo(cluster)
+	mustPut(t, c, "k", "")
+
+	// The first stream makes a new connection.
+	check(t, os.Remove(link))
+	wantEqual(t, pull(t, c.KV.Watch(testContext(t), "k", FromRevision(1)))().Key, "k")
 }
 
 func TestWrongOptionsAreRejectedWithoutShowingTheToken(t *testing.T) {
@@ -75,6 +107,8 @@ func TestWrongOptionsAreRejectedWithoutShowingTheToken(t *testing.T) {
 		"needs TLS":     {Endpoints: []string{"localhost:1", "192.0.2.1:1"}, Token: "secret"},
 		"only one":      {Endpoints: local, Token: "secret", TokenFile: "file"},
 		"malformed":     {Endpoints: local, TokenFunc: func() (string, error) { return "a secret", nil }},
+		"needs tls_":    {Endpoints: local, TLSFiles: TLSFiles{CA: "ca.pem", Key: "key.pem"}},
+		"no such file":  {Endpoints: local, TLSFiles: TLSFiles{CA: "ca.pem"}},
 		"cannot read":   {Endpoints: local, TokenFile: "secret"},
 	} {
 		if _, err := New(o); !strings.Contains(fmt.Sprint(err), want) || strings.Contains(err.Error(), "secret") {

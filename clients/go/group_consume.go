@@ -69,6 +69,7 @@ func ConsumerName(name string) ConsumeOption {
 
 // BatchSize fetches and settles up to so many events in one call each: 1 to 1,000, by default 1. Batches are
 // faster, but other consumers cannot take the events that wait in one, and a crash repeats all of them.
+// The events of a batch that has timed out, as after a lost response, are delivered again one by one.
 func BatchSize(count uint32) ConsumeOption {
 	return func(request *groupv1.FetchRequest) { request.Max = count }
 }

@@ -1,4 +1,4 @@
-// Keys: reads, writes and watches. Transactions are in txn.go.
+// Keys: reads, writes and watches. Transactions are in txn.go, and keys that expire in kv_ttl.go.
 
 package quorate
 
@@ -42,7 +42,13 @@ func prefixRange(prefix string) (key, end []byte) {
 
 // Get returns a key. If it does not exist, the error matches [ReasonKeyNotFound].
 func (kv *KV) Get(ctx context.Context, key string) (Entry, error) {
-	found, err := call[*kvv1.RangeResponse](ctx, kv.c, &kvv1.RangeRequest{Key: []byte(key)})
+	return kv.GetAt(ctx, key, 0)
+}
+
+// GetAt is like [KV.Get] for the key as it was at this revision, or for 0 at the newest.
+// It fails with [ReasonCompacted] if the revision is no longer kept, and with [ReasonFutureRevision].
+func (kv *KV) GetAt(ctx context.Context, key string, revision uint64) (Entry, error) {
+	found, err := call[*kvv1.RangeResponse](ctx, kv.c, &kvv1.RangeRequest{Key: []byte(key), Revision: revision})
 	if err != nil {
 		return Entry{}, err
 	}
@@ -85,13 +91,19 @@ func (kv *KV) Scan(ctx context.Context, prefix string, revision uint64) iter.Seq
 }
 
 // Put writes a value of at most 1.5 MiB, and returns the revision of the write.
-// It takes [RequireLock], [InSession] and [RequestID].
+// It takes [RequireLock], and either [TTL] or [InSession] and [RequestID].
+//
+// A later put replaces the key's TTL or session, or removes it. A failover can delay the expiry.
+// With a TTL, an unknown outcome has no request id, but the key is never written without its TTL.
 func (kv *KV) Put(ctx context.Context, key string, value []byte, options ...PutOption) (uint64, error) {
 	o := writeOptionsOf(options)
 	if o.err != nil {
 		return 0, o.err
 	}
 	request := &kvv1.PutRequest{Key: []byte(key), Value: value, SessionId: o.sessionID, RequireLock: o.lock, RequestId: o.requestID}
+	if o.ttl != nil {
+		return kv.putWithTTL(ctx, request, o.ttl)
+	}
 	done, err := call[*kvv1.PutResponse](ctx, kv.c, request)
 	return done.GetRevision(), err
 }

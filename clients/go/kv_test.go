@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	kvv1 "quorate.example/client/pb/kv/v1"
+	sessionv1 "quorate.example/client/pb/session/v1"
 	"quorate.example/client/quoratetest"
 )
 
@@ -38,6 +40,38 @@ func TestKeysAreWrittenReadAndDeleted(t *testing.T) {
 	wantError(t, err, ReasonKeyNotFound)
 	_, err = c.KV.DeletePrefix(ctx, "")
 	wantError(t, err, ReasonInvalidArgument)
+}
+
+func TestAKeyIsReadAtAnOldRevision(t *testing.T) {
+	ctx, c := setup(t)
+	key := unique(t)
+	first := mustPut(t, c, key, "1")
+	mustPut(t, c, key, "2")
+	entry, err := c.KV.GetAt(ctx, key, first)
+	check(t, err)
+	wantEqual(t, string(entry.Value), "1")
+	wantError(t, errorOf(c.KV.GetAt(ctx, key, 1<<60)), ReasonFutureRevision)
+}
+
+func TestAKeyExpiresWithItsLastTTLAndLeavesNoLease(t *testing.T) {
+	t.Parallel()
+	ctx, c := testContext(t), connect(t, Options{Endpoints: quoratetest.Start(t, quoratetest.WithNodes(1)).Endpoints()})
+	lock := mustAcquire(t, c, "lock")
+	check(t, lock.Release(ctx))
+	wantError(t, errorOf(c.KV.Put(ctx, "k", nil, TTL(0))), ReasonInvalidArgument)
+	wantError(t, errorOf(c.KV.Put(ctx, "k", nil, TTL(time.Hour), RequestID("id"))), ReasonInvalidArgument)
+	wantError(t, errorOf(c.KV.Put(ctx, "k", nil, TTL(time.Hour), RequireLock(lock))), ErrLost)
+
+	next := pull(t, c.KV.Watch(ctx, "k", FromRevision(mustPut(t, c, "k", "long", TTL(48*time.Hour)))))
+	mustPut(t, c, "k", "short", TTL(3*time.Second))
+	wantEqual(t, string(next().Value), "long")
+	wantEqual(t, string(next().Value), "short")
+	wantEqual(t, next().Deleted, true)
+	quoratetest.Eventually(t, "no lease is left", func() bool {
+		list, err := Call[*sessionv1.ListResponse](ctx, c, &sessionv1.ListRequest{})
+		check(t, err)
+		return len(list.Sessions) == 0
+	})
 }
 
 func TestPrefixesEndAfterTheirLastKey(t *testing.T) {

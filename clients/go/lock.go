@@ -44,9 +44,23 @@ func (count permitsOption) applyToLock(request *lockv1.AcquireRequest) {
 	request.Permits = uint32(count)
 }
 
+// A TTLOption is a [TTL]. Locks, campaigns, sessions and puts take it.
+type TTLOption interface {
+	SessionOption
+	PutOption
+}
+
+type ttlOption struct {
+	grantOption
+	ttl time.Duration
+}
+
+func (t ttlOption) applyToPut(o *writeOptions) { o.ttl = durationpb.New(t.ttl) }
+
 // TTL is how long after its last renewal a lock, leadership or session expires: 1 s to 24 h, 30 s by default.
-func TTL(ttl time.Duration) SessionOption {
-	return grantOption(func(r *lockv1.AcquireRequest) { r.Ttl = durationpb.New(ttl) })
+// For [KV.Put], it is the time after which the key is deleted: at least 1 s.
+func TTL(ttl time.Duration) TTLOption {
+	return ttlOption{func(r *lockv1.AcquireRequest) { r.Ttl = durationpb.New(ttl) }, ttl}
 }
 
 // Owner is a label for operators, of at most 256 bytes. By default it names the host and the process.

@@ -7,7 +7,6 @@ package quorate
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"math"
@@ -64,7 +63,7 @@ type node struct {
 // nodes has the configured nodes, and the leaders that refusals have named.
 type nodes struct {
 	closed   context.Context
-	tls      *tls.Config
+	tls      credentials.TransportCredentials // Nil for plaintext.
 	token    *credential
 	monitors sync.WaitGroup
 
@@ -98,7 +97,7 @@ func (ns *nodes) add(address string) error {
 	}
 	security := insecure.NewCredentials()
 	if ns.tls != nil {
-		security = credentials.NewTLS(ns.tls)
+		security = ns.tls
 	}
 	// With passthrough, each new connection resolves the name again, so a node may change its IP address.
 	target := "passthrough:///" + address

@@ -3,6 +3,8 @@
 package quorate
 
 import (
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	eventv1 "quorate.example/client/pb/event/v1"
 	kvv1 "quorate.example/client/pb/kv/v1"
 )
@@ -13,7 +15,7 @@ type Fence interface {
 	Proof() *kvv1.HeldLock
 }
 
-// A PutOption is [InSession], [RequireLock] or [RequestID].
+// A PutOption is [TTL], [InSession], [RequireLock] or [RequestID].
 type PutOption interface{ applyToPut(*writeOptions) }
 
 // An OpPutOption is [InSession].
@@ -35,6 +37,7 @@ type writeOptions struct {
 	lock      *kvv1.HeldLock
 	requestID string
 	sessionID uint64
+	ttl       *durationpb.Duration
 	err       error
 }
 

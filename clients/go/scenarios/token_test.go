@@ -31,7 +31,7 @@ func TestAHolderSurvivesARotationAndEndsAtARevocation(t *testing.T) {
 	first := rotate()
 	client := connect(t, quorate.Options{Endpoints: cluster.Endpoints(), TLS: cluster.TLS(), TokenFile: file})
 	changes := follow(t, client.KV.Watch(ctx, "shop/key", quorate.FromRevision(1)))
-	lock := must(client.Locks.Acquire(ctx, "shop/lock", quorate.TTL(ttl)))(t)
+	lock := must(client.Locks.Acquire(ctx, "shop/lock", quorate.TTL(ttl/2)))(t)
 	write := func(value string) {
 		t.Helper()
 		must(client.KV.Put(ctx, "shop/key", []byte(value), quorate.RequireLock(lock)))(t)
@@ -41,6 +41,8 @@ func TestAHolderSurvivesARotationAndEndsAtARevocation(t *testing.T) {
 
 	second := rotate()
 	cluster.Run("token", "revoke", "job", first)
+	// A rival waits for a whole TTL, so only renewals with the new token can have kept the lock.
+	wantError(t, errorOf(client.Locks.Acquire(ctx, "shop/lock", quorate.Wait(ttl/2))), quorate.ReasonLockHeld)
 	write("rotated")
 	wantError(t, context.Cause(lock.Context()), nil)
 

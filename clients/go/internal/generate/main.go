@@ -5,7 +5,7 @@
 //	go -C internal/generate run . --check   # fails if one is stale
 //
 // The client's go.mod decides the module's path. To move the module, change it there and run this
-// program: it also rewrites the imports of all Go files in the module.
+// program: it also rewrites the path in the imports, the protos, the pages and the tests of the checkout.
 package main
 
 import (
@@ -33,9 +33,10 @@ import (
 )
 
 const (
-	root   = "../.."
-	protos = root + "/../../proto"
-	table  = "rules_gen.go"
+	root     = "../.."
+	checkout = root + "/../.."
+	protos   = checkout + "/proto"
+	table    = "rules_gen.go"
 )
 
 // The areas that get stubs: those that the client uses or imports, and those that administer a cluster.
@@ -65,19 +66,17 @@ func run(check bool) error {
 	if module == "" {
 		return errors.New("go.mod names no module")
 	}
+	// The stubs embed the protos, so those move first.
+	if previous := find(`(?m)^// Module: (\S+)`, old[table]); previous != "" && previous != module && !check {
+		if err := move(previous, module); err != nil {
+			return err
+		}
+	}
 	wanted, err := generate(module)
 	if err != nil {
 		return err
 	}
-	previous := find(`(?m)^// Module: (\S+)`, old[table])
-	for path, text := range old {
-		if path == table || strings.HasSuffix(path, ".pb.go") {
-			continue
-		}
-		if wanted[path], err = move(text, previous, module); err != nil {
-			return fmt.Errorf("%s: %w", path, err)
-		}
-	}
+	wanted["go.mod"] = old["go.mod"]
 	all := maps.Clone(old)
 	maps.Copy(all, wanted)
 	stale := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(path string) bool {
@@ -94,11 +93,11 @@ func run(check bool) error {
 	return nil
 }
 
-// read returns go.mod and the Go files of the client.
+// read returns go.mod and the generated files of the client.
 func read() (files, error) {
 	found, tree := files{}, os.DirFS(root)
 	err := fs.WalkDir(tree, ".", func(path string, _ fs.DirEntry, err error) error {
-		if err == nil && (path == "go.mod" || strings.HasSuffix(path, ".go")) {
+		if err == nil && (path == "go.mod" || path == table || strings.HasSuffix(path, ".pb.go")) {
 			found[path], err = fs.ReadFile(tree, path)
 		}
 		return err
@@ -124,13 +123,30 @@ func find(pattern string, text []byte) string {
 	return ""
 }
 
-// move rewrites the imports of a Go file from one path of the module to another.
-func move(text []byte, from, to string) ([]byte, error) {
-	imports := regexp.MustCompile(`"` + regexp.QuoteMeta(from) + `(["/])`)
-	if from == "" || from == to || !imports.Match(text) {
-		return text, nil
+// move replaces the module's path in all sources and pages of the checkout.
+func move(from, to string) error {
+	search := exec.Command("git", "grep", "--untracked", "-lzF", from, "--", "*.go", "*.md", "*.proto", "*.rs", ":!*.pb.go")
+	search.Dir, search.Stderr = checkout, os.Stderr
+	found, err := search.Output()
+	if err != nil {
+		return fmt.Errorf("git grep: %w", err)
 	}
-	return format.Source(imports.ReplaceAll(text, []byte(`"`+to+`$1`)))
+	for name := range strings.SplitSeq(strings.TrimSuffix(string(found), "\x00"), "\x00") {
+		path := filepath.Join(checkout, name)
+		text, err := os.ReadFile(path)
+		text = bytes.ReplaceAll(text, []byte(from), []byte(to))
+		if err == nil && filepath.Ext(path) == ".go" {
+			text, err = format.Source(text)
+		}
+		if err == nil {
+			err = write(path, text)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	log.Print("the protos have changed; renew the code for Rust and Python too, as CONTRIBUTING.md shows")
+	return nil
 }
 
 func generate(module string) (files, error) {
