@@ -21,7 +21,7 @@ const COUNTS: [(usize, usize); RELEASED_LEVEL as usize] = [(96, 20), (110, 27)];
 const HASHES: [(&str, u32, u64); FEATURE_LEVEL as usize - 1] =
     [("0.1.0", 14, 9_663_301_872_613_875_707)];
 
-/// Random logs may lack these timers of level 2. They fire in the archive that `tests/fixtures/0.2.0/make.sh` made.
+/// Random logs may lack these timers of level 2. They fire in its archive and in its data directory.
 const RARE_TIMERS: [&str; 2] = ["Purge", "QueryResume"];
 
 fn fixtures() -> PathBuf {
