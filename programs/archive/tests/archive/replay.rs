@@ -257,6 +257,24 @@ fn a_standby_survives_a_kill_purges_crosses_a_gap_and_is_promoted() {
     call(&rig, "lock acquire free --wait 0s");
 }
 
+/// `level-2.sh` beside them shows what the archive of level 2 has. Never renew these fixtures.
+#[test]
+fn the_archive_of_each_released_level_is_replayed_with_its_hashes() {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let paths = fs::read_dir(fixtures).expect("it exists").map(|entry| entry.expect("read").path());
+    let archives = Vec::from_iter(paths.filter(|path| path.is_dir()));
+    assert!(archives.len() >= 2, "{archives:?}");
+    for archive in archives {
+        let expected = fs::read(archive.with_extension("json")).expect("it is beside the archive");
+        let expected: Value = serde_json::from_slice(&expected).expect("JSON");
+        let mut verify = Command::new(env!("CARGO_BIN_EXE_quorate-archive"));
+        let verified = json(verify.args(["verify", "--from"]).arg(&archive));
+        for field in ["hash", "hashes"] {
+            assert_eq!(verified[field], expected[field], "{}", archive.display());
+        }
+    }
+}
+
 /// Never renew the fixture: every later program must replay what a cluster of level 1 has written.
 #[test]
 fn an_archive_of_level_1_keeps_its_hashes_and_a_state_with_another_hash_is_not_promoted() {
