@@ -7,7 +7,6 @@
 
 use std::{
     fs,
-    os::unix::fs::MetadataExt as _,
     sync::{Arc, Mutex, OnceLock, Weak},
 };
 
@@ -35,6 +34,7 @@ use crate::{
     files::{Origin, provider},
     x509::Fields,
 };
+use quorate_runtime::os::MetadataExt as _;
 use quorate_types::{Duration, lock};
 
 /// The interval at which the files are checked.

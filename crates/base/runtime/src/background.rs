@@ -177,9 +177,15 @@ impl Queues {
 }
 
 /// The processor time of the calling thread.
+#[cfg(unix)]
 fn processor_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
+#[cfg(target_os = "wasi")]
+fn processor_time() -> Duration {
+    unreachable!("WASI cannot start the threads that call this")
 }
 
 impl PoolState {

@@ -9,6 +9,7 @@ mod aside;
 mod background;
 mod clock;
 mod dedicated;
+pub mod os;
 mod panic;
 #[cfg(unix)]
 pub mod private;
@@ -17,6 +18,8 @@ pub mod simulated;
 mod suspended;
 mod system;
 pub mod tcp;
+#[cfg(target_os = "wasi")]
+mod wasi;
 
 pub use aside::{aside, may_step_aside, step_aside};
 pub use background::Background;
@@ -25,6 +28,8 @@ pub use dedicated::Dedicated;
 pub use panic::{Panic, catch_panic, catch_panic_async};
 pub use suspended::suspended;
 pub use system::is_linux;
+#[cfg(target_os = "wasi")]
+pub use wasi::private;
 
 use core::any::Any;
 

@@ -6,6 +6,7 @@
 
 mod consensus;
 mod experiment;
+pub mod job;
 mod models;
 mod raft;
 mod recorder;

@@ -13,8 +13,9 @@ use tokio::{
 
 use crate::{
     answer::{Answer, Failure, JSON, Slots, holding},
-    job::{COMMAND, Job, REFUSED},
+    job::COMMAND,
 };
+use quorate_experiments::job::{Job, REFUSED};
 
 const JOBS_MAX: usize = 4;
 const TIME_LIMIT: Duration = Duration::from_secs(90);

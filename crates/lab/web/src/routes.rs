@@ -23,13 +23,15 @@ use crate::{
     browse::{self, Folder},
     changes::{self, Permit},
     gateway,
-    job::{Job, PlanText},
     jobs::Jobs,
     live::{self, FaultRequest, Lab, Live},
     viewer::{Checks, Use, Viewer},
 };
 use quorate_client::Client;
-use quorate_experiments::Variant;
+use quorate_experiments::{
+    Variant,
+    job::{Job, PlanText},
+};
 
 /// The maximum numbers of streams of events, of reads, and of requests about faults.
 const STREAMS_MAX: usize = 32;

@@ -3,7 +3,6 @@
 use std::{
     fs::File,
     io,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::OnceLock,
 };
@@ -11,6 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::LOST_MEMBER;
+use quorate_runtime::os::FileExt as _;
 use quorate_state_machine::{Chunks, Delta};
 use quorate_store::{Store, StoreError, files::blocks};
 

@@ -23,7 +23,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use rustix::fs::{Access, FlockOperation, access, flock};
+use rustix::fs::{Access, access};
 
 use crate::{
     Disks, Error, Identity, LOST_MEMBER, Loaded, RecoveredLog, Step, Wal, WalOptions,
@@ -34,7 +34,10 @@ use crate::{
     succession::SUCCESSION_FILE,
 };
 use quorate_raft::LogStart;
-use quorate_runtime::private;
+use quorate_runtime::{
+    os::{FlockOperation, flock},
+    private,
+};
 use quorate_state_machine::Delta;
 use quorate_store::{
     Engine,

@@ -6,16 +6,14 @@
 use std::{
     fs::{self, File, Metadata},
     io::{self, Write as _},
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
-
-use rustix::process::{Resource, getrlimit};
 
 use crate::{
     data_dir::{STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
     identity::IDENTITY_FILE,
 };
+use quorate_runtime::os::{MetadataExt as _, Resource, StatVfs, getrlimit, statvfs};
 
 /// A file that is closer than this to the process's limit of file sizes is reported, in bytes.
 const FILE_SIZE_MARGIN: u64 = 64 << 20;
@@ -121,7 +119,7 @@ fn check_in_place(path: &Path, known: Option<FileId>) -> Result<Metadata, Storag
 fn failed(action: &str, path: &Path, error: &io::Error) -> StorageProblem {
     let text = format!("it failed to {action} {}: {error}", path.display());
     match error.kind() {
-        io::ErrorKind::StorageFull if rustix::fs::statvfs(path).is_ok_and(has_no_inodes) => {
+        io::ErrorKind::StorageFull if statvfs(path).is_ok_and(has_no_inodes) => {
             StorageProblem::Other(format!("{text}; the file system has no free inodes"))
         }
         io::ErrorKind::StorageFull => StorageProblem::Full(text),
@@ -129,7 +127,7 @@ fn failed(action: &str, path: &Path, error: &io::Error) -> StorageProblem {
     }
 }
 
-const fn has_no_inodes(stat: rustix::fs::StatVfs) -> bool {
+const fn has_no_inodes(stat: StatVfs) -> bool {
     stat.f_files > 0 && stat.f_favail == 0
 }
 

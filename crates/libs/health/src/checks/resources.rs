@@ -58,7 +58,7 @@ impl Check for DiskSpace {
     async fn run(&self) -> Outcome {
         let path = Arc::clone(&self.path).lock_owned().await;
         let limits = self.free_bytes;
-        let measure = move || match rustix::fs::statvfs(&*path) {
+        let measure = move || match quorate_runtime::os::statvfs(&*path) {
             Ok(disk) => {
                 let free = disk.f_bavail.saturating_mul(disk.f_frsize);
                 Outcome::new(limits.verdict(|min| free < min), format!("{} MiB free", free >> 20))

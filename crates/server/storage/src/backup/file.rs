@@ -3,10 +3,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{BufReader, BufWriter, Read as _, Seek as _, SeekFrom},
-    os::{
-        fd::AsRawFd as _,
-        unix::fs::{FileExt as _, OpenOptionsExt as _},
-    },
+    os::fd::AsRawFd as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,6 +15,7 @@ use crate::backup::{
     format::{BackupReader, BackupWriter, FormatError, TRAILER_BYTES, read_trailer},
 };
 use quorate_proto::cluster::v1::{SnapshotHeader, SnapshotSummary};
+use quorate_runtime::os::{FileExt as _, OpenOptionsExt as _};
 use quorate_state_machine::{Head, Machine, MachineConfig, SnapshotError, SnapshotLoader, View};
 use quorate_store::{Engine, files::sync_directory};
 use quorate_store::{Store, StoreError};

@@ -29,7 +29,7 @@ fn allocate(_: &File, _: u64, _: u64, _: bool) -> io::Result<()> {
 
 /// The bytes of all blocks that a file has.
 pub fn allocated(file: &File) -> io::Result<u64> {
-    use std::os::unix::fs::MetadataExt as _;
+    use quorate_runtime::os::MetadataExt as _;
 
     Ok(file.metadata()?.blocks().saturating_mul(512))
 }

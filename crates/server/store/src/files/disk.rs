@@ -7,7 +7,6 @@
 use std::{
     fs::{self, OpenOptions},
     io,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
@@ -17,7 +16,10 @@ use rustix::{
 };
 
 use crate::files::{File, Files, blocks, unreadable};
-use quorate_runtime::private;
+use quorate_runtime::{
+    os::{FileExt as _, fstatvfs},
+    private,
+};
 
 /// How much is written at a time while a new file is filled, in bytes.
 const FILL_BYTES: usize = 64 << 10;
@@ -193,7 +195,7 @@ impl File for DiskFile {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let stat = rustix::fs::fstatvfs(&self.0)?;
+        let stat = fstatvfs(&self.0)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
