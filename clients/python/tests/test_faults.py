@@ -95,6 +95,14 @@ def test_traps_3_and_4_streams_continue_after_a_frozen_killed_or_cut_off_node_wi
             faulty.heal()
 
 
+def test_a_lock_is_renewed_at_another_node_when_the_leader_is_killed(faulty: Cluster, client: quorate.Client) -> None:
+    with client.lock("killed", ttl=12) as lock:
+        faulty.leader().kill()
+        killed_at = now()
+        eventually(lambda: lock._valid_until > killed_at + lock._ttl)  # A renewal after the kill has succeeded.
+        client.kv.put("killed", "x", lock=lock)
+
+
 def test_a_waiter_keeps_waiting_and_writes_continue_when_the_leader_is_cut_off(
     faulty: Cluster, client: quorate.Client
 ) -> None:

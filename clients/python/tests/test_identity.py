@@ -124,6 +124,9 @@ def test_a_holder_survives_a_rotation_and_ends_at_a_revocation(secured: Cluster,
                 admin.call(pb.auth.RevokeTokenRequest(user="job", token_id=old))
                 client.kv.put("shop/signal", "rotated", lock=lock)
                 assert changes.next(60).value == b"rotated"
+                # A renewal after the revocation has succeeded.
+                valid_until = lock._valid_until
+                eventually(lambda: lock._valid_until > valid_until)
                 assert lock.held
 
                 admin.call(pb.auth.RevokeTokenRequest(user="job", token_id=new))

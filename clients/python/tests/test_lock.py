@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -80,11 +81,12 @@ def test_a_broken_lock_is_reported_at_the_end_of_its_block(client: quorate.Clien
 def test_a_loss_cancels_the_body_of_an_async_block(cluster: Cluster, client: quorate.Client) -> None:
     async def work() -> None:
         async with cluster.aio_client() as holder:
-            with pytest.raises(quorate.LockLost):
-                async with holder.lock("cancels", ttl=4):
+            with pytest.raises(quorate.LockLost) as loss:
+                async with holder.lock("cancels", ttl=9):
                     client.call(pb.lock.BreakRequest(name="cancels", reason="test"))
                     await asyncio.sleep(60)
                     pytest.fail("the body has continued")
+            assert "not renewed in time" not in str(loss.value)
             await holder.kv.get("the task is no longer cancelled")
 
     asyncio.run(work())
@@ -95,7 +97,8 @@ def test_a_grant_that_crosses_a_cancellation_is_released(
 ) -> None:
     async def give_up() -> None:
         async with cluster.aio_client(endpoints=proxy.address) as far:
-            await far.kv.get("connects")
+            async with far.lock("connects"):
+                pass
             proxy.passing.clear()
             acquiring = asyncio.create_task(far.lock("orphan", ttl=3600).acquire())
             await asyncio.to_thread(eventually, lambda: not is_free(client, "orphan"))
@@ -230,3 +233,21 @@ def test_a_waiter_outlasts_an_outage_at_its_grant_and_queues_again_if_that_has_e
     monkeypatch.setattr(quorate.Lock, "_renew", after_an_outage)
     with client.lock("requeued", ttl="10m", wait="5m") as lock:
         assert lock.held and lock.fencing_token > tokens[0] == tokens[1]
+
+
+def test_a_lock_is_renewed_and_released_while_streams_and_waits_fill_a_connection() -> None:
+    with (
+        Cluster(1, flags=["--streams-per-connection-max=2"]) as cluster,
+        ThreadPoolExecutor() as pool,
+        cluster.client() as client,
+        cluster.client() as observer,
+    ):
+        with client.lock("full", ttl=600) as lock:
+            watch, waiter = client.kv.watch("full"), client.lock("full")
+            waiting = pool.submit(waiter.acquire)
+            eventually(lambda: describe(observer, "full").waiter_count)
+            assert client._core.runner.block(lambda: lock._renew(client._core)) > 0
+            client.kv.put("full", "x", lock=lock)
+            assert watch.next(60).value == b"x"
+        waiting.result(60)
+        assert waiter.held

@@ -288,11 +288,14 @@ class _Call:
         nodes = self._core.nodes
         if all(self._flying.values()) and len(self._flying) < max(len(nodes.all), 1):
             self._flying[spawn(self._attempt())] = None
-        # A node that waits for a materialized view is not silent either.
-        if self._effect == "once" or self._wait_ends > now() or getattr(self._request, "min_position", 0) > 0:
+        if self._effect == "once" or self._waits():
             return math.inf
         silence = min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX)
         return now() + max(silence, 0.05)
+
+    def _waits(self) -> bool:
+        """Whether a node may keep the request waiting: in a queue, for events or for a materialized view."""
+        return self._wait_ends > now() or getattr(self._request, "min_position", 0) > 0
 
     async def _attempt(self) -> Answer:
         nodes, task = self._core.nodes, asyncio.current_task()
@@ -333,7 +336,7 @@ class _Call:
         if math.isfinite(self._wait_ends):
             self._request.wait.CopyFrom(duration(max(self._wait_ends - now(), 0)))
         left = None if self._deadline == math.inf else self._deadline - now()
-        return await node.unary(self._path, self._request.SerializeToString(), left, self._origins)
+        return await node.unary(self._path, self._request.SerializeToString(), left, self._origins, self._waits())
 
     def _may_have_changed(self) -> bool:
         return self._effect != "read" and (self._in_doubt or any(self._flying.values()))

@@ -10,7 +10,7 @@ import math
 import queue
 import random
 import threading
-from collections.abc import AsyncGenerator, Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequence
 from typing import Any
 
 import grpc
@@ -25,6 +25,7 @@ from .errors import QuorateError, Unauthenticated, Unavailable, ViewBehind
 _NODES_MAX = 64
 _PROBE_PAUSE_SECONDS = 0.5
 _EXIT_ATTEMPT_SECONDS = 0.5
+_PROBE_PATH = "/grpc.health.v1.Health/Check"
 _OPTIONS = [
     # Only keepalives detect a frozen node behind a stream or a waiting call.
     ("grpc.keepalive_time_ms", 2000),
@@ -40,12 +41,14 @@ _OPTIONS = [
     ("grpc.enable_http_proxy", 0),
     ("grpc.service_config_disable_resolution", 1),
 ]
+# Keepalives begin only after the handshake. Despite its name, this option limits the time for that.
+_WAITS_OPTIONS = [*_OPTIONS, ("grpc.min_reconnect_backoff_ms", 4000)]
 
 
-def open_channel(settings: Settings, address: str) -> grpc.Channel:
+def open_channel(settings: Settings, address: str, options: Sequence[tuple[str, int]] = _OPTIONS) -> grpc.Channel:
     if settings.tls:
-        return grpc.secure_channel(f"dns:///{address}", settings.tls, _OPTIONS)
-    return grpc.insecure_channel(f"dns:///{address}", _OPTIONS)
+        return grpc.secure_channel(f"dns:///{address}", settings.tls, options)
+    return grpc.insecure_channel(f"dns:///{address}", options)
 
 
 async def response_of(call: Any) -> bytes:
@@ -68,7 +71,30 @@ class Node:
         self.probe: asyncio.Task[None] | None = None
         self._probed_at = -math.inf
         self._nodes = nodes
-        self.channel = open_channel(nodes.settings, address)
+        # A node limits the concurrent streams of each connection. Streams and waiting calls have their own,
+        # which connects at its first use, so that they never delay a renewal or a release.
+        self._calls = open_channel(nodes.settings, address)
+        self._waits: grpc.Channel | None = None
+        self._wait_count = 0
+
+    @contextlib.contextmanager
+    def _channel(self, *, waits: bool) -> Iterator[grpc.Channel]:
+        if not waits:
+            yield self._calls
+            return
+        self._waits = self._waits or open_channel(self._nodes.settings, self.address, _WAITS_OPTIONS)
+        self._wait_count += 1
+        try:
+            yield self._waits
+        finally:
+            self._wait_count -= 1
+
+    def close(self) -> None:
+        if self.probe:
+            self.probe.cancel()
+        self._calls.close()
+        if self._waits:
+            self._waits.close()
 
     def metadata(self, origins: str = "") -> tuple[tuple[str, str], ...]:
         token = self._nodes.settings.token
@@ -87,16 +113,19 @@ class Node:
             self.error = str(error)
         return error
 
-    async def unary(self, path: str, request: bytes, timeout: float | None, origins: str = "") -> tuple[bytes, str]:
+    async def unary(
+        self, path: str, request: bytes, timeout: float | None, origins: str = "", waits: bool = False
+    ) -> tuple[bytes, str]:
         """The response, and the cluster that it names. `origins` are those of the request's numbers."""
-        method: Any = self.channel.unary_unary(path)
         metadata = self.metadata(origins)
         try:
-            if process.is_exiting:
-                # A future needs a new thread, which Python 3.12 refuses at exit.
-                return bytes(method(request, _EXIT_ATTEMPT_SECONDS, metadata)), ""
-            call = method.future(request, timeout, metadata)
-            response = await response_of(call)
+            with self._channel(waits=waits) as channel:
+                method: Any = channel.unary_unary(path)
+                if process.is_exiting:
+                    # A future needs a new thread, which Python 3.12 refuses at exit.
+                    return bytes(method(request, _EXIT_ATTEMPT_SECONDS, metadata)), ""
+                call = method.future(request, timeout, metadata)
+                response = await response_of(call)
         except grpc.RpcError as failure:
             raise self._failed(failure, metadata) from None
         headers = dict(call.initial_metadata() or ())
@@ -111,30 +140,31 @@ class Node:
         Each response comes with the cluster that the node has named. So does None at the regular end.
         """
         metadata, cluster = self.metadata(origins) + headers, None
-        method: Any = self.channel.unary_stream(path)
-        call = method(request, metadata=metadata)
-        demands: queue.SimpleQueue[Callable[[Callable[[], bytes | None]], None] | None] = queue.SimpleQueue()
+        with self._channel(waits=True) as channel:
+            method: Any = channel.unary_stream(path)
+            call = method(request, metadata=metadata)
+            demands: queue.SimpleQueue[Callable[[Callable[[], bytes | None]], None] | None] = queue.SimpleQueue()
 
-        def read() -> None:
-            while resolve := demands.get():
-                resolve(lambda: next(call, None))
+            def read() -> None:
+                while resolve := demands.get():
+                    resolve(lambda: next(call, None))
 
-        try:
-            threading.Thread(target=read, name="quorate-stream", daemon=True).start()
-            while True:
-                future: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
-                demands.put(resolver(future))
-                response = await future
-                if cluster is None:
-                    cluster = dict(call.initial_metadata() or ()).get(CLUSTER_KEY, "")
-                yield response, cluster
-                if response is None:
-                    return
-        except grpc.RpcError as failure:
-            raise self._failed(failure, metadata) from None
-        finally:
-            call.cancel()
-            demands.put(None)
+            try:
+                threading.Thread(target=read, name="quorate-stream", daemon=True).start()
+                while True:
+                    future: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
+                    demands.put(resolver(future))
+                    response = await future
+                    if cluster is None:
+                        cluster = dict(call.initial_metadata() or ()).get(CLUSTER_KEY, "")
+                    yield response, cluster
+                    if response is None:
+                        return
+            except grpc.RpcError as failure:
+                raise self._failed(failure, metadata) from None
+            finally:
+                call.cancel()
+                demands.put(None)
 
     def start_probe(self, pause: float) -> None:
         if not self.is_ready and not self.probe and now() - self._probed_at >= pause:
@@ -142,7 +172,10 @@ class Node:
 
     async def _probe(self) -> None:
         try:
-            await self.unary("/grpc.health.v1.Health/Check", b"", self._nodes.settings.timeout)
+            await self.unary(_PROBE_PATH, b"", self._nodes.settings.timeout)
+            # A connection that is in use has keepalives, and may have no room for a probe.
+            if self._waits and not self._wait_count:
+                await self.unary(_PROBE_PATH, b"", self._nodes.settings.timeout, "", True)
             self.is_ready = True
         except QuorateError as error:
             self.is_ready = bool(error.reason) or error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
@@ -205,6 +238,4 @@ class Nodes:
     def close(self) -> None:
         self._is_closed = True
         for node in self.all.values():
-            if node.probe:
-                node.probe.cancel()
-            node.channel.close()
+            node.close()
