@@ -15,7 +15,7 @@ use quorate::{
 };
 use tokio::time::timeout;
 
-use crate::{LIMIT, PROGRAM, eventually, proto};
+use crate::{LIMIT, PROGRAM, eventually, failures::forwarded_reads::cut, proto};
 
 /// The TTL of locks: longer than a slow machine takes to elect another leader.
 const TTL: Duration = Duration::from_secs(6);
@@ -41,6 +41,39 @@ async fn a_guard_keeps_its_lock_when_the_leader_is_killed() {
     let released = guard.release().await.expect("it is held");
     assert!(!released.is_zero());
     assert!(describe(&client).await.holder.is_none());
+}
+
+#[tokio::test]
+async fn a_guard_keeps_its_lock_when_its_node_is_frozen() {
+    keeps_its_lock(async |cluster, leader| cluster.pause(leader)).await;
+}
+
+#[tokio::test]
+async fn a_guard_keeps_its_lock_when_its_node_is_cut_off() {
+    keeps_its_lock(async |cluster, leader| {
+        for other in cluster.ids().into_iter().filter(|other| *other != leader) {
+            cut(cluster, leader, other).await;
+        }
+    })
+    .await;
+}
+
+/// Injects a fault into the leader, because that is the node to which a client sends its renewals.
+async fn keeps_its_lock(inject: impl AsyncFnOnce(&mut Cluster, u64)) {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).lab().start().await;
+    let client = cluster.client();
+    let guard = client.locks().lock("lock").ttl(2 * TTL).await.expect("it is free");
+    let leader = cluster.wait_for_leader().await;
+    inject(&mut cluster, leader).await;
+    // One renewal may have been in flight, so it takes a further one to get this far.
+    let until = guard.valid_until() + TTL;
+    let renewed = async || {
+        assert!(guard.is_held(), "{guard:?}");
+        (guard.valid_until() > until).then_some(())
+    };
+    eventually("renewals by other nodes", renewed).await;
+    guarded_write(&client, &guard).await.expect("the lock is held");
+    guard.release().await.expect("it is held");
 }
 
 #[tokio::test]
