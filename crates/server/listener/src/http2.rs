@@ -37,6 +37,10 @@ use quorate_net::{Caller, Connection, ConnectionLimits, Permit, call_bytes};
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
+/// A connection ends if more calls are cancelled before the node has read them (CVE-2023-44487).
+/// A client that retries at another node exceeds h2's default of 20 when this one stalls briefly.
+const CANCELLED_UNREAD_CALLS_MAX: usize = 1_024;
+
 /// A connection that has not authenticated gets no further call once its calls have this much state.
 /// Clients repeat such a call.
 const UNAUTHENTICATED_STATE_BYTES_MAX: usize = 1 << 20;
@@ -84,6 +88,7 @@ pub(crate) async fn serve(
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(limits.streams_per_connection_max)
+        .max_pending_accept_reset_streams(CANCELLED_UNREAD_CALLS_MAX)
         .max_header_list_size(limits.header_bytes_max)
         .handshake::<_, Unsent>(connection.gathering().ignoring_authority());
     let mut connection = handshake.await?;

@@ -175,6 +175,17 @@ async fn unread_requests_above_the_share_of_their_connection_fail_with_a_reason(
 }
 
 #[tokio::test]
+async fn a_connection_outlives_a_burst_of_cancelled_calls() {
+    let node = Node::start(false).await;
+    let call = |stream| frame(1, 4, stream, b"\x83\x86\x85");
+    let cancel = |stream| frame(3, 0, stream, &u32::from(Reason::CANCEL).to_be_bytes());
+    let cancelled = (1..100).step_by(2).flat_map(|stream| [call(stream), cancel(stream)]);
+    let frames = cancelled.chain([call(101), frame(0, 0, 101, &[0; 5_000])]);
+    let _tcp = node.send_raw(&Vec::from_iter(frames)).await;
+    node.buffers(|bytes| bytes == 5_000).await;
+}
+
+#[tokio::test]
 async fn small_responses_count_while_the_socket_is_not_read() {
     let node = Node::start(false).await;
     let window = frame(8, 0, 0, &0x7000_0000_u32.to_be_bytes());
