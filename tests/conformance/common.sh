@@ -64,6 +64,22 @@ install_etcd() {
     go build -o "$ETCD_PROGRAM" go.etcd.io/etcd/server/v3
 }
 
+# Builds release 0.1.0 from the history, unless QUORATE_PREVIOUS_PROGRAM names it. QUORATE_PREVIOUS_SOURCE has its sources.
+install_first_release() {
+    local found program=${QUORATE_PREVIOUS_PROGRAM:-} sources=${QUORATE_PREVIOUS_SOURCE:-}
+    if [[ -z $program ]]; then
+        install_rust
+        found=$(bash "$ROOT/.ci/previous" 0.1.0)
+    elif [[ -z $sources ]]; then
+        found=$(bash "$ROOT/.ci/previous" --source 0.1.0)
+    fi
+    eval "${found:-}"
+    # A relative path begins at the root of the repository.
+    QUORATE_PREVIOUS_PROGRAM=$(cd "$ROOT" && realpath -e "${program:-${QUORATE_PREVIOUS_PROGRAM:?the history lacks 0.1.0}}")
+    QUORATE_PREVIOUS_SOURCE=$(cd "$ROOT" && realpath -e "${sources:-${QUORATE_PREVIOUS_SOURCE:?the history lacks 0.1.0}}")
+    export QUORATE_PREVIOUS_PROGRAM QUORATE_PREVIOUS_SOURCE
+}
+
 # Installs the programs of the Go package `controlplane`.
 # Never start the kubelet that comes with them: it changes kernel settings of the whole machine.
 install_kubernetes() {

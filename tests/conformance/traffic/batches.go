@@ -42,6 +42,7 @@ type exchangeResponse struct {
 // UseBatches sends half of the native calls of each node on one stream. Call it before Start.
 func (s *Traffic) UseBatches() {
 	for _, n := range s.native {
+		n.learn(s.t, batchService)
 		n.batches = make(chan *batchedCall)
 		go func() {
 			for ctx := s.t.Context(); ; {

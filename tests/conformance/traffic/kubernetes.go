@@ -116,7 +116,7 @@ func emitEvents(client *clientv3.Client) func() error {
 }
 
 func (k *kubernetes) watch(node int, after int64) {
-	for got := range k.etcd[node].Watch(k.watchers.ctx, "/", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithPrevKV()) {
+	for got := range k.etcd[node].Watch(k.watchers.ctx, "", clientv3.WithPrefix(), clientv3.WithRev(after+1), clientv3.WithPrevKV()) {
 		if got.Err() != nil && k.watchers.ctx.Err() == nil {
 			k.t.Errorf("the watch of all keys at node %d ended: %v", node+1, got.Err())
 		}

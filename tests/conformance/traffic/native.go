@@ -76,7 +76,13 @@ func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
 	require.NoError(t, err)
 	t.Cleanup(func() { connection.Close() })
 	n := &native{connection, token, map[string]protoreflect.ServiceDescriptor{}, nil}
-	stream, err := reflection.NewServerReflectionClient(connection).ServerReflectionInfo(t.Context())
+	n.learn(t, KVService, LockService, eventService)
+	return n
+}
+
+// learn fetches the protos of services.
+func (n *native) learn(t *testing.T, services ...string) {
+	stream, err := reflection.NewServerReflectionClient(n.connection).ServerReflectionInfo(t.Context())
 	require.NoError(t, err)
 	defer stream.CloseSend()
 	var protos descriptorpb.FileDescriptorSet
@@ -96,7 +102,7 @@ func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
 			fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileByFilename{FileByFilename: name}})
 		}
 	}
-	for _, service := range []string{KVService, LockService, eventService, batchService} {
+	for _, service := range services {
 		fetch(&reflection.ServerReflectionRequest{MessageRequest: &reflection.ServerReflectionRequest_FileContainingSymbol{FileContainingSymbol: service}})
 		files, err := protodesc.NewFiles(&protos)
 		require.NoError(t, err)
@@ -104,7 +110,6 @@ func (s *Traffic) dialNative(t *testing.T, node int, token string) *native {
 		require.NoError(t, err)
 		n.services[service] = found.(protoreflect.ServiceDescriptor)
 	}
-	return n
 }
 
 func (n *native) method(service, name string) protoreflect.MethodDescriptor {

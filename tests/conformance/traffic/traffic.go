@@ -2,7 +2,7 @@
 //
 // The traffic of Kubernetes, of event streams and of Kafka lasts for the whole run. Shared keys and locks run in rounds,
 // so that each history is short enough for a search. A call that times out has an unknown outcome, and is no failure.
-// The package causes no faults: the parts `soak`, `network` and `archive` do.
+// The package causes no faults: the parts parts such as `soak` do.
 package traffic
 
 import (
@@ -82,6 +82,9 @@ func Connect(t *testing.T, c *cluster.Cluster, dial Dial) *Traffic {
 		s.Quorate("user create %s --role %[1]s", user)
 		s.tokens[user] = s.Quorate("token create %s", user)
 	}
+	// A watch has each revision only if it also covers the keys of the caller's own clients.
+	_, err := c.Quorate("role", "grant", "etcd", "read", "key", "--prefix", "")
+	require.NoError(t, err)
 	s.Quorate("auth mode enforce")
 	for node := range c.Nodes {
 		s.native = append(s.native, s.dialNative(t, node, s.tokens["native"]))
