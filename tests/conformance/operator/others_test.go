@@ -122,7 +122,7 @@ func useGivenCertificates(t *testing.T, shop qc) {
 	}
 
 	claims := uids(t, c.world, core+"persistentvolumeclaims")
-	require.NoError(t, c.create(`"size": 3, "version": "0.1.0", "storage": {"size": "1Gi", "whenDeleted": "Delete"},
+	require.NoError(t, c.create(`"size": 3, "version": "0.2.0", "storage": {"size": "1Gi", "whenDeleted": "Delete"},
 		"tls": {"secretName": "own"}, `+calm))
 	c.until(t, "the missing Secret is reported", func(r resource) bool { return r.Status.Conditions.Get("Degraded").Reason == "SecretMissing" })
 	c.createSecret(t, "own", files)
@@ -148,7 +148,7 @@ func reportFaults(t *testing.T, shop qc) {
 		})
 	}
 	c.createSecret(t, "faulty-admin", shop.admin(t))
-	require.NoError(t, c.create(`"size": 1, "version": "0.1.0", "storage": {"size": "1Gi"}, "image": "node:missing"`))
+	require.NoError(t, c.create(`"size": 1, "version": "0.2.0", "storage": {"size": "1Gi"}, "image": "node:missing"`))
 	reports(c, "NameInUse", "the Secret faulty-admin")
 	require.Equal(t, shop.admin(t), c.admin(t))
 	c.must(t, "DELETE", core+"secrets/faulty-admin", "")

@@ -27,12 +27,12 @@ type step struct {
 // Each step begins and ends with a settled cluster, and needs no other step.
 var (
 	underLoad = []step{
+		// If this is chosen, the cluster begins with release 0.1. All other steps get release 0.2.
+		{"upgrade", upgrade},
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
 		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"archive", runArchiver},
 		{"missing-image", missImage}, {"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
-		{"pods", adaptPods},
-		// This follows the backup, because only `quorate node` plays the next release. `quorate backup` refuses its level.
-		{"upgrade", upgrade}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
+		{"pods", adaptPods}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
 	}
 	atRest = []step{{"monitor", monitor}, {"delete", deleteAndReturn}, {"given-tls", useGivenCertificates}, {"faults", reportFaults}, {"platform", leaveIDsToThePlatform}}
 )
@@ -49,15 +49,16 @@ func TestNoAcknowledgedWriteIsLostInTheLifeOfACluster(t *testing.T) {
 			t.FailNow()
 		}
 	}
+	isChosen := func(name string) bool { return len(chosen) == 0 || slices.Contains(chosen, name) }
 	runChosen := func(steps []step, after func(*testing.T)) {
 		for _, s := range steps {
-			if len(chosen) == 0 || slices.Contains(chosen, s.name) {
+			if isChosen(s.name) {
 				must(s.name, func(t *testing.T) { s.run(t, shop); after(t) })
 			}
 		}
 	}
 
-	must("create", func(t *testing.T) { create(t, shop) })
+	must("create", func(t *testing.T) { create(t, shop, isChosen("upgrade")) })
 	verify := shop.bench(t)
 	runChosen(underLoad, shop.awaitWrite)
 	must("verify", func(t *testing.T) { shop.awaitWrite(t); verify(t) })
@@ -70,12 +71,17 @@ func (c qc) awaitWrite(t *testing.T) {
 	await(t, "the benchmark writes", func() error { return unless(c.revision(t) > before, "the revision stays %d", before) })
 }
 
-func create(t *testing.T, c qc) {
+func create(t *testing.T, c qc, isOld bool) {
+	version, level, settings := "0.2.0", 2, calm
+	if isOld {
+		// Release 0.1 has no shutdown delay.
+		version, level, settings = "0.1.0", 1, `"settings": {`+timeouts+`}`
+	}
 	c.disturb(t, func() {
-		require.NoError(t, c.create(`"size": 3, "version": "0.1.0", "storage": {"size": "1Gi"}, `+calm))
+		require.NoError(t, c.create(fmt.Sprintf(`"size": 3, "version": %q, "storage": {"size": "1Gi"}, %s`, version, settings)))
 		r := c.settle(t)
-		require.Equal(t, "0.1.0", r.Status.Version)
-		require.Equal(t, 2, r.Status.FeatureLevel)
+		require.Equal(t, version, r.Status.Version)
+		require.Equal(t, level, r.Status.FeatureLevel)
 	})
 	require.Contains(t, fmt.Sprint(ask[any](t, c, "auth", "status")), "ENFORCE")
 	await(t, "the budget allows one eviction", func() error {
@@ -255,27 +261,6 @@ func (c qc) awaitRound(t *testing.T) {
 		require.NoError(t, c.patch(fmt.Sprint(`"paused": `, paused)))
 		c.until(t, "the operator reports", func(r resource) bool { return r.is("SpecValid", "True") })
 	}
-}
-
-func upgrade(t *testing.T, c qc) {
-	// This is the feature level that exists only for tests.
-	const next = 100
-	confirmation := fmt.Sprint(`"featureLevel": `, next)
-	require.Equal(t, "0.2.0", c.roll(t, `"version": "0.2.0"`).Status.Version)
-	c.awaitRound(t)
-	for _, node := range c.status(t).Nodes {
-		require.Equal(t, []int{2, 2, next}, []int{node.FeatureLevel, node.AllowedFeatureLevel, node.SupportedFeatureLevel})
-	}
-	events := c.disturb(t, func() {
-		c.change(t, confirmation, func(r resource) bool { return r.Status.FeatureLevel == next })
-	})
-	require.Empty(t, pods(events, standin.Stopping))
-	await(t, "all nodes have the new level", func() error {
-		nodes := c.status(t).Nodes
-		return unless(!slices.ContainsFunc(nodes, func(n node) bool { return n.FeatureLevel != next }), "%+v", nodes)
-	})
-	c.refuses(t, `"version": "0.1.0"`, `"version": "0.2.0"`, "version")
-	c.refuses(t, `"featureLevel": 2`, confirmation, "featureLevel")
 }
 
 func renew(t *testing.T, c qc) {

@@ -60,8 +60,8 @@ func newWorld(t *testing.T) *world {
 	w.StartScheduler(t)
 	w.kubelet = standin.Start(t, w.Plane, map[string]standin.Image{
 		"operator:test": {Program: os.Getenv("OPERATOR_PROGRAM"), Path: "/usr/local/bin/quorate-operator"},
-		"node:0.1.0":    release,
-		"node:0.2.0":    {Program: os.Getenv("QUORATE_TEST_PROGRAM"), Path: release.Path, Env: []string{"QUORATE_TEST_LEVEL=1"}},
+		"node:0.1.0":    {Program: os.Getenv("QUORATE_PREVIOUS_PROGRAM"), Path: release.Path, Env: release.Env},
+		"node:0.2.0":    release,
 	}, w.observe)
 	for _, name := range []string{"operator", "team"} {
 		w.must(t, "POST", "/api/v1/namespaces", fmt.Sprintf(
