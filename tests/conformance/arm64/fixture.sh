@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts a node on ARM from a backup or a data directory that x86-64 wrote. Usage: fixture.sh FILE PROGRAM_FOR_X86
 #
-# It runs through release/isolated.sh. `check.sh` describes a release's `data.tar.gz` and `backup.qrb`.
+# It runs through release/isolated.sh. `check.sh` describes a release's backup, and its directories `data` and `stopped`.
 # tests/api/command_line/releases.rs has the stories of the other directories; here they must give equal, intact states.
 set -Eeuo pipefail
 trap '((BASH_SUBSHELL)) || { echo "line $LINENO failed: $BASH_COMMAND" && tail node.log; } >&2' ERR
@@ -38,7 +38,7 @@ until curl --silent --fail --noproxy '*' http://127.0.0.1:7421/readyz >/dev/null
     kill -0 $node
     sleep 0.1
 done
-if [[ $file == */data.tar.gz || $file == */backup.qrb ]]; then
+if [[ ${file##*/} =~ ^(backup|data|stopped)\. ]]; then
     export QUORATE_TOKEN_FILE=$FIXTURE/admin.token
     SECONDS=0 # Its deadline counts from here.
     source "$FIXTURE/check.sh"

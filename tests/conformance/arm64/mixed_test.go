@@ -63,7 +63,7 @@ func TestMixedArchitectures(t *testing.T) {
 			m.sendSnapshot(pair[0], pair[1])
 			m.compute(nodes)
 		})
-		fmt.Printf("node %d has led, and sent node %d a snapshot; %s\n%s\n", pair[0].ID, pair[1].ID, verdict, m.Quorate("cluster hash"))
+		fmt.Printf("node %d has led, and sent node %d a snapshot; %s\n%s\n", pair[0].ID, pair[1].ID, verdict, m.Quorate("cluster scrub"))
 	}
 	t.Run("each query has each result once, in order and right", m.testResults)
 	m.Finish()
