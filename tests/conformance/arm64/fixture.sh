@@ -4,7 +4,7 @@
 # It runs through release/isolated.sh. `check.sh` describes a release's backup, and its directories `data` and `stopped`.
 # tests/api/command_line/releases.rs has the stories of the other directories; here they must give equal, intact states.
 set -Eeuo pipefail
-trap '((BASH_SUBSHELL)) || { echo "line $LINENO failed: $BASH_COMMAND" && tail node.log; } >&2' ERR
+trap '((BASH_SUBSHELL)) || { echo "line $LINENO failed: $BASH_COMMAND" && tail ./*.log; } >&2' ERR
 file=$1 x86=$2 FIXTURE=${1%/*}
 export PATH=$WORK/bin:$PATH QUORATE_ENDPOINTS=127.0.0.1:7401 QUORATE_TIMEOUT=30s
 
@@ -12,7 +12,7 @@ export PATH=$WORK/bin:$PATH QUORATE_ENDPOINTS=127.0.0.1:7401 QUORATE_TIMEOUT=30s
 replay() {
     local last
     last=$({ "$1" backup save /dev/null --data-dir data || true; } 2>&1 | sed -n 's/.*last index //p')
-    "$1" backup save "$2" --data-dir data ${last:+--until "$last"} >&2 && "$x86" backup verify "$2" | grep '^digest '
+    "$1" backup save "$2" --data-dir data ${last:+--until "$last"} &>>replay.log && "$x86" backup verify "$2" 2>>replay.log | grep '^digest '
 }
 
 has_the_same_state_on_both() {
