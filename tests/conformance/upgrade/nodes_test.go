@@ -103,15 +103,6 @@ func (u *upgrade) visit(program string, leader *cluster.Node) {
 	require.Regexp(u.t, "installed a snapshot .*incremental=false", string(log))
 }
 
-// moveQueriesTo restarts the other nodes, whose queries then need a new owner.
-func (u *upgrade) moveQueriesTo(node *cluster.Node) {
-	for _, other := range u.cluster.Nodes {
-		if other != node {
-			u.restart(other, other.Program, u.awaitShop)
-		}
-	}
-}
-
 var levelRow, hashField = regexp.MustCompile(`(?m)^feature level +(.*)$`), regexp.MustCompile(`"hash":"\w+"`)
 
 // awaitLevels waits for the values in the guide's table.

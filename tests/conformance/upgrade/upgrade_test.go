@@ -77,7 +77,6 @@ func TestABusyClusterOfTheFirstReleaseIsUpgraded(t *testing.T) {
 	u.stage("the leader goes back, and leads again", []string{held, held, old}, func() {
 		u.restart(three, earlier, nil)
 		u.lead(three)
-		u.moveQueriesTo(three)
 	})
 	u.stage("it goes forward, and alone holds the level", []string{"1 of 2", "1 of 2", held}, func() {
 		u.restart(three, later, nil)
@@ -146,13 +145,9 @@ func (u *upgrade) stage(name string, levels []string, change func()) {
 	fmt.Printf("%s %s: %s\n", time.Now().Format(time.TimeOnly), name, verdict)
 }
 
+// awaitProgress also notes which release runs each query. A node that returns gets one from another.
 func (u *upgrade) awaitProgress() {
 	u.AwaitProgress()
-	u.awaitShop()
-}
-
-// awaitShop also notes which release runs each query.
-func (u *upgrade) awaitShop() {
 	u.shop.call(u.t, "await_progress")
 	for query, id := range u.shop.call(u.t, "query_owners") {
 		if id == 0 || id > len(u.cluster.Nodes) {
