@@ -30,6 +30,7 @@ pub(crate) mod unix {
 
     pub enum FlockOperation {
         NonBlockingLockExclusive,
+        Unlock,
     }
 
     pub fn flock(_: &File, _: FlockOperation) -> Result<()> {
