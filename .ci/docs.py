@@ -4,6 +4,7 @@ Usage: python3 .ci/docs.py WORK_FOLDER SITE_FOLDER
 
 The pages are written for GitHub, where a link may lead to any file or folder of the repository. So this copies each page
 to the work folder under its path in the repository, and makes a page of each source file and folder that a page links to.
+The folder lab/ of the site gets the laboratory's page.
 """
 
 import html
@@ -22,6 +23,9 @@ NOT_SOURCES = {"target", "node_modules", "__pycache__"}
 LANGUAGES = {".proto": "java", ".rs": "rust", ".py": "python", ".yml": "yaml"}
 # A link's target is the only group. Code comes first, so that what looks like a link in it is left alone.
 LINK = re.compile(r"^ *```.*?^ *```$|`[^`\n]*`|(?<=\]\()([^)#:\s]+)(?=[)#\s])", re.MULTILINE | re.DOTALL)
+# On GitHub, a link to this heading explains how to open the laboratory. In the site, it opens it.
+LAB_LINK = re.compile(r"(?<=\]\()[^)#:\s]*from-a-link\.md#open-it(?=\))")
+LAB_PAGE = Path("lab/index.html")
 
 
 def resolve(page, link):
@@ -86,12 +90,21 @@ def copy_pages(paths, source):
             pages[page] = path
             (source / page).parent.mkdir(parents=True, exist_ok=True)
             text = LINK.sub(relink, text_of(path)) if page.exists() or path.is_dir() else text_of(path)
+            text = LAB_LINK.sub(os.path.relpath(LAB_PAGE, page.parent), text)
             (source / page).write_text(text, "utf-8")
     return pages
 
 
+def copy_lab(source):
+    """Copies the page of `quorate lab`. With the address of a program, it calls that instead of a server."""
+    page = source / LAB_PAGE
+    shutil.copytree("crates/lab/web/assets", page.parent)
+    page.write_text(page.read_text("utf-8").replace("<html ", '<html data-program="quorate.wasm" '), "utf-8")
+
+
 def broken_links(site):
-    texts = {page: page.read_text("utf-8") for page in site.rglob("*.html")}
+    # The anchors of the laboratory's page are its tabs, and not headings.
+    texts = {page: page.read_text("utf-8") for page in site.rglob("*.html") if page != site / LAB_PAGE}
     ids = {page: set(re.findall(r'<\w[^<>]* id="([^"]+)"', text)) for page, text in texts.items()}
     for page, text in texts.items():
         for link in re.findall(r'<\w[^<>]* (?:href|src|srcset)="([^":]+)"', text):
@@ -110,6 +123,7 @@ def main(work, site):
     shutil.copytree("docs/figures", source / "docs/figures")
     shutil.copy("docs/site.toml", work / "book.toml")
     shutil.copy("docs/site.css", work)
+    copy_lab(source)
 
     lines, paths = navigation()
     listed = {page_of(path) for path in paths}

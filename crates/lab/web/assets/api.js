@@ -1,7 +1,8 @@
 // Calls to the page's server (docs/reference/page-api.md). Paths begin with `/api/`. A failed call throws an
 // Error with a sentence for the reader and the HTTP `status`; `certain` is whether the server has reported
-// that the call had no effect. `signal` is an optional AbortSignal.
+// that the call had no effect. `signal` is an optional AbortSignal. On a static site, `serverless.js` answers instead.
 
+import { PROGRAM, answer as answerHere } from './serverless.js';
 import { askForToken, token } from './token.js';
 
 async function send(method, path, body, signal) {
@@ -24,7 +25,7 @@ async function send(method, path, body, signal) {
   throw Object.assign(new Error(answer?.error ?? `The server answered with status ${response.status}.`), facts);
 }
 
-const request = async (...call) => (await send(...call)).text();
+const request = async (method, path, body, signal) => (PROGRAM ? answerHere(path, body, signal) : (await send(method, path, body, signal)).text());
 
 const json = (content) => (content ? JSON.parse(content) : {});
 

@@ -1,10 +1,11 @@
 // <q-experiments>: the course at `#experiments`, and one experiment at `#experiments/NAME`. The
 // reader predicts, then steps through the variants. The answer appears only after a verdict.
+// `?run=bug` or `?run=fixed` runs that variant at once.
 
 import { get, scene } from './api.js';
 import { announce, fill, h, set } from './dom.js';
 import './stage.js';
-import { Pane, badge, button, command, nothing, statusLine } from './widgets.js';
+import { Pane, badge, button, command, nothing, query, setAddress, statusLine } from './widgets.js';
 
 const VARIANTS = { bug: 'With the bug', fixed: 'Without the bug' };
 
@@ -160,6 +161,13 @@ class Lesson {
     ];
   }
 
+  /** Runs the variant that the address names. */
+  followAddress() {
+    const variant = new URLSearchParams(query()).get('run');
+    if (Object.hasOwn(VARIANTS, variant)) this.#run(variant);
+    else if (variant) this.status.say(`There is no variant “${variant}”.`, 'warn');
+  }
+
   #variant(variant, words) {
     const run = button(`run-${variant}`, `Run ${VARIANTS[variant].toLowerCase()}`, () => this.#run(variant), variant === 'bug' ? 'primary' : null);
     const outcome = h('span', { class: 'row' });
@@ -180,6 +188,7 @@ class Lesson {
       return;
     }
     this.status.say();
+    setAddress(address(this.experiment), `run=${variant}`);
     for (const [name, { element }] of Object.entries(this.variants)) set(element, { 'aria-current': name === variant });
     this.watch.scrollIntoView();
     this.stage.querySelector('[data-player=next]').focus();
@@ -276,8 +285,10 @@ customElements.define(
       if (name !== this.#name) return;
       const at = this.#all.findIndex((experiment) => experiment.name === name);
       const unknown = name && h('p', { class: 'notice warn', role: 'alert' }, `There is no experiment “${name}”.`);
-      fill(this, at < 0 ? [unknown, course(this.#all, () => this.show())] : new Lesson(this.#all, at).elements);
+      const lesson = at < 0 ? null : new Lesson(this.#all, at);
+      fill(this, lesson?.elements ?? [unknown, course(this.#all, () => this.show())]);
       scrollTo(0, 0);
+      lesson?.followAddress();
       // The link that had the focus no longer exists.
       if (!first && document.activeElement === document.body) this.querySelector('h2').focus();
     }

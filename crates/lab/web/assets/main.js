@@ -5,6 +5,8 @@ import { follow, get } from './api.js';
 import './cluster.js';
 import { h, set, text, toast } from './dom.js';
 import './overview.js';
+import { PROGRAM } from './serverless.js';
+import { nothing } from './widgets.js';
 
 const find = (selector) => document.querySelector(selector);
 const links = [...document.querySelectorAll('#top nav a')];
@@ -17,7 +19,7 @@ let start = '#overview';
 function route() {
   const current = links.find((link) => !link.hidden && link.hash === location.hash.split(/[/?]/)[0]);
   if (!current) return location.replace(start);
-  const name = current.hash.slice(1);
+  const name = PROGRAM && !('lab' in current.dataset) ? 'no-cluster' : current.hash.slice(1);
   for (const link of links) set(link, { 'aria-current': link === current ? 'page' : null });
   if (!find(`q-${name}`)) {
     find('main').append(h(`q-${name}`));
@@ -38,6 +40,16 @@ async function configure() {
   } catch (error) {
     toast(error);
   }
+  route();
+}
+
+/** A static site has the experiments and the simulator, but no cluster. */
+function configureServerless() {
+  const why = 'This tab shows a cluster of real processes with real sockets, which a browser cannot start. Install Quorate, and run:';
+  find('main').append(h('q-no-cluster', {}, h('div', { class: 'panel' }, nothing(why, 'quorate lab'))));
+  for (const link of links) link.hidden = false;
+  text(find('#connection'), 'Runs in your browser');
+  start = '#experiments';
   route();
 }
 
@@ -79,6 +91,10 @@ function setTheme(theme) {
 
 find('#show-help').onclick = () => find('#help').showModal();
 addEventListener('hashchange', route);
-document.addEventListener('visibilitychange', connect);
 setTheme();
-configure().then(connect);
+if (PROGRAM) {
+  configureServerless();
+} else {
+  document.addEventListener('visibilitychange', connect);
+  configure().then(connect);
+}

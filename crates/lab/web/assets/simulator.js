@@ -1,12 +1,13 @@
-// <q-simulator>: runs a seed or a plan on the page's server and plays the result; changes and
-// shrinks the plan; saves and opens plans and recordings. It never touches the live cluster.
+// <q-simulator>: runs a seed or a plan and plays the result; changes and shrinks the plan; saves and opens
+// plans and recordings. The address holds the plan of the last run. It never touches the live cluster.
 
 import { get, parseLines, post, scene } from './api.js';
-import { download, fileButton, fill, h, set } from './dom.js';
+import { download, fileButton, fill, h, set, toast } from './dom.js';
 import { PlanEditor, describe } from './plan-editor.js';
+import { fromQuery, planOf, toQuery } from './plan-link.js';
 import { parse, withSettings } from './plan.js';
 import './stage.js';
-import { Pane, button, enable, field, form, refill, statusLine } from './widgets.js';
+import { Pane, button, enable, field, form, query, refill, setAddress, statusLine } from './widgets.js';
 
 /** The largest file that can be opened, in MiB. */
 const FILE_MIB = 64;
@@ -14,7 +15,7 @@ const FILE_MIB = 64;
 const INTRODUCTION = [
   ['Run a seed', 'A seed becomes a plan of faults and client operations. The real code runs it in simulated time, with the same result every time.'],
   ['Plant a bug', 'Correct code keeps its guarantees. Choose a bug and run its seed to see which operation exposes it.'],
-  ['Shrink and share', 'Shrinking removes what the failure does not need. Save the plan, and anyone can replay it.'],
+  ['Shrink and share', 'Shrinking removes what the failure does not need. Send the address or save the plan, and anyone can replay it.'],
 ];
 
 customElements.define(
@@ -23,7 +24,7 @@ customElements.define(
     #bugs = [];
     /** Cancels the running job. */
     #job;
-    /** What the stage shows: `{events, plan, decided, violation}`. A recording from a file has no plan. */
+    /** What the stage shows: `{events, plan, query, decided, violation}`. A recording from a file has no plan and no query. */
     #shown;
 
     build() {
@@ -40,8 +41,9 @@ customElements.define(
       this.again = button('run-plan', 'Run the plan', () => this.#runPlan());
       this.verdict = button('verdict', 'Go to the verdict', () => this.stage.toEnd());
       this.shrink = button('shrink', 'Shrink', () => this.#shrink());
+      this.share = button('share', 'Copy link', () => this.#copyLink());
       this.cancel = button('cancel', 'Cancel', () => this.#job.abort());
-      this.actions = h('div', { class: 'row' }, this.cancel, this.again, this.verdict, this.shrink);
+      this.actions = h('div', { class: 'row' }, this.cancel, this.again, this.verdict, this.shrink, this.share);
       this.introduction = h(
         'div',
         { class: 'tiles' },
@@ -74,16 +76,38 @@ customElements.define(
       this.#update();
     }
 
-    /** `#simulator/NAME` runs the plan in which the simulator finds the bug of that experiment. */
+    /** `#simulator/NAME` runs the plan in which the simulator finds the bug of that experiment, and `#simulator?seed=N` that of its query. */
     show(name) {
       if (!this.#bugs.length) this.#listBugs();
-      if (!name) return;
+      if (!name) return this.#followAddress(query());
       this.#work('Running the plan…', async (signal) => {
         const plan = (await get('/api/experiments', signal)).find((experiment) => experiment.name === name)?.plan;
         if (!plan) throw new Error(`There is no plan for an experiment “${name}”.`);
         this.#adopt(plan);
         await this.#simulate(signal);
       });
+    }
+
+    #followAddress(wanted) {
+      if (!wanted || wanted === this.#shown?.query) return this.#showAddress();
+      this.#work('Running the plan…', async (signal) => {
+        this.#adopt(await fromQuery(wanted, signal));
+        await this.#simulate(signal);
+      });
+    }
+
+    #showAddress() {
+      if (this.#shown?.query) setAddress('#simulator', this.#shown.query);
+      else if (location.hash.startsWith('#simulator?')) setAddress('#simulator', '');
+    }
+
+    async #copyLink() {
+      try {
+        await navigator.clipboard.writeText(location.href);
+        this.#report(' The link to this run is copied.');
+      } catch {
+        toast('The browser does not let this page copy. Copy the address from its bar.');
+      }
     }
 
     async #listBugs() {
@@ -129,6 +153,7 @@ customElements.define(
       enable(this.again, content && !this.#job).classList.toggle('primary', !current);
       enable(this.verdict, this.#shown && !this.#job);
       enable(this.shrink, current && this.#shown.violation && !this.#job).classList.toggle('primary', this.shrink.ariaDisabled === 'false');
+      enable(this.share, current && this.#shown.query && !this.#job);
       enable(this.cancel, this.#job);
       this.actions.hidden = !content && !this.#shown && !this.#job;
       set(this.stage, { 'aria-busy': Boolean(this.#job) });
@@ -151,8 +176,7 @@ customElements.define(
     #runSeed(seed) {
       this.seed.value = seed;
       this.#work(`Running seed ${seed}…`, async (signal) => {
-        const { plan } = await post('/api/sim/plan', { seed: String(seed) }, signal);
-        this.editor.load(this.#withBug(plan));
+        this.editor.load(this.#withBug(await planOf(String(seed), null, signal)));
         await this.#simulate(signal);
       });
     }
@@ -173,7 +197,8 @@ customElements.define(
 
     async #simulate(signal, remark) {
       const plan = this.editor.text;
-      this.#play(await scene('/api/sim/run', { plan }, signal), plan);
+      const events = await scene('/api/sim/run', { plan }, signal);
+      this.#play(events, plan, await toQuery(plan, signal));
       this.#report(plan === this.editor.text ? remark : ' The plan has changed since.');
     }
 
@@ -197,11 +222,12 @@ customElements.define(
       this.editor.load(plan);
     }
 
-    #play(events, plan) {
+    #play(events, plan, query) {
       this.stage.load(events);
       const verdicts = [...new Map(events.filter((event) => event?.type === 'verdict').map((verdict) => [verdict.rule, verdict])).values()];
       const decided = verdicts.length > 0 && verdicts.every(({ held }) => held != null);
-      this.#shown = { events, plan, decided, violation: verdicts.find(({ held }) => held === false) };
+      this.#shown = { events, plan, query, decided, violation: verdicts.find(({ held }) => held === false) };
+      this.#showAddress();
       this.stage.hidden = false;
       this.introduction.hidden = true;
     }

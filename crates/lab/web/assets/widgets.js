@@ -19,6 +19,15 @@ export class Pane extends HTMLElement {
   }
 }
 
+/** The part of the address after `?`. */
+export const query = () => location.hash.split('?')[1] ?? '';
+
+/** Makes the address name what a tab shows, unless the reader has left `place`. It adds no step for Back. */
+export function setAddress(place, parameters) {
+  if (`${location.hash.split('?')[0]}/`.startsWith(`${place}/`))
+    history.replaceState(null, '', `${location.href.split('#')[0]}${place}${parameters && `?${parameters}`}`);
+}
+
 /** A button. `name` identifies it for tests. It does nothing while `enable` has turned it off. */
 export function button(name, label, action, style) {
   // `data-once` ignores the second click of a double click, which may have been meant for another button.
