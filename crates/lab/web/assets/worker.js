@@ -63,6 +63,8 @@ async function run(program, job) {
     imports[module] ??= {};
     imports[module][name] = functions[`${module.replace(/^.*\/|@.*$/g, '')} ${name}`] ?? missing;
   }
+  // A panic unwinds as an exception with this tag.
+  imports.env = { __cpp_exception: new WebAssembly.Tag({ parameters: ['i32'] }) };
   let failure;
   try {
     ({ exports } = await WebAssembly.instantiate(program, imports));
