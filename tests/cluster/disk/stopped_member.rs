@@ -7,7 +7,7 @@ use std::{
     fs,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::Arc,
     time::SystemTime,
 };
@@ -29,7 +29,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{PROGRAM, disk::backup::token, eventually, load::Load};
+use crate::{PROGRAM, disk::backup::token, load::Load};
 
 /// A run of the command.
 pub(crate) struct Saved {
@@ -332,6 +332,8 @@ fn an_entry_of_a_newer_program_names_the_until_that_works() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn memory_does_not_grow_with_the_log() {
+    use std::process::Stdio;
+
     const ENTRIES: u64 = 192;
     // No version decodes these, so the state stays small.
     let payload = Payload::Command(vec![0xff; 1 << 20].into());
@@ -341,7 +343,7 @@ async fn memory_does_not_grow_with_the_log() {
     command.args(["backup", "save", "-", "--data-dir"]).arg(dir.path()).stdout(Stdio::null());
     let mut child = command.stderr(Stdio::null()).kill_on_drop(true).spawn().expect("it starts");
     let (status, mut peak_kib) = (format!("/proc/{}/status", child.id().expect("it runs")), 0);
-    let ended = eventually("the backup", async || {
+    let ended = crate::eventually("the backup", async || {
         let status = fs::read_to_string(&status).unwrap_or_default();
         let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
         let kib = resident.and_then(|text| text.trim_end_matches("kB").trim().parse().ok());

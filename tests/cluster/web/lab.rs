@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value, json};
 use tokio::{process::Command, time::timeout};
 
-use super::http::{OWN, Page};
+use super::http::Page;
 use crate::{
     LIMIT, PROGRAM, eventually,
     operations::up::{Up, are_gone, free_base_port},
@@ -122,7 +122,7 @@ async fn simulations_are_bounded_and_kill_9_leaves_neither_them_nor_a_paused_nod
     let endless = json!({"plan": plan(9, 3_600_000, 1)}).to_string();
     let mut requests = Vec::new();
     for _ in 0..4 {
-        requests.push(page.send("POST /api/sim/run", OWN, &endless).await);
+        requests.push(page.send("POST /api/sim/run", super::http::OWN, &endless).await);
     }
     let jobs = async |count: usize| {
         eventually("jobs", async || Some(children(up.pid)).filter(|pids| pids.len() == count + 1))
