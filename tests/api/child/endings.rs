@@ -21,9 +21,10 @@ enum Ending {
 /// Starts a script with the workers and a daemon; returns when all of them run.
 async fn start(trial: &mut Trial, (has_terminal, is_portable): (bool, bool), ttl: &str) {
     trial.write("worker", &format!("trap '' HUP; trap 'echo >>$1-term' TERM; echo $$ >$1; {LOOP}"));
-    // The portable code finds a process in another group only while that has its parent.
+    // The portable code finds a process in another group only while that has its parent. So the
+    // parent must outlive the hang-up that the terminal sends when its session's leader is killed.
     let (variables, grouped) = match is_portable {
-        true => (PORTABLE, "bash -c 'set -m; sh worker grouped & wait' 2>&- &"),
+        true => (PORTABLE, "bash -c 'trap \"\" HUP; set -m; sh worker grouped & wait' 2>&- &"),
         false => ("", "bash -c 'set -m; sh worker grouped &' 2>&-"),
     };
     let script = format!(
