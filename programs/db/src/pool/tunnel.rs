@@ -115,6 +115,7 @@ impl Display for Address {
 pub(super) struct Dialer {
     pub(super) timeout: Duration,
     pub(super) keepalive: Option<TcpKeepalive>,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux has this option"))]
     pub(super) user_timeout: Option<Duration>,
 }
 
