@@ -279,12 +279,13 @@ fn sector_range(sector: usize, len: usize) -> std::ops::Range<usize> {
     (sector * SECTOR).min(len)..((sector + 1) * SECTOR).min(len)
 }
 
+// These two have Linux's text on every system, because it becomes part of a simulation's history.
 fn broken() -> io::Error {
-    io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error())
+    io::Error::other("Input/output error (os error 5)")
 }
 
 fn full() -> io::Error {
-    io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error())
+    io::Error::new(io::ErrorKind::StorageFull, "No space left on device (os error 28)")
 }
 
 fn not_found(name: &str) -> io::Error {
