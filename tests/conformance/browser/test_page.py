@@ -10,6 +10,12 @@ from visit import Visit
 
 STATUS = "q-simulator .status-line"
 HELD = "Every guarantee held"
+NEXT = "q-experiments [data-player=next]"
+
+
+def normalized(scene):
+    """JavaScript has only floats, and orders some keys differently."""
+    return "\n".join(json.dumps(json.loads(line, parse_int=float), sort_keys=True) for line in scene.splitlines())
 
 
 class Page(Visit):
@@ -20,7 +26,7 @@ class Page(Visit):
         """What "Save recording" offers."""
         self.browser.execute_script("URL.createObjectURL = (blob) => { window.saved = blob.text(); return 'javascript:void 0'; }")
         self.click("[data-action=save-scene]")
-        return [json.loads(line) for line in self.browser.execute_script("return window.saved").splitlines()]
+        return normalized(self.browser.execute_script("return window.saved"))
 
     def send_address(self):
         address = self.browser.current_url
@@ -35,15 +41,15 @@ class Page(Visit):
         self.screenshot("course")
         self.click("[data-experiment=isolated-leader]")
         self.click("[data-action=run-bug]")
-        self.sees("q-stage")
+        self.sees("q-experiments q-stage")
         self.send_address()
-        self.sees("[data-player=next]")
-        self.find("[data-player=next]").send_keys(Keys.END)
+        self.sees(NEXT)
+        self.find(NEXT).send_keys(Keys.END)
         self.sees("[data-variant=bug] .badge", "guarantee violated")
         self.screenshot("experiment")
         self.click("[data-action=run-fixed]")
         self.sees("[data-variant=fixed][aria-current=true]")
-        self.find("[data-player=next]").send_keys(Keys.END)
+        self.find(NEXT).send_keys(Keys.END)
         self.sees("[data-variant=fixed] .badge", "guarantee held")
 
     def test_the_address_holds_the_seed_and_the_injected_faults(self):
@@ -70,8 +76,9 @@ class Page(Visit):
         self.send_address()
         self.sees(STATUS, HELD)
         self.assertEqual(self.plan(), plan)
-        native = [json.loads(line) for line in self.native_file("sim", "--plan", "-", "--scene", text=plan).splitlines()]
-        self.assertTrue(self.recording() == native != drawn)
+        native = normalized(self.native_file("sim", "--plan", "-", "--scene", text=plan))
+        self.assert_same(self.recording(), native, "the recording")
+        self.assertTrue(native != drawn, "the faults had no effect")
 
     def test_a_planted_bug_is_shrunk_and_shared(self):
         self.open("#simulator")
@@ -85,7 +92,7 @@ class Page(Visit):
         self.sees(STATUS, violation)
         self.assertEqual(self.plan(), plan)
         self.click("[data-action=verdict]")
-        self.sees("q-stage [data-held=false]")
+        self.sees("q-simulator [data-held=false]")
         self.screenshot("violation")
 
     def test_the_tab_responds_during_a_long_run_and_cancels_it(self):
