@@ -282,7 +282,7 @@ impl Prometheus {
         let mut config = CONFIG
             .replace("15s", "1s")
             .replace("# - { job_name: sagas", "- { job_name: sagas")
-            .replace("127.0.0.1:7461", runner_address)
+            .replace("127.0.0.1:7493", runner_address)
             .replace("# authorization:", "authorization:")
             .replace("#   credentials_file: /etc/prometheus/", "  credentials_file: ");
         fs::copy(cluster.token_file(), dir.join("quorate.token")).expect("the test can run");
