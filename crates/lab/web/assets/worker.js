@@ -9,6 +9,9 @@ const [OK, ERROR] = [0, 1];
 const STREAM_CLOSED = 1;
 const WRITE_BYTES_MAX = 1 << 20;
 
+/** As on the server, because a shared address can ask for any run. */
+const OUTPUT_BYTES_MAX = 64 << 20;
+
 /** How much of the end of standard error explains a crash, in characters. */
 const CRASH_MAX = 400;
 
@@ -17,6 +20,7 @@ const FAILED = new Error('the program failed');
 
 async function run(program, job) {
   let exports;
+  let writtenBytes = 0;
   let input = new TextEncoder().encode(job);
   const written = { [STDOUT]: [], [STDERR]: [] };
   // A view is valid only until the memory grows.
@@ -46,6 +50,8 @@ async function run(program, job) {
     },
     'streams [method]output-stream.check-write': (_, result) => put(result, OK, 0, WRITE_BYTES_MAX, 0),
     'streams [method]output-stream.write': (stream, at, length, result) => {
+      writtenBytes += length;
+      if (writtenBytes > OUTPUT_BYTES_MAX) throw new Error(`its output exceeds ${OUTPUT_BYTES_MAX >> 20} MiB`);
       written[stream].push(bytes(at, length).slice());
       put(result, OK);
     },
