@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_core::Stream;
 
-use crate::weigh::Weigh;
+use crate::weigh::{Weigh, size};
 
 /// The recommended capacity: 64 events of 1 KiB. In the measurements of `benches/tuning`, a channel has
 /// nearly its best throughput from 64 messages on, and further capacity mostly adds waiting time.
@@ -57,7 +57,7 @@ pub struct Closed;
 #[derive(Debug)]
 pub struct Sender<T> {
     half: Half<T>,
-    heap_bytes: fn(&T) -> usize,
+    item_bytes: fn(&T) -> usize,
 }
 
 /// The receiving half of a [`channel`]: a stream that ends when it is empty and the sender is dropped.
@@ -80,7 +80,8 @@ pub fn channel<T: Weigh>(capacity: usize) -> (Sender<T>, Receiver<T>) {
         sender: None,
         receiver: None,
     }));
-    (Sender { half: Half(buffer.clone()), heap_bytes: T::heap_bytes }, Receiver(Half(buffer)))
+    let item_bytes = |item: &T| size::<(T, usize)>() + item.heap_bytes();
+    (Sender { half: Half(buffer.clone()), item_bytes }, Receiver(Half(buffer)))
 }
 
 impl<T> Sender<T> {
@@ -119,7 +120,7 @@ impl<T> Sender<T> {
         item: &mut Option<T>,
         context: &Context<'_>,
     ) -> Poll<Result<(), Closed>> {
-        let Some(heap) = item.as_ref().map(self.heap_bytes) else { return Poll::Ready(Ok(())) };
+        let Some(bytes) = item.as_ref().map(self.item_bytes) else { return Poll::Ready(Ok(())) };
         let mut buffer = self.half.lock();
         if buffer.closed {
             return Poll::Ready(Err(Closed));
@@ -128,7 +129,6 @@ impl<T> Sender<T> {
             buffer.sender = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let bytes = size_of::<(T, usize)>() + heap;
         buffer.bytes += bytes;
         buffer.items.extend(item.take().map(|item| (item, bytes)));
         let receiver = buffer.receiver.take();

@@ -10,7 +10,7 @@ use std::ops::RangeBounds;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::weigh::Weigh;
+use crate::weigh::{Weigh, size};
 
 /// What an operator can keep in its state. For checkpoints, the type must work with a format that is
 /// not self-describing: no `#[serde(flatten)]`, no untagged enums.
@@ -221,7 +221,10 @@ impl<K, V> Default for State<K, V> {
 
 impl<K: Data + Ord, V: Data> State<K, V> {
     /// The nodes of a B-tree are half full in the worst case, and ascending keys come close to it.
-    const ENTRY_BYTES: usize = 2 * (size_of::<K>() + size_of::<Slot<V>>());
+    fn entry_bytes() -> usize {
+        // The pair is as large as a `Slot`.
+        2 * (size::<K>() + size::<(V, bool)>())
+    }
 
     /// The number of entries.
     pub fn len(&self) -> usize {
@@ -259,7 +262,7 @@ impl<K: Data + Ord, V: Data> State<K, V> {
         match self.map.entry(key) {
             Entry::Vacant(entry) => {
                 let Some(value) = change(None) else { return };
-                let bytes = Self::ENTRY_BYTES + entry.key().heap_bytes() + value.heap_bytes();
+                let bytes = Self::entry_bytes() + entry.key().heap_bytes() + value.heap_bytes();
                 self.bytes += bytes;
                 self.changes.add(entry.key(), false, bytes);
                 entry.insert(Slot { value, changed: true });
@@ -272,7 +275,7 @@ impl<K: Data + Ord, V: Data> State<K, V> {
                 self.bytes = (self.bytes + after).saturating_sub(before);
                 self.changes.bytes += after.saturating_sub(before);
                 if !std::mem::replace(&mut slot.changed, true) {
-                    let bytes = Self::ENTRY_BYTES + entry.key().heap_bytes() + before;
+                    let bytes = Self::entry_bytes() + entry.key().heap_bytes() + before;
                     self.changes.add(entry.key(), true, bytes);
                 }
             }
@@ -298,10 +301,10 @@ impl<K: Data + Ord, V: Data> State<K, V> {
     }
 
     fn removed(&mut self, key: K, slot: Slot<V>) -> (K, V) {
-        let bytes = Self::ENTRY_BYTES + key.heap_bytes() + slot.value.heap_bytes();
+        let bytes = Self::entry_bytes() + key.heap_bytes() + slot.value.heap_bytes();
         self.bytes = self.bytes.saturating_sub(bytes);
         if !slot.changed {
-            self.changes.add(&key, true, key.weight());
+            self.changes.add(&key, true, size::<K>() + key.heap_bytes());
         }
         (key, slot.value)
     }
@@ -350,7 +353,7 @@ impl<K: Data + Ord, V: Data> Part for State<K, V> {
         while let Some((key, value)) = read::<Option<(K, Option<V>)>>(input)? {
             self.remove(&key);
             if let Some(value) = value {
-                self.bytes += Self::ENTRY_BYTES + key.heap_bytes() + value.heap_bytes();
+                self.bytes += Self::entry_bytes() + key.heap_bytes() + value.heap_bytes();
                 self.map.insert(key, Slot { value, changed: false });
             }
         }

@@ -127,7 +127,7 @@ impl Decimal {
     pub(crate) const fn heap_bytes(&self) -> usize {
         match self.0 {
             Digits::Narrow(..) => 0,
-            Digits::Wide(..) => 2 * size_of::<usize>() + size_of::<I256>(),
+            Digits::Wide(..) => 2 * size_of::<u64>() + size_of::<I256>(),
         }
     }
 

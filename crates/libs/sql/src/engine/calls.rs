@@ -40,6 +40,10 @@ impl Weigh for Group {
     fn heap_bytes(&self) -> usize {
         self.cells.heap_bytes()
     }
+
+    fn size_on_64_bits() -> usize {
+        <(i64, Vec<Cell>)>::size_on_64_bits()
+    }
 }
 
 /// Its result has the keys, then one value for each call.

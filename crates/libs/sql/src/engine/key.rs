@@ -43,6 +43,10 @@ impl Weigh for Key {
     fn heap_bytes(&self) -> usize {
         self.tail.as_ref().map_or(0, |tail| tail.len())
     }
+
+    fn size_on_64_bits() -> usize {
+        HEAD_BYTES + 16
+    }
 }
 
 /// Builds keys in a buffer that it reuses. No value starts with the byte 0 or 255.
@@ -179,6 +183,10 @@ impl Weigh for Value {
             _ => 0,
         }
     }
+
+    fn size_on_64_bits() -> usize {
+        24
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -236,6 +244,13 @@ impl<'de> Deserialize<'de> for Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_pointer_width = "64")]
+    fn the_sizes_for_smaller_machines_are_those_of_this_one() {
+        assert_eq!(Key::size_on_64_bits(), size_of::<Key>());
+        assert_eq!(Value::size_on_64_bits(), size_of::<Value>());
+    }
 
     #[test]
     fn keys_sort_like_their_values_whatever_follows() {
