@@ -1,18 +1,24 @@
-//! Compiles `proto/` and checks that the committed code is current, compiles the protos of examples,
-//! and determines the commit that is built.
+//! Determines the commit that is built. With the feature `protos`, which tests and examples have, it also
+//! compiles `proto/`, checks that the committed code is current, and compiles the protos of examples.
 
+#[cfg(feature = "protos")]
 #[path = "proto/generate.rs"]
 mod generate;
 
-use std::{env, error::Error, fs, path::Path, process::Command};
+#[cfg(feature = "protos")]
+use std::{env, error::Error, fs};
+use std::{path::Path, process::Command};
 
 /// The services of examples.
+#[cfg(feature = "protos")]
 const EXAMPLES: [&str; 2] = ["examples/counter/counter.proto", "examples/greeter/greeter.proto"];
 
 /// Changes with each commit, so that the version always names the built commit.
 const GIT_LOG: &str = ".git/logs/HEAD";
 
 fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    #[cfg(feature = "protos")]
     if let Err(error) = compile_protos() {
         println!("cargo::error={}", error.to_string().replace('\n', " "));
     }
@@ -25,6 +31,7 @@ fn main() {
     println!("cargo::rustc-env=QUORATE_VERSION={version}");
 }
 
+#[cfg(feature = "protos")]
 fn compile_protos() -> Result<(), Box<dyn Error>> {
     for path in EXAMPLES {
         println!("cargo::rerun-if-changed={path}");
@@ -36,6 +43,7 @@ fn compile_protos() -> Result<(), Box<dyn Error>> {
     Ok(tonic_prost_build::configure().compile_fds(protox::compile(EXAMPLES, ["examples"])?)?)
 }
 
+#[cfg(feature = "protos")]
 fn check_committed_code() -> Result<(), Box<dyn Error>> {
     for path in ["proto"].into_iter().chain(generate::COMMITTED) {
         println!("cargo::rerun-if-changed={path}");

@@ -3,9 +3,9 @@
 //! An absent value is an empty cell, and empty text is `""`, as in PostgreSQL.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use prost::Name;
 
 use crate::cli::output::{
+    json::AnyMessage,
     plain::{cast, delivery_lines, event_lines},
     table::Table,
 };
@@ -30,7 +30,7 @@ pub(super) fn table(table: &Table) -> Rows {
 }
 
 /// The rows of a message with keys or events. They have more columns than a table has space for.
-pub(super) fn records<M: Name>(message: &M) -> Option<Rows> {
+pub(super) fn records(message: &dyn AnyMessage) -> Option<Rows> {
     if let Some(range) = cast::<RangeResponse>(message) {
         return Some((KEY.to_owned(), range.kvs.iter().map(key).collect()));
     }

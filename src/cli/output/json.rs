@@ -16,14 +16,32 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 /// The canonical JSON on one line.
-pub(crate) fn line<M: Name + Default>(message: &M) -> Result<String, Error> {
-    serde_json::to_string(&dynamic(message)).map_err(no_form::<M>)
+pub(crate) fn line(message: &dyn AnyMessage) -> Result<String, Error> {
+    serde_json::to_string(&dynamic(message)).map_err(|error| no_form(message, &error))
 }
 
 /// Times after the year 9999 have no JSON form; Quorate servers never send them.
-#[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` hands over")]
-pub(super) fn no_form<M: Name + Default>(error: serde_json::Error) -> Error {
-    Error::failed(format!("cannot convert the server's {} to JSON: {error}", M::NAME))
+pub(super) fn no_form(message: &dyn AnyMessage, error: &serde_json::Error) -> Error {
+    Error::failed(format!("cannot convert the server's {} to JSON: {error}", message.type_name().1))
+}
+
+/// A message of the API. With it, the code that prints one is compiled once instead of for each type.
+pub(crate) trait AnyMessage {
+    /// The package and the name of the type.
+    fn type_name(&self) -> (&'static str, &'static str);
+
+    /// The message in protobuf's encoding.
+    fn encoded(&self) -> Vec<u8>;
+}
+
+impl<M: Name> AnyMessage for M {
+    fn type_name(&self) -> (&'static str, &'static str) {
+        (M::PACKAGE, M::NAME)
+    }
+
+    fn encoded(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
 }
 
 /// Parses the canonical JSON of a message.
@@ -87,14 +105,18 @@ impl<'de> Visitor<'de> for UniqueKeys {
     }
 }
 
-pub(super) fn dynamic<M: Name + Default>(message: &M) -> DynamicMessage {
-    let bytes = message.encode_to_vec();
-    DynamicMessage::decode(descriptor::<M>(), bytes.as_slice())
+pub(super) fn dynamic(message: &dyn AnyMessage) -> DynamicMessage {
+    let (package, name) = message.type_name();
+    DynamicMessage::decode(named(&format!("{package}.{name}")), message.encoded().as_slice())
         .expect("a message of ours fits its own descriptor")
 }
 
 pub(super) fn descriptor<M: Name + Default>() -> MessageDescriptor {
-    POOL.get_message_by_name(&M::full_name()).expect("the descriptors have all messages")
+    named(&M::full_name())
+}
+
+fn named(name: &str) -> MessageDescriptor {
+    POOL.get_message_by_name(name).expect("the descriptors have all messages")
 }
 
 #[cfg(test)]

@@ -14,7 +14,10 @@ use serde_json::{json, value::RawValue};
 
 use crate::cli::{
     Error,
-    output::{json, lines},
+    output::{
+        json::{self, AnyMessage},
+        lines,
+    },
 };
 use quorate_proto::{
     event::v1::{ReadResponse, RecordedEvent, SubscribeResponse},
@@ -25,17 +28,17 @@ use quorate_proto::{
 pub(crate) const EXACT_MAX: u64 = (1 << 53) - 1;
 
 /// The JSON of a message, indented or on one line.
-pub(crate) fn text<M: Name + Default>(message: &M, is_pretty: bool) -> Result<String, Error> {
-    let message = json::dynamic(message);
+pub(crate) fn text(message: &dyn AnyMessage, is_pretty: bool) -> Result<String, Error> {
+    let dynamic = json::dynamic(message);
     let text = match is_pretty {
-        true => serde_json::to_string_pretty(&Message(&message)),
-        false => serde_json::to_string(&Message(&message)),
+        true => serde_json::to_string_pretty(&Message(&dynamic)),
+        false => serde_json::to_string(&Message(&dynamic)),
     };
-    text.map_err(json::no_form::<M>)
+    text.map_err(|error| json::no_form(message, &error))
 }
 
 /// One line for each event, if the message is a batch of events.
-pub(crate) fn event_lines<M: Name>(message: &M) -> Option<Vec<String>> {
+pub(crate) fn event_lines(message: &dyn AnyMessage) -> Option<Vec<String>> {
     match cast::<ReadResponse>(message) {
         Some(batch) => Some(batch.events.iter().map(lines::render).collect()),
         None => cast::<SubscribeResponse>(message).as_ref().map(subscription_lines),
@@ -49,7 +52,7 @@ pub(crate) fn subscription_lines(batch: &SubscribeResponse) -> Vec<String> {
 }
 
 /// One line for each event with its attempts, if the message is a batch of a consumer group.
-pub(crate) fn delivery_lines<M: Name>(message: &M) -> Option<Vec<String>> {
+pub(crate) fn delivery_lines(message: &dyn AnyMessage) -> Option<Vec<String>> {
     let batch = cast::<FetchResponse>(message).map(|batch| batch.deliveries);
     let batch = batch.or_else(|| cast::<ListParkedResponse>(message).map(|page| page.parked));
     batch.map(|batch| batch.iter().filter_map(delivery_line).collect())
@@ -64,12 +67,9 @@ fn delivery_line(delivery: &Delivery) -> Option<String> {
 }
 
 /// The message, if it is a `T`.
-pub(super) fn cast<T: Name + Default>(message: &impl Name) -> Option<T> {
-    fn name_of<M: Name>(_: &M) -> (&'static str, &'static str) {
-        (M::PACKAGE, M::NAME)
-    }
-    let copy = || T::decode(message.encode_to_vec().as_slice()).expect("it has this type");
-    (name_of(message) == (T::PACKAGE, T::NAME)).then(copy)
+pub(super) fn cast<T: Name + Default>(message: &dyn AnyMessage) -> Option<T> {
+    let copy = || T::decode(message.encoded().as_slice()).expect("it has this type");
+    (message.type_name() == (T::PACKAGE, T::NAME)).then(copy)
 }
 
 /// A message that is serialized in the plain form.

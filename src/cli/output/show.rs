@@ -14,7 +14,9 @@ use crate::cli::{
     Error, OutputFormat,
     common::file,
     output::{
-        csv, json, plain,
+        csv,
+        json::{self, AnyMessage},
+        plain,
         table::{Columns, Table, exactly, optional},
     },
 };
@@ -45,12 +47,20 @@ impl Show {
         answer: &M,
         people: impl FnOnce(&M) -> Shown,
     ) -> Result<(), Error> {
+        self.any_answer(answer, Box::new(|| people(answer)))
+    }
+
+    fn any_answer(
+        &self,
+        answer: &dyn AnyMessage,
+        people: Box<dyn FnOnce() -> Shown + '_>,
+    ) -> Result<(), Error> {
         match self.format {
             OutputFormat::Json => self.line(&plain::text(answer, true)?),
             OutputFormat::Jsonl => self.line(&plain::text(answer, false)?),
             OutputFormat::ProtoJson => self.line(&json::line(answer)?),
-            OutputFormat::Table => self.shown(&people(answer)),
-            OutputFormat::Csv => match exactly(|| people(answer)) {
+            OutputFormat::Table => self.shown(&people()),
+            OutputFormat::Csv => match exactly(people) {
                 Shown::Lines(lines) if !lines.is_empty() => self.line(&lines.join("\n")),
                 shown => {
                     csv::records(answer).map_or_else(|| self.shown(&shown), |rows| self.csv(rows))
@@ -95,6 +105,7 @@ impl Show {
             #[serde(flatten)]
             second: T,
         }
+        let no_form = |error| json::no_form(first, &error);
         let (first, second) = (&json::dynamic(first), &json::dynamic(second));
         let plain = Joined { first: plain::Message(first), second: plain::Message(second) };
         let text = match self.format {
@@ -102,7 +113,7 @@ impl Show {
             OutputFormat::Json if !is_stream => serde_json::to_string_pretty(&plain),
             _ => serde_json::to_string(&plain),
         };
-        self.line(&text.map_err(json::no_form::<A>)?)
+        self.line(&text.map_err(no_form)?)
     }
 
     /// Whether the format is a form of JSON.

@@ -31,7 +31,7 @@ pub use system::is_linux;
 #[cfg(target_os = "wasi")]
 pub use wasi::private;
 
-use core::any::Any;
+use core::{any::Any, pin::Pin};
 
 use tokio::{sync::mpsc, task::JoinError};
 use uuid::Uuid;
@@ -50,6 +50,14 @@ pub fn random() -> Uuid {
 #[must_use]
 pub fn seed() -> u64 {
     random().as_u64_pair().0
+}
+
+/// Hides the type of a future, for one allocation. Use it for tasks and rare branches: tokio's code for a task is
+/// compiled again for each type of future, and each caller of an `async fn` checks all futures within it.
+pub fn boxed<'a, T>(
+    future: impl Future<Output = T> + Send + 'a,
+) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
+    Box::pin(future)
 }
 
 /// Runs work that may take long on a blocking thread.

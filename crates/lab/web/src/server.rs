@@ -32,7 +32,7 @@ use crate::{
     routes::Site,
 };
 use quorate_net::{Denial, DenialKind, DenialLog, ListenOptions, Pool, Tls, incoming};
-use quorate_runtime::tcp::TcpListener;
+use quorate_runtime::{boxed, tcp::TcpListener};
 
 /// The maximum number of connections; a browser opens up to six.
 const CONNECTIONS_MAX: usize = 128;
@@ -102,13 +102,13 @@ impl Listener {
     #[must_use]
     pub fn serve(self, site: Site) -> Server {
         let (routes, live) = site.start();
-        Server { live, task: AbortOnDropHandle::new(tokio::spawn(self.accept(routes))) }
+        Server { live, task: AbortOnDropHandle::new(tokio::spawn(boxed(self.accept(routes)))) }
     }
 
     async fn accept(self, routes: Router) {
         let mut tasks = JoinSet::new();
         if let Some(tls) = self.tls.clone() {
-            tasks.spawn(tls.follow(Arc::new(())));
+            tasks.spawn(boxed(tls.follow(Arc::new(()))));
         }
         let options = ListenOptions {
             listener: "web",
@@ -122,7 +122,7 @@ impl Listener {
         while let Some(Ok(connection)) = connections.next().await {
             while tasks.try_join_next().is_some() {}
             let log = (denials.clone(), connection.caller().address());
-            tasks.spawn(converse(connection, self.access.clone(), routes.clone(), log));
+            tasks.spawn(boxed(converse(connection, self.access.clone(), routes.clone(), log)));
         }
     }
 }

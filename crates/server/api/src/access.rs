@@ -27,6 +27,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{streaming::StreamScope, to_refusal};
+use quorate_runtime::boxed;
 use quorate_state_machine::{Authorization, RequiredAccess, Requirement, Requires, Rights, View};
 use quorate_types::Duration;
 
@@ -107,7 +108,7 @@ impl Api {
         let is_unknown = !rights.is_known() && call.principal.has_token();
         let is_early = |rights: &Rights| self.requires_auth && rights.head().version == 0;
         if is_unknown || is_early(&rights) || matches!(authorization, Authorization::Denied(_)) {
-            (rights, authorization) = Box::pin(self.authorize_current(call, permission)).await?;
+            (rights, authorization) = boxed(self.authorize_current(call, permission)).await?;
         }
         if is_early(&rights) {
             let message =
@@ -339,7 +340,7 @@ impl Api {
         let mut rights = self.rights(call)?;
         let mut authorization = self.auth.authorize(&self.node.view(), &rights, request)?;
         if matches!(authorization, Authorization::Denied(_)) {
-            (rights, authorization) = Box::pin(self.authorize_current(call, request)).await?;
+            (rights, authorization) = boxed(self.authorize_current(call, request)).await?;
         }
         self.auth.enforce(&rights, authorization, call.label())?;
         // A login is a public call until here.

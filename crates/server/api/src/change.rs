@@ -14,6 +14,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op, outcome},
     refusal,
 };
+use quorate_runtime::boxed;
 use quorate_state_machine::{
     Limits, Precheck, Rights, Scans, View, check_first_level, may_wait, only_reads, policy,
     validate,
@@ -110,21 +111,21 @@ impl Api {
         check_addresses(&op)?;
         // The rare cases are boxed, so that the future of a put stays small.
         if self.may_be_lost(&op, &call) {
-            Box::pin(self.check_history(&op, &call)).await?;
+            boxed(self.check_history(&op, &call)).await?;
         }
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
-            return Box::pin(self.read_txn(op, &call)).await;
+            return boxed(self.read_txn(op, &call)).await;
         }
         self.check_level(&op)?;
         let rights = self.authorize(&call, &op).await?;
         if let Some(scans) = Scans::of(&op) {
-            Box::pin(self.pace_scans(scans, &rights, &call)).await?;
+            boxed(self.pace_scans(scans, &rights, &call)).await?;
         }
         match precheck {
-            Precheck::Document => return Box::pin(self.propose_document(op, &rights, &call)).await,
-            Precheck::Issuer => return Box::pin(self.propose_issuer(op, &rights, &call)).await,
+            Precheck::Document => return boxed(self.propose_document(op, &rights, &call)).await,
+            Precheck::Issuer => return boxed(self.propose_issuer(op, &rights, &call)).await,
             Precheck::Majority { without, successor } => {
-                Box::pin(self.check_majority_without(without, successor, &call)).await?;
+                boxed(self.check_majority_without(without, successor, &call)).await?;
             }
             Precheck::Registration(request) => self.check_probe(request)?,
             // The replica checks new keys, also for its own commands.
@@ -135,7 +136,7 @@ impl Api {
         }
         let guard =
             may_wait(&op).then(|| self.guard(&call, Some(rights.clone()), required_accesses(&op)));
-        Box::pin(call.run_waiting(guard.is_some(), |call| async move {
+        boxed(call.run_waiting(guard.is_some(), |call| async move {
             let proposal = self.propose_allowed(op, &rights, &call);
             match guard {
                 Some(guard) => guard.run(proposal).await,

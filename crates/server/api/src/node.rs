@@ -37,6 +37,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Directory, Handle, Needs, streaming::StreamScope, to_refusal};
+use quorate_runtime::boxed;
 use quorate_state_machine::{
     self as machine, Authorization, Disk, Keyspace, Policy, Rate, Requires, Rights, View,
 };
@@ -218,7 +219,7 @@ impl Api {
         let admit = || self.rates.admit(&self.node, rights, &op, rate);
         let recalled = match self.node.read_intact(until, admit).await? {
             Some(limited) => {
-                Box::pin(self.beyond_rate(&op, limited, rights, call)).await.map_err(denied)?
+                boxed(self.beyond_rate(&op, limited, rights, call)).await.map_err(denied)?
             }
             None => None,
         };

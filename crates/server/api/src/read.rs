@@ -19,6 +19,7 @@ use crate::{
     limits::overload::is_rejection,
     node::{Api, invalid},
     operation::{Class, Kind, Operation, Permission},
+    peers::Pending,
 };
 use quorate_proto::{
     Unary,
@@ -26,6 +27,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Needs, awaits_repair};
+use quorate_runtime::boxed;
 use quorate_state_machine::{Requires, View};
 use quorate_types::{Duration, NodeId};
 
@@ -115,7 +117,7 @@ macro_rules! reads {
         impl Api {
             async fn read_named(&self, name: &str, request: Bytes, call: Call) -> Result<Bytes, Refusal> {
                 $(if name == <$request>::METHOD.path {
-                    return Box::pin(self.read_encoded::<$request>(request, call)).await;
+                    return boxed(self.read_encoded::<$request>(request, call)).await;
                 })*
                 Err(invalid(format!("{name:.200?} is not a read that can be forwarded")))
             }
@@ -139,7 +141,7 @@ impl Api {
     pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
         request.check(&call)?;
         if call.origins.is_some() && self.may_be_lost(&request, &call) {
-            Box::pin(self.check_history(&request, &call)).await?;
+            boxed(self.check_history(&request, &call)).await?;
         }
         if !request.is_stale() {
             // The local read keeps waiting if this node's state has stalled, because another node
@@ -163,13 +165,13 @@ impl Api {
             }
             None => {
                 let request = Arc::new(request);
-                match self.read_on_thread(view, &request, &call).await {
+                match boxed(self.read_on_thread(view, &request, &call)).await {
                     Err(refusal) => (request, refusal),
                     response => return response,
                 }
             }
         };
-        Box::pin(self.read_again(&request, refusal, call)).await
+        boxed(self.read_again(&request, refusal, call)).await
     }
 
     /// Serves a read that has met damage or a materialized view that is behind. Returns other refusals.
@@ -257,7 +259,18 @@ impl Api {
     ///
     /// # Errors
     /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too, or its state differs.
-    pub async fn read_for(
+    pub fn read_for<'a>(
+        &'a self,
+        sender: (NodeId, Principal),
+        name: &'a str,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Pending<'a, Result<Bytes, Refusal>> {
+        // Boxed here, so that all reads are compiled in this crate, and not again in each front end.
+        boxed(self.serve_forwarded(sender, name, request, timeout))
+    }
+
+    async fn serve_forwarded(
         &self,
         (from, client): (NodeId, Principal),
         name: &str,
@@ -282,7 +295,7 @@ impl Api {
             timeout: Some(timeout),
         })?;
         let call = self.authenticate(admitted).await?;
-        ticket.run(Box::pin(self.read_named(name, request, call)), is_rejection).await?
+        ticket.run(boxed(self.read_named(name, request, call)), is_rejection).await?
     }
 
     async fn read_encoded<R: Read>(&self, request: Bytes, call: Call) -> Result<Bytes, Refusal> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::{auth::guard::required_accesses, call::Call, node::Api};
 use quorate_proto::command::v1::Refusal;
 use quorate_replica::streaming::{Guard as _, Updates};
+use quorate_runtime::boxed;
 use quorate_state_machine::Requires;
 
 /// A request with a stream of responses.
@@ -44,10 +45,10 @@ impl Api {
                 Some(Arc::new(self.guard(&call, Some(rights), required_accesses(&*request))));
         }
         if self.may_be_lost(&*request, &call) {
-            self.check_history(&*request, &call).await?;
+            boxed(self.check_history(&*request, &call)).await?;
         }
         let opened = loop {
-            let refusal = match Arc::clone(&request).open(self, call.clone()).await {
+            let refusal = match boxed(Arc::clone(&request).open(self, call.clone())).await {
                 Ok(updates) => break Ok(updates),
                 Err(refusal) => refusal,
             };

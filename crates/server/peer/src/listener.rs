@@ -7,7 +7,7 @@ use tower::util::MapRequestLayer;
 
 use crate::channel::server_builder;
 use quorate_net::{Caller, ConnectionLimits, ListenOptions, call_bytes};
-use quorate_runtime::tcp::TcpListener;
+use quorate_runtime::{boxed, tcp::TcpListener};
 
 /// What the listener serves.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub fn serve(
         .max_concurrent_streams(limits.streams_per_connection_max)
         .http2_max_header_list_size(limits.header_bytes_max);
     let incoming = quorate_net::incoming(listener, options);
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let served = server
             .add_routes(routes)
             .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
@@ -49,5 +49,5 @@ pub fn serve(
         if let Err(error) = served {
             tracing::error!(%error, "the peer listener ended");
         }
-    })
+    }))
 }

@@ -31,6 +31,7 @@ use quorate_proto::raft::v1::{
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
+use quorate_runtime::boxed;
 use quorate_types::{Duration, NodeId, lock};
 
 use crate::{
@@ -180,7 +181,9 @@ impl RaftService for PeerService {
             connection.admit_for_one_call(permit);
         }
         let reader = inbound::appends(shared, inbox, (named, connection), requests, sender.clone());
-        self.shared.tasks.spawn(members::run_until_removed(directory, named, sender, reader));
+        self.shared
+            .tasks
+            .spawn(boxed(members::run_until_removed(directory, named, sender, reader)));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 
@@ -192,7 +195,7 @@ impl RaftService for PeerService {
         let (sender, responses) = mpsc::channel(receive::RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
         let (connection, chunks) = (connection(&request), request.into_inner());
-        self.shared.tasks.spawn(receive::receive(shared, inbox, connection, chunks, sender));
+        self.shared.tasks.spawn(boxed(receive::receive(shared, inbox, connection, chunks, sender)));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 
@@ -373,7 +376,7 @@ impl RaftService for PeerService {
         let (sender, responses) = mpsc::channel(RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
         let reader = inbound::forwards(shared, inbox, from, first, requests, sender);
-        self.shared.tasks.spawn(reader);
+        self.shared.tasks.spawn(boxed(reader));
         Ok(Response::new(Box::pin(Batches::new(responses).map(Ok))))
     }
 

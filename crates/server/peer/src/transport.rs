@@ -38,7 +38,7 @@ use quorate_proto::{
 };
 use quorate_raft::Message;
 use quorate_replica::{Directory, Handle, SnapshotSource, Transport};
-use quorate_runtime::Clock;
+use quorate_runtime::{Clock, boxed};
 use quorate_types::{Duration, NodeId, Rng, lock};
 
 /// How long a shutdown waits for tasks, such as the installation of a snapshot.
@@ -115,21 +115,21 @@ impl PeerTransport {
         let shared = &self.shared;
         remove_leftovers(&shared.options.incoming_dir);
         if let Some(lab) = &shared.options.lab {
-            shared.tasks.spawn(Arc::clone(lab).run(shared.stop.clone()));
+            shared.tasks.spawn(boxed(Arc::clone(lab).run(shared.stop.clone())));
         }
         self.serve_tunnels();
-        shared.tasks.spawn(log_unconfirmed_voters(Arc::clone(shared)));
+        shared.tasks.spawn(boxed(log_unconfirmed_voters(Arc::clone(shared))));
         let runtime = runtime::Handle::current();
         let started = Arc::new(Started { links: ArcSwap::default(), inbox, runtime });
         let mut changes = shared.directory.watch();
         shared.started.store(Some(Arc::clone(&started)));
         shared.update_links(&started);
         let context = Arc::clone(shared);
-        shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(async move {
+        shared.tasks.spawn(boxed(shared.stop.clone().run_until_cancelled_owned(async move {
             while changes.changed().await.is_ok() {
                 context.update_links(&started);
             }
-        }));
+        })));
     }
 
     /// Serves the tunnels that this node opens for verified peers. Their links bound their number.
@@ -140,7 +140,7 @@ impl PeerTransport {
         let mut server = server_builder().max_concurrent_streams(TUNNEL_CALLS_MAX);
         let tunnels = ReceiverStream::new(tunnels).map(Ok::<_, Infallible>);
         let served = server.add_routes(self.routes()).serve_with_incoming(tunnels);
-        self.shared.tasks.spawn(self.shared.stop.clone().run_until_cancelled_owned(served));
+        self.shared.tasks.spawn(boxed(self.shared.stop.clone().run_until_cancelled_owned(served)));
     }
 
     /// The `raft.v1.RaftService` of this node, for [`serve`](crate::serve).
@@ -283,7 +283,7 @@ impl TransportShared {
                     lane,
                 );
                 // Connections are not replayed, so their jitter may use a random seed.
-                self.tasks.spawn(task.run(Rng::new(quorate_runtime::seed())));
+                self.tasks.spawn(boxed(task.run(Rng::new(quorate_runtime::seed()))));
             }
         }
     }

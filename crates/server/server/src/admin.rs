@@ -46,7 +46,7 @@ use quorate_proto::{
     command::v1::{Actor, Reason, Refusal},
 };
 use quorate_replica::Handle;
-use quorate_runtime::tcp::TcpListener;
+use quorate_runtime::{boxed, tcp::TcpListener};
 use quorate_state_machine::{ApplyFailure, RequiredAccess, Rights, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, lock};
@@ -161,7 +161,7 @@ async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Route
         let service = service_fn(move |request| respond(request, caller.clone()));
         let answered = server.serve_connection(TokioIo::new(connection), service);
         let answered = timeout(CONNECTION_TIMEOUT, answered.into_owned());
-        served.spawn(async { drop(answered.await) });
+        served.spawn(boxed(async { drop(answered.await) }));
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_proto::{
     command::v1::{AdvanceTime, command::Op},
 };
 use quorate_replica::Handle;
-use quorate_runtime::Clock;
+use quorate_runtime::{Clock, boxed};
 use quorate_types::Duration;
 
 /// How often log time is checked, and the time limit of a repair.
@@ -20,12 +20,12 @@ const SHARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Lets the whole process check certificates by the cluster's time if its own clock is wrong.
 pub(crate) fn share_with_tls(node: Handle) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(async move {
+    AbortOnDropHandle::new(tokio::spawn(boxed(async move {
         loop {
             quorate_net::set_time_of_day(Duration::from_millis(node.time_of_day().as_millis()));
             sleep_until(Instant::now() + SHARE_INTERVAL).await;
         }
-    }))
+    })))
 }
 
 /// Repairs log time in a laboratory, after the clocks of a majority were ahead; never returns.

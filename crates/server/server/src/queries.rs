@@ -28,6 +28,7 @@ use quorate_proto::command::v1::{
     AssignQueries, CommitQuery, Reason, Refusal, ResumeQuery, command::Op, outcome,
 };
 use quorate_replica::{Handle, streaming::for_tenant, to_refusal};
+use quorate_runtime::boxed;
 use quorate_state_machine::{Assignment, OFFER_TTL};
 use quorate_types::{Position, SessionId, lock};
 
@@ -101,14 +102,15 @@ impl PersistentQueries {
             let read = quorate_runtime::blocking(move || view.query_share(own_id, session));
             let Ok(Ok(share)) = read.await else { continue };
             self.node.metrics().set_sql_paused(share.paused);
-            let renew = || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).renew()));
+            let renew = || AbortOnDropHandle::new(tokio::spawn(boxed(Arc::clone(&self).renew())));
             renewals = share.is_needed.then(|| renewals.unwrap_or_else(renew));
             // A finished task stays until its epoch has ended, so that no epoch gets two owners.
             let mut before = mem::take(&mut owners);
             for query in share.queries {
                 let key = (query.id, query.epoch);
-                let start =
-                    || AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self).run_query(query)));
+                let start = || {
+                    AbortOnDropHandle::new(tokio::spawn(boxed(Arc::clone(&self).run_query(query))))
+                };
                 owners.insert(key, before.remove(&key).unwrap_or_else(start));
             }
             drop(before);

@@ -9,6 +9,7 @@ use quorate_health::{
     Health, Options, Probe,
     checks::{EventLoopLag, Limits, Memory},
 };
+use quorate_runtime::boxed;
 use quorate_types::Duration;
 
 const LAG: Limits<Duration> =
@@ -30,14 +31,14 @@ pub(crate) fn started(health: &Health) -> Option<AbortOnDropHandle<()>> {
     let mut ticks = interval(sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())? / 2);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let health = health.clone();
-    Some(AbortOnDropHandle::new(tokio::spawn(async move {
+    Some(AbortOnDropHandle::new(tokio::spawn(boxed(async move {
         loop {
             ticks.tick().await;
             if health.report(Probe::Liveness).ok {
                 notify(NotifyState::Watchdog);
             }
         }
-    })))
+    }))))
 }
 
 /// Reports that the node begins to drain.

@@ -21,6 +21,7 @@ use super::{
 };
 use quorate_client::{Client, Error};
 use quorate_proto::cluster::v1::{Member, ObserveRequest, ObserveResponse, StatusRequest};
+use quorate_runtime::boxed;
 use quorate_timeline::{Note, What};
 
 /// The time limit of a call.
@@ -66,7 +67,7 @@ async fn collect(shared: &Arc<Shared>) {
         samplers.retain(|address, _| addresses.contains(address));
         for address in addresses {
             samplers.entry(address.clone()).or_insert_with(|| {
-                AbortOnDropHandle::new(tokio::spawn(sample(Arc::clone(shared), address)))
+                AbortOnDropHandle::new(tokio::spawn(boxed(sample(Arc::clone(shared), address))))
             });
         }
         if phase == 0 {

@@ -19,6 +19,7 @@ use super::{
     workload::{self, MAX_RATE},
 };
 use quorate_client::Client;
+use quorate_runtime::boxed;
 
 /// How long a request waits for the nodes. They still follow it afterwards.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,18 +61,20 @@ impl Live {
             edition: watch::Sender::default(),
             followed: watch::Sender::default(),
         });
-        tokio::spawn(stop.clone().run_until_cancelled_owned(collector::run(Arc::clone(&shared))));
+        tokio::spawn(boxed(
+            stop.clone().run_until_cancelled_owned(collector::run(Arc::clone(&shared))),
+        ));
         let Lab { processes, rate } = lab.unwrap_or(Lab { processes: None, rate: 0 });
         let closing = stop.child_token();
         let rate = watch::Sender::new(rate.min(MAX_RATE));
         if shared.is_lab {
             let work = workload::run(Arc::clone(&shared), rate.subscribe());
-            tokio::spawn(closing.clone().run_until_cancelled_owned(work));
+            tokio::spawn(boxed(closing.clone().run_until_cancelled_owned(work)));
         }
         let has_processes = processes.is_some();
         if let Some(processes) = processes {
             let work = processes::run(Arc::clone(&shared), processes, closing.clone());
-            tokio::spawn(stop.clone().run_until_cancelled_owned(work));
+            tokio::spawn(boxed(stop.clone().run_until_cancelled_owned(work)));
         }
         Self { shared, has_processes, rate, closing, _tasks: Arc::new(stop.drop_guard()) }
     }

@@ -29,7 +29,7 @@ use quorate_proto::{
     event::v1::{DeleteStreamRequest, ListStreamsRequest},
     kv::v1::DeleteRangeRequest,
 };
-use quorate_runtime::Clock;
+use quorate_runtime::{Clock, boxed};
 
 /// A rate at which a person can follow the logs, in operations per second.
 pub const DEFAULT_RATE: u32 = 20;
@@ -86,7 +86,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut rates: watch::Receiver<u32>) {
         let _ends = round.over.clone().drop_guard();
         open.push_back((
             second,
-            AbortOnDropHandle::new(tokio::spawn(play(round, Arc::clone(&verdicts)))),
+            AbortOnDropHandle::new(tokio::spawn(boxed(play(round, Arc::clone(&verdicts))))),
         ));
         let end = began + (ROUND_MIN * MAX_RATE / rate).min(ROUND_MAX);
         // The next round deletes what is left.

@@ -24,6 +24,7 @@ use quorate_replica::{
     FeedHead, Needs,
     streaming::{Changes, Cursor, Guard as _, StreamScope, Updates, follow, for_tenant, updates},
 };
+use quorate_runtime::boxed;
 use quorate_state_machine::{Keyspace, Require, Requires};
 use quorate_types::{Duration, KeyRange, Revision};
 
@@ -108,13 +109,13 @@ impl Api {
     /// deliver writes that were acknowledged up to a heartbeat before it.
     pub async fn learn_deferred_commits(&self) {
         // Boxed, so that an idle stream stays small.
-        Box::pin(self.node.learn_deferred_commits()).await;
+        boxed(self.node.learn_deferred_commits()).await;
     }
 
     /// Tries to catch up if this node lacks a revision that a request names. It may be committed.
     pub(crate) async fn try_to_reach(&self, revision: u64) {
         if revision != 0 && self.local_revision().is_ok_and(|local| local < revision) {
-            Box::pin(self.node.try_read_barrier()).await;
+            boxed(self.node.try_read_barrier()).await;
         }
     }
 

@@ -17,6 +17,7 @@ use crate::{
 };
 use quorate_proto::{command::v1::Refusal, kv::v1::RangeRequest};
 use quorate_replica::{streaming::Updates, to_refusal};
+use quorate_runtime::boxed;
 use quorate_state_machine::{
     EarlierWrites, EncodedSize, Error, Listing, ListingCost, RangeReader, Require, Requires,
     SessionInfo, View,
@@ -127,7 +128,7 @@ impl Api {
         let left = self.unless_ended(self.node.time_left(session, call.deadline).await)?;
         match (left.map(|left| LeaseTime { left, ttl, keys: Vec::new() }), key_size) {
             (Some(time), Some(size)) => {
-                Box::pin(self.read_ranges(LeaseKeys { lease_id, session, time }, call, size)).await
+                boxed(self.read_ranges(LeaseKeys { lease_id, session, time }, call, size)).await
             }
             (time, _) => Ok(RangesResponse::Whole(time)),
         }

@@ -12,6 +12,7 @@ use quorate_proto::{
     },
 };
 use quorate_replica::to_refusal;
+use quorate_runtime::boxed;
 use quorate_state_machine::{View, only_reads, validate};
 use quorate_types::LogTime;
 
@@ -26,7 +27,7 @@ impl Api {
             request.keys.as_deref().filter(|txn| request.events.is_none() && only_reads(txn));
         let Some(keys) = keys.cloned() else { return self.change(request, call).await };
         validate(&Op::Write(request))?;
-        let keys = Box::pin(self.change(keys, call)).await?;
+        let keys = boxed(self.change(keys, call)).await?;
         Ok(WriteResponse { succeeded: keys.succeeded, keys: Some(keys), events: None })
     }
 }

@@ -32,6 +32,7 @@ use quorate_replica::{
     streaming::{Queue, StreamScope, updates},
     to_refusal,
 };
+use quorate_runtime::boxed;
 use quorate_state_machine::{
     EarlierWrites, EncodedSize, Error, Listing, ListingCost, Outlined, RangeReader, Require,
     Requires, View, only_reads, validate,
@@ -119,7 +120,7 @@ impl Ranges for TxnRequest {
         validate(&self.clone().into_command())?;
         call.admit_list()?;
         if api.may_be_lost(self, call) {
-            Box::pin(api.check_history(self, call)).await?;
+            boxed(api.check_history(self, call)).await?;
         }
         api.barrier(call.deadline).await
     }

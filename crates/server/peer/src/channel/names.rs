@@ -10,6 +10,7 @@ use tokio::{
     time::Instant,
 };
 
+use quorate_runtime::boxed;
 use quorate_types::Duration;
 
 /// The most addresses of a name that are dialled.
@@ -80,7 +81,7 @@ impl Lookups {
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else { return };
         let answers = self.answer.clone();
         // A shutdown does not wait for this task.
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let result = lookup(&name).await;
             drop(permit);
             answers.send_modify(|answer| {
@@ -89,7 +90,7 @@ impl Lookups {
                     answer.failure = result.map(|found| answer.addresses = found).err();
                 }
             });
-        });
+        }));
     }
 }
 

@@ -22,6 +22,7 @@ use quorate_net::Caller;
 use quorate_proto::raft::v1::{
     AwaitCallbacksRequest, AwaitCallbacksResponse, Identity, TunnelRequest, TunnelResponse,
 };
+use quorate_runtime::boxed;
 use quorate_types::{Duration, lock};
 
 use crate::{
@@ -81,12 +82,12 @@ pub(crate) fn register(
     let (sender, callbacks) = mpsc::channel(TUNNELS_MAX);
     link.callbacks.send_replace(Some(sender.clone()));
     link.reconnect.notify_waiters();
-    shared.tasks.spawn(async move {
+    shared.tasks.spawn(boxed(async move {
         link.stop.run_until_cancelled(sender.closed()).await;
         link.callbacks.send_if_modified(|current| {
             current.take_if(|current| current.same_channel(&sender)).is_some()
         });
-    });
+    }));
     Ok(ReceiverStream::new(callbacks))
 }
 
@@ -107,7 +108,7 @@ pub(crate) fn accept(
     let (sender, responses) = mpsc::channel(FRAMES_MAX);
     let received = requests.map_while(|request| Some(request.ok()?.data));
     let relayed = relay(near, received, sender, |data| Ok(TunnelResponse { data }));
-    shared.tasks.spawn(link.stop.clone().run_until_cancelled_owned(relayed));
+    shared.tasks.spawn(boxed(link.stop.clone().run_until_cancelled_owned(relayed)));
     Ok(ReceiverStream::new(responses))
 }
 
@@ -137,12 +138,12 @@ pub(crate) async fn serve_callbacks(
 fn spawn_tunnel(shared: &Arc<TransportShared>, link: &Arc<Link>, token: u64) {
     let Ok(permit) = Arc::clone(&link.tunnels).try_acquire_owned() else { return };
     let (context, link, stop) = (Arc::clone(shared), Arc::clone(link), link.stop.clone());
-    shared.tasks.spawn(stop.run_until_cancelled_owned(async move {
+    shared.tasks.spawn(boxed(stop.run_until_cancelled_owned(async move {
         if let Err(reason) = run_tunnel(&context, &link, token).await {
             debug!(node = %context.directory.node_id, peer = %link.peer, reason, "tunnel failed");
         }
         drop(permit);
-    }));
+    })));
 }
 
 /// Dials the peer, and serves its calls over that connection until it ends.

@@ -21,6 +21,7 @@ use quorate_replica::{
     Directory, Handle,
     succession::{self, Objection, Plan},
 };
+use quorate_runtime::boxed;
 use quorate_state_machine::{SnapshotWriter, validate};
 use quorate_types::{ClusterId, Duration, NodeId};
 
@@ -109,7 +110,7 @@ pub(crate) fn copy_state(
     let (mut chunks, (sender, receiver)) =
         (SnapshotWriter::new(Arc::clone(view.reader())), mpsc::channel(2));
     let paced = Arc::clone(shared);
-    shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(async move {
+    shared.tasks.spawn(boxed(shared.stop.clone().run_until_cancelled_owned(async move {
         let _permit = permit;
         while let Ok((Some(chunk), rest)) =
             quorate_runtime::blocking(move || (chunks.next(), chunks)).await
@@ -124,6 +125,6 @@ pub(crate) fn copy_state(
                 return;
             }
         }
-    }));
+    })));
     Ok(receiver)
 }

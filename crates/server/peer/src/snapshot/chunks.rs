@@ -12,6 +12,7 @@ use tracing::info;
 
 use quorate_proto::raft::v1::{SummarizeStateRequest, SummarizeStateResponse};
 use quorate_replica::{SnapshotChunks, SnapshotSource};
+use quorate_runtime::boxed;
 use quorate_state_machine::{DeltaStep, DeltaWriter, SnapshotError};
 use quorate_types::Duration;
 
@@ -55,7 +56,7 @@ pub(crate) fn make(
         make_full(full, queue);
         return made;
     };
-    tasks.spawn(async move {
+    tasks.spawn(boxed(async move {
         let writer = Box::new(DeltaWriter::new(state, quorate_runtime::seed()));
         select! {
             biased;
@@ -66,7 +67,7 @@ pub(crate) fn make(
                 }
             }
         }
-    });
+    }));
     made
 }
 

@@ -23,7 +23,7 @@ use quorate_proto::raft::v1::{
     InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
 };
 use quorate_replica::{NoSpace, SnapshotOffer, SnapshotSize};
-use quorate_runtime::private;
+use quorate_runtime::{boxed, private};
 use quorate_state_machine::ReceivedRows;
 use quorate_types::{Duration, LogIndex, NodeId, Term, lock};
 
@@ -308,7 +308,7 @@ fn delete_if_abandoned(shared: &Arc<TransportShared>, transfer: &Arc<IncomingSna
             context.incoming.leave(&transfer);
         }
     };
-    shared.tasks.spawn(forget);
+    shared.tasks.spawn(boxed(forget));
 }
 
 impl IncomingSnapshot {
@@ -340,7 +340,7 @@ impl IncomingSnapshot {
             shared: Arc::clone(shared),
             outcome: Err("the installation was aborted".to_owned()),
         };
-        shared.tasks.spawn(async move {
+        shared.tasks.spawn(boxed(async move {
             let install = async {
                 let combined = resume::complete(&installing.shared, &installing.transfer).await?;
                 if let Some(file) = &combined {
@@ -350,7 +350,7 @@ impl IncomingSnapshot {
             };
             let outcome = install.await;
             installing.end(outcome);
-        });
+        }));
     }
 
     /// Waits for the installation, and notifies the sender regularly that it is in progress.

@@ -15,7 +15,7 @@ use std::{
 use tokio::io::AsyncWriteExt as _;
 use tracing::{info, warn};
 
-use quorate_runtime::private;
+use quorate_runtime::{boxed, private};
 use quorate_state_machine::{ChunkIter, Chunks as _, ReceivedRows, SnapshotError, is_delta};
 use quorate_storage::{ChunkFile, free_bytes};
 use quorate_store::StoreError;
@@ -38,7 +38,7 @@ pub(super) fn begin(
     let Some(replaced) = lock(&transfer.replaced).take() else { return };
     transfer.kept.send_replace(None);
     let (context, inbox, transfer) = (Arc::clone(shared), Arc::clone(inbox), Arc::clone(transfer));
-    shared.tasks.spawn(async move {
+    shared.tasks.spawn(boxed(async move {
         let node = context.directory.node_id;
         let kept = collect(&context, &*inbox, replaced).await.unwrap_or_else(|reason| {
             warn!(%node, reason, "cannot reuse an interrupted snapshot");
@@ -49,7 +49,7 @@ pub(super) fn begin(
             context.options.metrics.record_snapshot_reused(kept.bytes);
         }
         transfer.kept.send_replace(Some(kept));
-    });
+    }));
 }
 
 async fn collect(

@@ -31,6 +31,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
+use quorate_runtime::boxed;
 use quorate_types::Duration;
 
 /// The most queued responses for a slow reader; its cursor pauses when the queue is full.
@@ -112,7 +113,7 @@ where
     let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, memory);
     let (end_sender, end) = oneshot::channel();
     let guard = scope.guard.clone();
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         let StreamScope { drain, outages, needs, deadline, tenant, permit, guard, .. } = scope;
         let denied = async {
             match &guard {
@@ -133,7 +134,7 @@ where
         // The caller may have left, and then does not need the status.
         let _ = end_sender.send(end);
         drop((sender, permit));
-    });
+    }));
     Updates { queue, end: Some(end), guard, unchecked: None }
 }
 
@@ -220,7 +221,9 @@ impl<R> Updates<R> {
             }
             let guard = Arc::clone(guard);
             let check =
-                AbortOnDropHandle::new(tokio::spawn(async move { guard.check_intact().await }));
+                AbortOnDropHandle::new(tokio::spawn(boxed(
+                    async move { guard.check_intact().await },
+                )));
             self.unchecked = Some(Box::new(Unchecked { response, _memory, check }));
         }
         let unchecked = self.unchecked.as_mut().expect("it was set above");

@@ -33,7 +33,7 @@ use quorate_proto::{
 };
 use quorate_replica::{Handle, awaits_repair};
 use quorate_resilience::layers::scope::Scope;
-use quorate_runtime::tcp::TcpListener;
+use quorate_runtime::{boxed, tcp::TcpListener};
 use quorate_types::{Duration, Rng};
 
 /// The user whose grants decide which services have names.
@@ -153,11 +153,11 @@ impl Dns {
             while waiting.try_join_next().is_some() {}
             let response = if first.damage.is_some() && waiting.len() < WAITING_QUERIES_MAX {
                 let dns = Arc::clone(&self);
-                waiting.spawn(async move {
+                waiting.spawn(boxed(async move {
                     if let Some(response) = dns.answer_intact(&query, first).await {
                         let _client_retries = dns.udp.send_to(&response, from).await;
                     }
-                });
+                }));
                 None
             } else {
                 first.response
@@ -173,7 +173,7 @@ impl Dns {
         while let Some(Ok(mut stream)) = incoming.next().await {
             while connections.try_join_next().is_some() {}
             let dns = Arc::clone(&self);
-            connections.spawn(async move {
+            connections.spawn(boxed(async move {
                 let caller = stream.caller().clone();
                 let exchanges = async {
                     while let Ok(Some(())) =
@@ -187,7 +187,7 @@ impl Dns {
                     () = caller.closed() => {}
                     () = exchanges => {}
                 }
-            });
+            }));
         }
     }
 

@@ -24,6 +24,7 @@ use quorate_proto::{
     discovery::v1::{Health, Instance},
 };
 use quorate_replica::Handle;
+use quorate_runtime::boxed;
 use quorate_state_machine::{Change, ChangeFilter, ChangeKind, Keyspace, View, decode_instance};
 use quorate_store::StoreError;
 use quorate_types::{Duration, KeyRange, Revision};
@@ -51,12 +52,12 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
         }
         let subjects = shares.subjects.iter().filter(|(key, _)| shares.is_probed_by(key, own_id));
         reconcile_tasks(&mut tasks, subjects, |subject| {
-            tokio::spawn(Arc::clone(&probes).repeat(subject))
+            tokio::spawn(boxed(Arc::clone(&probes).repeat(subject)))
         });
         let candidates =
             shares.candidates.iter().filter(|(key, _)| shares.is_confirmed_by(key, own_id));
         reconcile_tasks(&mut confirmations, candidates, |candidate| {
-            tokio::spawn(Arc::clone(&probes).confirm(candidate))
+            tokio::spawn(boxed(Arc::clone(&probes).confirm(candidate)))
         });
         node.metrics().set_probed_instances(tasks.len());
     }

@@ -22,7 +22,7 @@ use quorate_proto::raft::v1::{
     raft_service_client::RaftServiceClient,
 };
 use quorate_replica::{start::Remedy, succession};
-use quorate_runtime::{Clock, aside};
+use quorate_runtime::{Clock, aside, boxed};
 use quorate_state_machine::SnapshotLoader;
 use quorate_storage::{Bootstrap, DataDir, KnownMembers, without_advice};
 use quorate_types::{Duration, LogIndex, NodeId};
@@ -148,7 +148,7 @@ impl Node<'_> {
         let options = listeners::admin_options(&self.config.connections, self.metrics, admin_tls);
         let pages =
             admin::serve_waiting(listener, options, health.clone(), self.metrics.clone(), node);
-        let pages = AbortOnDropHandle::new(tokio::spawn(pages));
+        let pages = AbortOnDropHandle::new(tokio::spawn(boxed(pages)));
         let _watchdog = self.owns_process.then(|| supervisor::started(&health));
 
         self.metrics.set_repairing(true);
