@@ -305,7 +305,9 @@ def test_an_interrupted_consumer_returns_the_rest_of_its_batch(client: quorate.C
     assert [delivery.event.version for delivery in client.call(fetch).deliveries] == [1, 2, 3]
 
 
-def test_a_reader_does_not_continue_in_a_restored_history(tmp_path: Path) -> None:
+def test_a_reader_does_not_continue_in_a_restored_history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # gRPC widens its windows with the measured bandwidth, until a whole read can arrive before the restore.
+    monkeypatch.setattr(_nodes, "_WAITS_OPTIONS", [*_nodes._WAITS_OPTIONS, ("grpc.http2.bdp_probe", 0)])
     large, backup = Event("Large", bytes(1 << 20)), str(tmp_path / "backup.qrb")
     flags: list[str] = []
     with Cluster(1, flags=flags) as cluster, cluster.client() as client:
