@@ -77,13 +77,14 @@ impl Schema {
         &self.pool
     }
 
-    /// An encoded message with this full name, in protobuf's text format.
+    /// An encoded message with this full name, as JSON. One without that form shows its bytes.
     #[must_use]
     pub fn show(&self, name: &str, encoded: &[u8]) -> String {
         let descriptor = self.pool.get_message_by_name(name);
         let decoded =
             descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, encoded).ok());
-        decoded.map_or_else(|| format!("{encoded:?}"), |message| message.to_text_format())
+        let json = decoded.and_then(|message| serde_json::to_string(&message).ok());
+        json.unwrap_or_else(|| format!("{encoded:?}"))
     }
 
     pub(super) fn message(&self, name: &str) -> &Message {
