@@ -132,7 +132,8 @@ impl Search {
             let (input, output) = (method.input(), method.output());
             let is_valid = |request: &[u8]| is_valid_request(input.full_name(), request);
             let request = generator.borrow_mut().generate(input.full_name(), is_valid);
-            let text = schema.show(input.full_name(), &request);
+            let text = prost_reflect::DynamicMessage::decode(input.clone(), &request[..])
+                .map_or_else(|_| format!("{request:?}"), |message| message.to_text_format());
             // The clients must keep their own users, roles and tokens.
             let is_own = |name| method.full_name().contains(".auth.") && text.contains(name);
             if is_own("admin\"") || is_own("/app\"") {

@@ -83,8 +83,11 @@ impl Schema {
         let descriptor = self.pool.get_message_by_name(name);
         let decoded =
             descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, encoded).ok());
-        let json = decoded.and_then(|message| serde_json::to_string(&message).ok());
-        json.unwrap_or_else(|| format!("{encoded:?}"))
+        let options = prost_reflect::SerializeOptions::new().use_proto_field_name(true);
+        let json = decoded.and_then(|message| {
+            message.serialize_with_options(serde_json::value::Serializer, &options).ok()
+        });
+        json.map_or_else(|| encoded.escape_ascii().to_string(), |json| json.to_string())
     }
 
     pub(super) fn message(&self, name: &str) -> &Message {
