@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"reflect"
 	"sync"
 	"time"
 
@@ -115,6 +116,7 @@ type ConfigOptions[T any] struct {
 	Optional bool
 	// Unmarshal decodes a document. By default, JSON and TOML are decoded by the rules and tags of
 	// [encoding/json], and any format fits a T that is a string. YAML needs this function.
+	// The key max_conns also sets a field MaxConns, toml tags count too, and a [time.Duration] accepts "5s".
 	Unmarshal func(content []byte, target any) error
 	// Validate rejects a value by returning an error.
 	Validate func(T) error
@@ -295,5 +297,5 @@ func (c *Config[T]) unmarshal(document Document, target any) error {
 	case document.Format != FormatJSON:
 		return fmt.Errorf("it has %v; set ConfigOptions.Unmarshal", document.Format)
 	}
-	return json.Unmarshal(content, target)
+	return json.Unmarshal(adaptJSON(content, reflect.TypeOf(target)), target)
 }

@@ -3,6 +3,7 @@
 package quorate
 
 import (
+	"bytes"
 	"database/sql"
 	"encoding/json"
 	"fmt"
@@ -40,10 +41,11 @@ type Row struct {
 }
 
 // Decode stores the row in the struct or map that target points to, by the rules of [encoding/json].
+// The column total_sum also sets a field TotalSum.
 // Use [json.Number] for an exact DECIMAL, and [Timestamp] for a TIMESTAMP. An INTERVAL is a number of
 // milliseconds. A number in an `any` becomes a json.Number, so that it stays exact.
 func (r Row) Decode(target any) error {
-	decoder := json.NewDecoder(strings.NewReader(r.JSON))
+	decoder := json.NewDecoder(bytes.NewReader(adaptJSON([]byte(r.JSON), reflect.TypeOf(target))))
 	decoder.UseNumber()
 	if err := decoder.Decode(target); err != nil {
 		return fmt.Errorf("decoding a row: %w", err)

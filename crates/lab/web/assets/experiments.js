@@ -79,7 +79,7 @@ function course(all, redraw) {
         'div',
         {},
         h('h2', { tabindex: -1 }, 'Experiments'),
-        h('p', { class: 'muted' }, 'Predict what happens, watch it with and without the bug, and let a checker judge. They do not touch your cluster.'),
+        h('p', { class: 'muted' }, 'Predict what happens, watch it with and without the bug, and let a checker judge. They run in the simulator.'),
       ),
       begun && [h('span', { class: 'muted' }, `${all.length - open.length} of ${all.length} done`), button('reset', 'Reset', reset)],
       open.length > 0 && h('a', { class: 'button primary', href: address(open[0]) }, begun ? 'Continue' : 'Begin'),

@@ -38,10 +38,12 @@ export class Headline {
     const leaders = members.filter((node) => node.role === 'leader').sort((a, b) => b.term - a.term);
     const claims = leaders.map((node, index) => `${nameOf(node)} ${index ? 'claims' : 'leads'} term ${node.term}`).join(', ');
     const electing = members.some((node) => node.role.endsWith('candidate'));
-    text(title, claims || (electing ? 'No leader: election in progress' : members.length ? 'No leader' : 'Waiting for the nodes'));
+    const started = members.some((node) => live || isUp(node) || node.term > 0);
+    const waiting = live ? 'Waiting for the nodes' : 'The nodes have not started yet';
+    text(title, claims || (electing ? 'No leader: election in progress' : started ? 'No leader' : waiting));
 
     const up = members.filter(isUp).length;
-    set(health, { hidden: !members.length, class: `badge ${up === members.length ? 'good' : leaders.length ? 'warn' : 'bad'}` });
+    set(health, { hidden: !started, class: `badge ${up === members.length ? 'good' : leaders.length ? 'warn' : 'bad'}` });
     text(health, `${up} of ${members.length} up`);
 
     const [worst] = worstFirst(verdicts);

@@ -299,8 +299,8 @@ impl Definitions {
                 (Object::Query, if_not_exists, stream.as_str(), options, query, uses)
             }
             Statement::CreateMaterialized { .. } if self.semantics == 0 => {
-                let message =
-                    "a materialized view needs feature level 2: finish the upgrade of all members";
+                let message = "a materialized view needs feature level 2: upgrade all members, \
+                               and check feature_level_max";
                 return Err(refusal(Reason::FeatureLevelTooLow, message));
             }
             Statement::CreateMaterialized { if_not_exists, options, query, uses, .. } => {

@@ -260,7 +260,8 @@ impl World {
         let term = process.map_or(since, |process| process.replica.status().term);
         if term < since {
             let message = format!(
-                "n{} renews a session as the leader of {term:?}; {since:?} had begun before",
+                "n{} confirms a renewal of a session as the leader of {term:?}, although the later \
+                 term {since:?} had begun",
                 node + 1
             );
             self.found = Some(Broken::new("renewal-by-leader", message));

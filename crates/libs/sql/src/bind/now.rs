@@ -124,7 +124,10 @@ pub fn may_follow_time(sql: &str) -> bool {
 pub(super) fn since(ast: &ast::Expr, budget: &mut Budget) -> Result<i64> {
     let span = position(ast);
     if budget.semantics < 2 {
-        return fail(span, "SINCE needs feature level 2; upgrade all members of the cluster");
+        return fail(
+            span,
+            "SINCE needs feature level 2: upgrade all members, and check feature_level_max",
+        );
     }
     let (unit, now) = (Relation::unit(), budget.now.unwrap_or_default());
     let mut scope = Scope::new(&unit, budget);

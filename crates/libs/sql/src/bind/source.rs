@@ -138,9 +138,11 @@ fn format(schema: &Schema, budget: &Budget) -> Result<Format> {
         columns.any(|(name, of)| name.value == key.value && matches!(of, Content::Computed(_)))
     };
     match (format, schema.primary_key.iter().find(is_computed)) {
-        _ if budget.semantics < 2 => {
-            fail(key.span, "the option 'format' needs feature level 2; finish the upgrade first")
-        }
+        _ if budget.semantics < 2 => fail(
+            key.span,
+            "the option 'format' needs feature level 2: upgrade all members, and check \
+             feature_level_max",
+        ),
         (Format::Upsert | Format::Debezium, _) if schema.primary_key.is_empty() => fail(
             value.span,
             format!(

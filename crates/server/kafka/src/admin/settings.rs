@@ -336,7 +336,9 @@ impl Settings {
 }
 
 fn needs_upgrade(what: &str) -> Failure {
-    invalid(format!("{what} needs feature level 2: finish the upgrade of all members"))
+    invalid(format!(
+        "{what} needs feature level 2: upgrade all members, and check feature_level_max"
+    ))
 }
 
 #[cfg(test)]
