@@ -194,6 +194,9 @@ func (a *attempts) run(ctx context.Context) attemptResult {
 			}
 		case <-time.After(time.Until(wakeAt)):
 			if !time.Now().Before(limit) {
+				for silent := range a.flying {
+					a.c.nodes.avoid(silent)
+				}
 				return attemptResult{err: a.expired()}
 			}
 		case <-ready:
@@ -225,7 +228,8 @@ func (a *attempts) launch(ctx context.Context) <-chan struct{} {
 	view, _ := a.request.(interface{ GetMinPosition() uint64 })
 	waits := a.waitEnds.After(now) || view != nil && view.GetMinPosition() > 0
 	a.next = never
-	if !waits && a.method.effect != effectOnce {
+	// A probe may need the whole timeout to find a frozen node, so a read asks another one in any case.
+	if a.method.effect == effectRead || !waits && a.method.effect != effectOnce {
 		a.next = now.Add(max(min(earliest(a.deadline, a.ctxEnds).Sub(now)/4, silenceMax), 50*time.Millisecond))
 	}
 	// The attempt may outlive the call, after which the caller may modify the request.
@@ -307,6 +311,8 @@ func (a *attempts) failed(n *node, err *Error) *Error {
 	now := time.Now()
 	lasted := now.Sub(a.flying[n])
 	delete(a.flying, n)
+	// The first request that is cut may be in the queue, however young it is.
+	mayBeQueued := !a.inDoubt && err.kind == ErrUnknownOutcome
 	a.inDoubt = a.inDoubt || err.kind == ErrUnknownOutcome
 	if !err.isTransient() {
 		if err.settles() {
@@ -321,7 +327,7 @@ func (a *attempts) failed(n *node, err *Error) *Error {
 	a.c.nodes.failed(n, err)
 	if a.isEndless() {
 		wasCut := err.kind == ErrUnknownOutcome || err.Reason == ReasonDraining || err.Code == codes.Unauthenticated
-		if lasted >= refusedAfter || wasCut && lasted >= cutAfter {
+		if mayBeQueued || lasted >= refusedAfter || wasCut && lasted >= cutAfter {
 			a.givesUpAt, a.failures = now.Add(max(a.c.reconnectTimeout, a.c.timeout)), 0
 		} else if a.failures == 0 {
 			a.givesUpAt = latest(a.givesUpAt, now.Add(a.c.timeout))

@@ -67,7 +67,7 @@ func Backwards() ReadOption {
 
 // Read yields the events of a stream, or of all streams if the name is empty, up to the current end.
 //
-// It fails with [ReasonStreamNotFound] if the stream does not exist, with [ReasonTrimmed] if its next
+// It fails with [ReasonStreamNotFound] if the stream does not exist or is erased meanwhile, with [ReasonTrimmed] if its next
 // event was removed, and with [ReasonWrongIdentity] if a restore has lost an event that it has yielded.
 func (e *Events) Read(ctx context.Context, name string, options ...ReadOption) iter.Seq2[RecordedEvent, error] {
 	choices := readChoicesOf(options)
@@ -124,6 +124,9 @@ func (e *Events) read(ctx context.Context, request *eventv1.ReadRequest, yield f
 			request.From, request.FromTime, request.Limit = number+1, nil, predecessor(request.Limit)
 			if request.Backwards {
 				request.From = number - 1
+			}
+			if request.Stream != "" {
+				request.LastPosition = event.Position
 			}
 		}
 	}

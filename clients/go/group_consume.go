@@ -152,6 +152,9 @@ func (c *consumer) fetch(ctx context.Context) ([]*groupv1.Delivery, error) {
 		limit := sent.Add(c.client.timeout)
 		if c.hasFetched {
 			limit = time.Now().Add(c.client.reconnectTimeout)
+		} else if errors.Is(err, ErrUnknownOutcome) {
+			// A fetch goes to one node at a time, so a frozen one has used up the time of the others.
+			limit = time.Now().Add(c.client.timeout)
 		}
 		givesUpAt = earliest(givesUpAt, limit)
 		// The deliveries of a lost response are repeated after their timeout, so no outcome is in doubt.

@@ -110,6 +110,7 @@ func keptNumbers(request proto.Message) (ns numbers) {
 		} else {
 			ns.add(eventCounter(r.GetStream()), predecessor(r.GetFrom()), asCursor)
 		}
+		ns.add(positionCounter, r.GetLastPosition(), asChoice)
 	case *eventv1.SubscribeRequest:
 		// Every other cluster refuses a subscription that names its own.
 		if r.GetClusterId() == "" {

@@ -1,9 +1,10 @@
 //! Subscribers that ask for the notices of deleted streams and redacted events.
 
 use quorate::pb::event::v1::{
-    AppendRequest, DeleteStreamRequest, EventFilter, RedactEventRequest, SubscribeRequest,
+    AppendRequest, DeleteStreamRequest, Event, EventFilter, ReadRequest, RedactEventRequest,
+    SubscribeRequest,
 };
-use quorate::{client::EventSubscription, testing::Cluster};
+use quorate::{Client, client::EventSubscription, testing::Cluster};
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -103,4 +104,57 @@ async fn a_subscription_that_resumes_after_an_erasure_ends_instead_of_skipping_e
     assert_eq!(resume(2).await.next().await.unwrap_err().code(), Code::NotFound);
     assert_eq!(next(&mut resume(5).await, 2).await, "reused@3, reused@4");
     assert_eq!(resume(8).await.next().await.unwrap_err().code(), Code::OutOfRange);
+}
+
+#[tokio::test]
+async fn a_read_of_a_stream_that_is_erased_meanwhile_ends_instead_of_joining_its_successor() {
+    let cluster = settle(Cluster::processes(PROGRAM, 1).await).await;
+    let (events, cli) = (cluster.client().events(), Cli::of(&cluster));
+    let stream = || "reused".to_owned();
+    let append = async |count, bytes| {
+        let new = Event { data: vec![0; bytes].into(), ..event("", "T") };
+        for _ in 0..count {
+            let events_of_one = vec![new.clone()];
+            let request =
+                AppendRequest { stream: stream(), events: events_of_one, ..Default::default() };
+            events.append(request).await.unwrap();
+        }
+    };
+    // More than the windows and queues of a read hold.
+    const OLD: u64 = 48;
+    append(OLD, 1 << 20).await;
+    let mut reads = Vec::new();
+    for backwards in [false, true, false, true] {
+        // Each has a connection of its own, so that the others do not use up its window.
+        let client =
+            Client::builder().endpoints([cluster.endpoint(1)]).timeout(LIMIT).build().unwrap();
+        let request = ReadRequest { stream: stream(), backwards, ..Default::default() };
+        let mut read = client.events().read(request);
+        read.next().await.unwrap().unwrap();
+        reads.push(read);
+    }
+    cli.run(&["events", "delete", "reused", "--all"]).await;
+    cli.run(&["events", "erase", "reused"]).await;
+
+    for (i, mut read) in reads.into_iter().enumerate() {
+        if i == 2 {
+            append(OLD + 1, 0).await;
+        }
+        let error = loop {
+            match read.next().await {
+                Ok(Some(page)) => assert!(page.events.iter().all(|event| event.position <= OLD)),
+                Ok(None) => panic!("read {i} has ended as if it were complete"),
+                Err(error) => break error,
+            }
+        };
+        assert!(error.to_string().contains("was erased during the read"), "{error}");
+    }
+    for (backwards, from) in [(false, 3), (true, 1)] {
+        let resume = async |last_position| {
+            let request = ReadRequest { stream: stream(), from, backwards, ..Default::default() };
+            events.read(ReadRequest { last_position, ..request }).next().await
+        };
+        assert_eq!(resume(2).await.unwrap_err().code(), Code::NotFound);
+        assert_eq!(resume(OLD + 2).await.unwrap().unwrap().events[0].version, from);
+    }
 }

@@ -111,3 +111,53 @@ func (w *workload) step(t *testing.T) {
 		return isHandled
 	})
 }
+
+func TestAConsumerThatBeginsAtAFrozenLeaderContinuesAtAnotherNode(t *testing.T) {
+	t.Parallel()
+	ctx, cluster := t.Context(), quoratetest.Start(t)
+	admin := connectTo(t, cluster.Endpoints()...)
+	wantError(t, admin.Groups.Create(ctx, "group", quorate.GroupOptions{Stream: "stream"}), nil)
+	// The first fetch uses up this timeout. The append tells the client which node leads.
+	client := connect(t, quorate.Options{Endpoints: cluster.Endpoints(), Timeout: 10 * time.Second})
+	must(client.Events.Append(ctx, "stream", oneEvent("First")))(t)
+	cluster.Freeze(cluster.Leader())
+
+	handled := make(chan error, 1)
+	ended := make(chan error, 1)
+	go func() {
+		ended <- client.Groups.Consume(ctx, "group", func(context.Context, quorate.Delivery) error {
+			handled <- nil
+			return nil
+		})
+	}()
+	select {
+	case <-handled:
+	case err := <-ended:
+		t.Fatalf("the consumer has ended with %v", err)
+	case <-time.After(limit):
+		t.Fatal("the consumer has handled no event")
+	}
+}
+
+func TestAWaiterOutlastsAnOutageThatBeginsInItsFirstSecond(t *testing.T) {
+	t.Parallel()
+	ctx, cluster := t.Context(), quoratetest.Start(t, quoratetest.WithNodes(1))
+	holder := connectTo(t, cluster.Endpoints()...)
+	lock := must(holder.Locks.Acquire(ctx, "lock", quorate.TTL(2*time.Minute)))(t)
+	const timeout = 2 * time.Second
+	client := connect(t, quorate.Options{Endpoints: cluster.Endpoints(), Timeout: timeout})
+	waiter := make(chan error, 1)
+	go func() { waiter <- errorOf(client.Locks.Acquire(ctx, "lock")) }()
+	quoratetest.Eventually(t, "the waiter is in the queue", func() bool {
+		return describeLock(t, holder, "lock").GetWaiterCount() == 1
+	})
+	cluster.Kill(cluster.Nodes()[0])
+	select {
+	case err := <-waiter:
+		t.Fatalf("the waiter has ended with %v", err)
+	case <-time.After(3 * timeout):
+	}
+	cluster.Heal()
+	wantError(t, lock.Release(ctx), nil)
+	wantError(t, receive(t, waiter), nil)
+}

@@ -288,7 +288,8 @@ class _Call:
         nodes = self._core.nodes
         if all(self._flying.values()) and len(self._flying) < max(len(nodes.all), 1):
             self._flying[spawn(self._attempt())] = None
-        if self._effect == "once" or self._waits():
+        # Keepalives may need the whole timeout to find a frozen node, so a read asks another one in any case.
+        if self._effect == "once" or (self._waits() and self._effect != "read"):
             return math.inf
         silence = min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX)
         return now() + max(silence, 0.05)
@@ -343,6 +344,8 @@ class _Call:
 
     def _failed(self, error: QuorateError, sent: tuple[Node, float] | None) -> float:
         """Returns when to try again, or raises the error of the call."""
+        # The first request that is cut may be in the queue, however young it is.
+        may_be_queued = isinstance(error, OutcomeUnknown) and not self._in_doubt
         self._in_doubt |= isinstance(error, OutcomeUnknown)
         if not is_transient(error):
             if self._may_have_changed() and not settles_earlier_attempts(error):
@@ -356,7 +359,8 @@ class _Call:
         if sent:
             self._core.nodes.failed(sent[0], error)
         was_cut = isinstance(error, OutcomeUnknown) or error.reason in ("DRAINING", "UNAUTHENTICATED")
-        if self._deadline == math.inf and lasted >= (_CUT_AFTER_SECONDS if was_cut else _REFUSED_AFTER_SECONDS):
+        has_waited = lasted >= (_CUT_AFTER_SECONDS if was_cut else _REFUSED_AFTER_SECONDS)
+        if self._deadline == math.inf and (may_be_queued or has_waited):
             self._gives_up_at = now() + max(self._core.reconnect_timeout, self._core.timeout)
             self._failures = 0
         elif self._deadline == math.inf and sent and not self._failures:

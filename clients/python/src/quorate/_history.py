@@ -58,10 +58,12 @@ def _kept(request: Any) -> Iterator[tuple[Counter, int, Role]]:
             for check in (request, *request.checks):
                 yield ("stream", check.stream), check.expected_version, "condition"
             yield _POSITION, request.condition.after, "condition"
-        case "event.ReadRequest" if request.backwards:
-            yield _events(request.stream), start, "choice"
         case "event.ReadRequest":
-            yield _events(request.stream), start - 1, "cursor"
+            if request.backwards:
+                yield _events(request.stream), start, "choice"
+            else:
+                yield _events(request.stream), start - 1, "cursor"
+            yield _POSITION, request.last_position, "choice"
         # Every other cluster refuses a subscription that names its own.
         case "event.SubscribeRequest" if not request.cluster_id:
             yield _events(request.stream), start - 1, "cursor"

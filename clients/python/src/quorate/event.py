@@ -258,7 +258,8 @@ class Events(Handle[F]):
         """The events that match one of `filters`, from a version, position or time to the current end.
 
         Raises `StreamNotFound` if the stream has no events, and `Trimmed` if its `start` was removed. The
-        iterator raises `WrongIdentity` if a restore has taken back an event that it has delivered.
+        iterator raises `WrongIdentity` if a restore has taken back an event that it has delivered, and
+        `StreamNotFound` if the stream is erased meanwhile.
         """
         if limit is not None and limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")
@@ -297,6 +298,7 @@ class Events(Handle[F]):
                             return
                         newest = (newest or events[0]) if backwards else events[-1]
                         _resume_at(request, last - 1 if backwards else last + 1)
+                        request.last_position = events[-1].position if stream else 0
                         request.limit = max(request.limit - len(events), 0)
             except Trimmed:
                 if not (backwards and newest):

@@ -355,6 +355,11 @@ pub struct ReadRequest {
     /// a long search, and continue it later. A node of release 0.1 ignores this field.
     #[prost(bool, tag = "9")]
     pub report_progress: bool,
+    /// To resume one stream: the position of the last event received, whose version is next to `from`.
+    /// If the stream was erased since, its versions belong to other events, and the read fails with
+    /// STREAM_NOT_FOUND. 0 is not checked. A node of release 0.1 ignores this field.
+    #[prost(uint64, tag = "10")]
+    pub last_position: u64,
 }
 impl ::prost::Name for ReadRequest {
     const NAME: &'static str = "ReadRequest";

@@ -196,6 +196,7 @@ impl<'a> Found<'a> {
                 true => self.event(&read.stream, read.from, Role::Choice),
                 false => self.event(&read.stream, read.from.saturating_sub(1), Role::Cursor),
             }
+            self.event("", read.last_position, Role::Choice);
         } else if let Some(subscribe) = request.downcast_ref::<event::SubscribeRequest>() {
             // Every other cluster refuses a subscription that names its own.
             if subscribe.cluster_id.is_empty() {

@@ -327,6 +327,9 @@ impl Resume for ReadRequest {
         if let Some(next) = after(&self.stream, &response.events) {
             self.from = if self.backwards { next - 2 } else { next };
             self.from_time = None;
+            if !self.stream.is_empty() {
+                self.last_position = response.events.last().map_or(0, |event| event.position);
+            }
             if self.from == 0 {
                 return Disposition::Last;
             }
@@ -393,7 +396,7 @@ mod tests {
         let mut read = ReadRequest { stream: "s".to_owned(), limit: 3, ..Default::default() };
         let mut two = ReadResponse { events: vec![event(1, 10), event(2, 14)], through: None };
         assert_eq!(read.advance(&mut two), Disposition::Deliver);
-        assert_eq!((read.from, read.limit), (3, 1));
+        assert_eq!((read.from, read.limit, read.last_position), (3, 1, 14));
         let mut third = ReadResponse { events: vec![event(3, 15)], through: None };
         assert_eq!(read.advance(&mut third), Disposition::Last);
     }

@@ -1048,8 +1048,12 @@ type ReadRequest struct {
 	// Sets `through` in each response, and also responds while no event matches. A reader can then end
 	// a long search, and continue it later. A node of release 0.1 ignores this field.
 	ReportProgress bool `protobuf:"varint,9,opt,name=report_progress,json=reportProgress,proto3" json:"report_progress,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// To resume one stream: the position of the last event received, whose version is next to `from`.
+	// If the stream was erased since, its versions belong to other events, and the read fails with
+	// STREAM_NOT_FOUND. 0 is not checked. A node of release 0.1 ignores this field.
+	LastPosition  uint64 `protobuf:"varint,10,opt,name=last_position,json=lastPosition,proto3" json:"last_position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadRequest) Reset() {
@@ -1143,6 +1147,13 @@ func (x *ReadRequest) GetReportProgress() bool {
 		return x.ReportProgress
 	}
 	return false
+}
+
+func (x *ReadRequest) GetLastPosition() uint64 {
+	if x != nil {
+		return x.LastPosition
+	}
+	return 0
 }
 
 // A batch of events.
@@ -4019,7 +4030,7 @@ const file_quorate_event_v1_event_proto_rawDesc = "" +
 	"\x0eAppendedStream\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12#\n" +
 	"\rfirst_version\x18\x02 \x01(\x04R\ffirstVersion\x12!\n" +
-	"\flast_version\x18\x03 \x01(\x04R\vlastVersion\"\xbd\x02\n" +
+	"\flast_version\x18\x03 \x01(\x04R\vlastVersion\"\xe2\x02\n" +
 	"\vReadRequest\x12\x16\n" +
 	"\x06stream\x18\x01 \x01(\tR\x06stream\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x04R\x04from\x12\x14\n" +
@@ -4029,7 +4040,9 @@ const file_quorate_event_v1_event_proto_rawDesc = "" +
 	"\tbackwards\x18\x06 \x01(\bR\tbackwards\x127\n" +
 	"\tfrom_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\bfromTime\x12\x15\n" +
 	"\x03key\x18\b \x01(\fH\x00R\x03key\x88\x01\x01\x12'\n" +
-	"\x0freport_progress\x18\t \x01(\bR\x0ereportProgressB\x06\n" +
+	"\x0freport_progress\x18\t \x01(\bR\x0ereportProgress\x12#\n" +
+	"\rlast_position\x18\n" +
+	" \x01(\x04R\flastPositionB\x06\n" +
 	"\x04_key\"r\n" +
 	"\fReadResponse\x127\n" +
 	"\x06events\x18\x01 \x03(\v2\x1f.quorate.event.v1.RecordedEventR\x06events\x12\x1d\n" +

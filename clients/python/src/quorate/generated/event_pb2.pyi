@@ -528,6 +528,7 @@ class ReadRequest(google.protobuf.message.Message):
     FROM_TIME_FIELD_NUMBER: builtins.int
     KEY_FIELD_NUMBER: builtins.int
     REPORT_PROGRESS_FIELD_NUMBER: builtins.int
+    LAST_POSITION_FIELD_NUMBER: builtins.int
     stream: builtins.str
     """The stream's name; empty reads all streams in the global order."""
     limit: builtins.int
@@ -543,6 +544,11 @@ class ReadRequest(google.protobuf.message.Message):
     report_progress: builtins.bool
     """Sets `through` in each response, and also responds while no event matches. A reader can then end
     a long search, and continue it later. A node of release 0.1 ignores this field.
+    """
+    last_position: builtins.int
+    """To resume one stream: the position of the last event received, whose version is next to `from`.
+    If the stream was erased since, its versions belong to other events, and the read fails with
+    STREAM_NOT_FOUND. 0 is not checked. A node of release 0.1 ignores this field.
     """
     @property
     def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
@@ -568,9 +574,10 @@ class ReadRequest(google.protobuf.message.Message):
         from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         key: builtins.bytes | None = ...,
         report_progress: builtins.bool = ...,
+        last_position: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_key", b"_key", "from_time", b"from_time", "key", b"key"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_key", b"_key", "backwards", b"backwards", "filters", b"filters", "from", b"from", "from_time", b"from_time", "key", b"key", "limit", b"limit", "report_progress", b"report_progress", "stale", b"stale", "stream", b"stream"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_key", b"_key", "backwards", b"backwards", "filters", b"filters", "from", b"from", "from_time", b"from_time", "key", b"key", "last_position", b"last_position", "limit", b"limit", "report_progress", b"report_progress", "stale", b"stale", "stream", b"stream"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
 
 global___ReadRequest = ReadRequest

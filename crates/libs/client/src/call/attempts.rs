@@ -493,7 +493,12 @@ impl<'a> Attempts<'a> {
         // A call that waited only to be refused was never established.
         let was_cut = error.outcome_unknown()
             || matches!(error.reason(), Some(Reason::Draining | Reason::Unauthenticated));
-        if was_cut && lasted >= ESTABLISHED_AFTER {
+        // The first request that is cut may be in a queue, however young it is.
+        let may_be_queued = error.outcome_unknown()
+            && !self.established
+            && self.effect != Effect::Read
+            && matches!(self.limit, Limit::Outage { .. });
+        if may_be_queued || (was_cut && lasted >= ESTABLISHED_AFTER) {
             self.established = true;
             self.outage_since = None;
             self.pauses = None;

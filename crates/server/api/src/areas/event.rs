@@ -106,10 +106,22 @@ impl Watch for ReadRequest {
     ) -> Result<Updates<Self::Response>, Refusal> {
         check_from(self.from, false, self.from_time)?;
         check_filters("filters", &self.filters)?;
-        let view = api.view(self.stale, &call).await?;
+        check_last_position(self.last_position, &self.stream, self.from)?;
+        let mut view = api.view(self.stale, &call).await?;
+        if head(&view)?.value() < self.last_position {
+            // This node is behind the one at which the client has read.
+            view = api.view(false, &call).await?;
+        }
+        let opened = end(&view, &self.stream)?;
         let mut last = if self.stream.is_empty() {
-            head(&view)?.value()
+            opened.position.value()
         } else {
+            if self.last_position > 0 {
+                let version =
+                    if self.backwards { self.from.saturating_add(1) } else { self.from - 1 };
+                let position = Position::new(self.last_position);
+                check_not_erased(&view, &self.stream, EventPlace { position, version, ..opened })?;
+            }
             let bounds = bounds(&view, &self.stream)?;
             if !bounds.exists {
                 let message = format!("stream {:?} does not exist", self.stream);
@@ -132,7 +144,7 @@ impl Watch for ReadRequest {
             None => {}
         }
         let (task_api, tenant) = (Arc::clone(api), call.tenant);
-        let produce = move |queue| read_all(task_api, tenant, last, request, queue);
+        let produce = move |queue| read_all(task_api, tenant, (opened, last), request, queue);
         Ok(updates(api.scope(call), produce))
     }
 }
@@ -150,9 +162,7 @@ impl Watch for SubscribeRequest {
             check_stream(&self.stream)?;
         }
         check_filters("filters", &self.filters)?;
-        if self.last_position > 0 && (self.stream.is_empty() || self.from == 0) {
-            return Err(invalid("`last_position` needs `stream` and `from`"));
-        }
+        check_last_position(self.last_position, &self.stream, self.from)?;
         let cluster_id = cluster_id(api, &self.cluster_id, &call).await?;
         let check = |view: &View| {
             let EventPlace { position, version, .. } = end(view, &self.stream)?;
@@ -197,6 +207,23 @@ impl Watch for SubscribeRequest {
         let opening = Vec::from_iter(self.from_end.then(|| respond(registered)));
         Ok(follow(api.scope(call), opening, cursor, respond))
     }
+}
+
+fn check_last_position(position: u64, stream: &str, from: u64) -> Result<(), Refusal> {
+    if position > 0 && (stream.is_empty() || from == 0) {
+        return Err(invalid("`last_position` needs `stream` and `from`"));
+    }
+    Ok(())
+}
+
+/// Ends a read whose stream was erased after it had this place, because its versions start again.
+fn check_not_erased(view: &View, stream: &str, place: EventPlace) -> Result<(), Refusal> {
+    if !place.is_erased(view, stream).map_err(to_refusal)? {
+        return Ok(());
+    }
+    let message =
+        format!("stream {stream:?} was erased during the read: discard its events, and read again");
+    Err(refusal(Reason::StreamNotFound, message).with("stream", stream))
 }
 
 /// The number of the first notice for a subscription that starts at `from`; 0 if it wants none.
@@ -309,11 +336,11 @@ async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Re
 
 /// Reads events up to the current end, or backwards from there, at the speed of the reader. Each page uses a new view,
 /// because a reader that stalls must not hold a view. If events are
-/// deleted meanwhile, the read of a stream ends with an error.
+/// deleted meanwhile, the read of a stream ends with an error. `opened` is the end when the read began.
 async fn read_all(
     api: Arc<Api>,
     tenant: Tenant,
-    last: u64,
+    (opened, last): (EventPlace, u64),
     request: ReadRequest,
     queue: Queue<WithEvents<ReadResponse>>,
 ) -> Result<(), Refusal> {
@@ -332,7 +359,13 @@ async fn read_all(
         let (selection, start) = (Arc::clone(&of), from);
         let read = move |view: &View| {
             let (stream, filters) = &*selection;
-            page(view, &Selection { stream, filters, backwards }, start, count_max)
+            let page = page(view, &Selection { stream, filters, backwards }, start, count_max)?;
+            // An event from before the read shows that the stream is still the same.
+            let is_old = |event: &StoredEvent| event.position <= opened.position.value();
+            if !stream.is_empty() && !page.events.first().is_some_and(is_old) {
+                check_not_erased(view, stream, opened)?;
+            }
+            Ok(page)
         };
         let page = api.scan(tenant, None, read).await?;
         let EventPage { mut events, mut through, more, .. } = page;

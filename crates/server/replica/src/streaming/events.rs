@@ -57,6 +57,20 @@ impl EventPlace {
             Self { version: before, at_first: from == 0, ..Self::default() }
         }
     }
+
+    /// Whether a stream that had this version at this position was erased since: it lacks the
+    /// version, or its first event has a version that it had passed before that event's append.
+    ///
+    /// # Errors
+    /// If its rows cannot be read.
+    pub fn is_erased(&self, view: &View, stream: &str) -> Result<bool, StoreError> {
+        if view.stream_bounds(stream)?.last < self.version {
+            return Ok(true);
+        }
+        let first = view.stored_page(&Selection { stream, ..Selection::default() }, 0, 1, 0)?;
+        let is_new = |event: &StoredEvent| event.position > self.position.value();
+        Ok(first.events.iter().any(|event| event.version <= self.version && is_new(event)))
+    }
 }
 
 /// The events of one stream, or of all.
@@ -104,7 +118,7 @@ impl<N: Local> Events<N> {
     /// The next piece of one stream.
     fn read_stream(&self, view: &View, mut after: EventPlace) -> Result<Piece<Self>, Error> {
         let bounds = view.stream_bounds(&self.stream)?;
-        if after.is_reached && (bounds.last < after.version || self.has_restarted(view, after)?) {
+        if after.is_reached && after.is_erased(view, &self.stream)? {
             let message = format!(
                 "stream {:?} was erased: delete its copies, and subscribe again from its first event",
                 self.stream
@@ -121,15 +135,6 @@ impl<N: Local> Events<N> {
         let is_reached = page.through <= bounds.last && (!page.more || !page.events.is_empty());
         let read_position = EventPlace { position, version: page.through, is_reached, ..after };
         Ok(self.piece(view, page.events, read_position, page.more)?)
-    }
-
-    /// Whether the stream's first event has a version that the reader had passed before its append.
-    fn has_restarted(&self, view: &View, after: EventPlace) -> Result<bool, StoreError> {
-        let all = Selection { stream: &self.stream, ..Selection::default() };
-        let first = view.stored_page(&all, 0, 1, 0)?.events;
-        Ok(first
-            .iter()
-            .any(|event| event.version <= after.version && event.position > after.position.value()))
     }
 
     /// The next piece of all streams.
