@@ -4,7 +4,10 @@ use quorate::pb::event::v1::{
     AppendRequest, DeleteStreamRequest, Event, EventFilter, ReadRequest, RedactEventRequest,
     SubscribeRequest,
 };
-use quorate::{Client, client::EventSubscription, testing::Cluster};
+use quorate::{
+    client::{Client, EventSubscription},
+    testing::Cluster,
+};
 use tokio::time::timeout;
 use tonic::Code;
 
