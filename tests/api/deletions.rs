@@ -115,7 +115,7 @@ async fn a_read_of_a_stream_that_is_erased_meanwhile_ends_instead_of_joining_its
     let (events, cli) = (cluster.client().events(), Cli::of(&cluster));
     let stream = || "reused".to_owned();
     let append = async |count, bytes| {
-        let new = Event { data: vec![0; bytes].into(), ..event("", "T") };
+        let new = Event { data: Some(vec![0; bytes].into()), ..event("", "T") };
         for _ in 0..count {
             let events_of_one = vec![new.clone()];
             let request =
