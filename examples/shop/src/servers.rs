@@ -147,7 +147,7 @@ impl Server {
         let watchdog = watchdog.spawn()?;
         let mut server = Self { kind, port: 0, command, process: None, watchdog, folder };
         tokio::task::spawn_blocking(move || run(&mut create)).await??;
-        server.port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        server.port = new_port()?;
         server.command.arg(format!("--port={}", server.port));
         server.restart().await?;
         Ok(server)
@@ -239,6 +239,19 @@ impl Drop for Server {
         let _killed = self.kill();
         // Waiting closes the watchdog's input.
         let _cleaned = self.watchdog.wait();
+    }
+}
+
+/// A free port that no other server of this process has. While one is down, the system may offer its port again.
+fn new_port() -> io::Result<u16> {
+    static TAKEN: std::sync::Mutex<Vec<u16>> = std::sync::Mutex::new(Vec::new());
+    let mut taken = TAKEN.lock().expect("no thread panics with it");
+    loop {
+        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        if !taken.contains(&port) {
+            taken.push(port);
+            return Ok(port);
+        }
     }
 }
 
