@@ -31,7 +31,7 @@ jobs:
       - name: Install and run each
         run: |
           sudo env "PATH=$PATH" "HOME=$HOME" QUORATE_PROGRAM=target/pgo/quorate \
-            RELEASE_DIST=target/dist RELEASE_CHECKS=artifacts bash .ci/conformance release arm64
+            RELEASE_DIST=target/dist bash .ci/conformance release arm64
       - uses: actions/upload-artifact@v6
         with:
           name: dist
