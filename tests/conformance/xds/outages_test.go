@@ -71,14 +71,8 @@ func (m mesh) leavesItsNode(role, fault string) {
 		m.awaitNoClients(node)
 	}
 	m.publish("web", "routes: [{split: {v2: 100}}]")
-	for line, raced := "", false; line != "v2"; line = c.call(method) {
-		// The client is between two nodes, so it may get the new routes in one update; see docs/reference/xds.md.
-		if m.language == "go" && !raced && line == `!14 "unknown cluster selected for RPC: \"cluster:web@v2\""` {
-			raced = true
-			m.t.Log("one call failed, because grpc-go used the route before it had set up the cluster")
-		} else {
-			require.False(m.t, strings.HasPrefix(line, "!"), "a call failed: %s", line)
-		}
+	for line := ""; line != "v2"; line = c.call(method) {
+		require.False(m.t, strings.HasPrefix(line, "!"), "a call failed: %s", line)
 		require.Less(m.t, time.Since(start), limit)
 		time.Sleep(100 * time.Millisecond)
 	}
