@@ -533,3 +533,28 @@ fn the_name_leaves_the_reason_of_an_abort_and_the_list_of_an_earlier_erasure() {
     let as_advised = vec![Op::DropDefinition(drop_query), delete(NAME), erase(NAME)];
     assert_eq!(tables_with_name(&mut h, as_advised), [0_u8; 0]);
 }
+
+#[test]
+fn the_reason_of_an_abort_loses_the_name_of_a_stream_and_keeps_that_of_a_topic() {
+    let mut h = cluster();
+    let limits = Some(StreamLimits { max_count: Some(4), ..Default::default() });
+    let limited = SetStreamLimitsRequest { stream: NAME.into(), limits, ..Default::default() };
+    ok(&mut h, Op::SetStreamLimits(limited));
+    let topic =
+        kafka::CreateTopicRequest { name: NAME.into(), partitions: 3, ..Default::default() };
+    ok(&mut h, Op::CreateTopic(topic));
+    ok(&mut h, Op::OpenSession(OpenSessionRequest::default()));
+    let transaction_id = format!("{}-{:x}-0", uuid(1).replace('-', ""), h.index().value());
+    let events = Some(Box::new(appending(NAME, vec![event("b")], "")));
+    ok(
+        &mut h,
+        Op::CommitTransaction(CommitRequest { transaction_id, events, ..Default::default() }),
+    );
+    let is_in_reason = |h: &Harness, text| tables_with(h, text).contains(&(Table::Decision as u8));
+    let [as_topic, as_stream] = [format!("{NAME:?} is a topic"), format!("stream {NAME:?}")];
+    assert!(is_in_reason(&h, &as_topic) && is_in_reason(&h, &as_stream));
+    ok(&mut h, erase(NAME));
+    remove(&mut h, 1);
+    assert!(is_in_reason(&h, &as_topic) && !is_in_reason(&h, &as_stream));
+    assert_eq!(h.view().row_with_erased_name(NAME, &erasure(&h, 1)).unwrap(), None);
+}
