@@ -154,28 +154,17 @@ impl Command for TrimStreamRequest {
         }
     }
 
+    /// A repetition frees nothing, although it deletes rows that still wait for the sweep.
+    fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
+        let Some(row) = existing(buffer, &self.stream)? else { return Ok(Some(false)) };
+        Ok((last_to_trim(buffer, self, &row)? <= row.trimmed).then_some(false))
+    }
+
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.stream;
         let Some(mut row) = existing(buffer, name)? else { return Err(not_found(name).into()) };
         let was_unswept = row.has_unswept_rows();
-        let (what, before, end) = match self.before {
-            Some(Before::BeforeVersion(version)) => ("version", version, row.version),
-            Some(Before::BeforePosition(position)) => {
-                ("position", position, buffer.head.position.value())
-            }
-            None => unreachable!("{CHECKED}"),
-        };
-        if before > end.saturating_add(1) {
-            let message = format!(
-                "{what} {before} is after the next event of stream \"{name}\": the last {what} is {end}"
-            );
-            let refusal = refusal(Reason::FutureRevision, message).with("stream", name);
-            return Err(refusal.with(&format!("last_{what}"), end).into());
-        }
-        let to = match self.before {
-            Some(Before::BeforePosition(_)) => version_until(buffer, &row, before - 1)?,
-            _ => before - 1,
-        };
+        let to = last_to_trim(buffer, self, &row)?;
         let trimmed_before = row.trimmed;
         trim_to(buffer, name, &mut row, to)?;
         let response = TrimStreamResponse {
@@ -186,6 +175,33 @@ impl Command for TrimStreamRequest {
         sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)?;
         done(response)
     }
+}
+
+/// The last version that a checked request removes.
+fn last_to_trim(
+    buffer: &WriteBuffer<'_>,
+    request: &TrimStreamRequest,
+    row: &StreamRow,
+) -> Result<u64, Error> {
+    let name = &request.stream;
+    let (what, before, end) = match request.before {
+        Some(Before::BeforeVersion(version)) => ("version", version, row.version),
+        Some(Before::BeforePosition(position)) => {
+            ("position", position, buffer.head.position.value())
+        }
+        None => unreachable!("{CHECKED}"),
+    };
+    if before > end.saturating_add(1) {
+        let message = format!(
+            "{what} {before} is after the next event of stream \"{name}\": the last {what} is {end}"
+        );
+        let refusal = refusal(Reason::FutureRevision, message).with("stream", name);
+        return Err(refusal.with(&format!("last_{what}"), end).into());
+    }
+    Ok(match request.before {
+        Some(Before::BeforePosition(_)) => version_until(buffer, row, before - 1)?,
+        _ => before - 1,
+    })
 }
 
 impl Command for DeleteStreamRequest {
