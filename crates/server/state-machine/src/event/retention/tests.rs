@@ -608,7 +608,7 @@ fn a_repeated_trim_does_not_pass_the_rate_while_its_rows_are_swept() {
     };
     assert!(frees(&h, Before::BeforeVersion(150)));
     trim(&mut h, "s", 150);
-    assert!(rows(&h, Table::Unswept) > 0);
+    assert!(rows(&h, Table::StreamSweep) > 0);
     for before in [Before::BeforeVersion, Before::BeforePosition] {
         assert_eq!([2, 150, 151, 999].map(|at| frees(&h, before(at))), [false, false, true, false]);
     }
