@@ -78,3 +78,34 @@ impl View {
         Ok(buffer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{core::Table, testing::Harness};
+    use quorate_proto::event::v1::{
+        AppendRequest, Event, TrimStreamRequest, trim_stream_request::Before,
+    };
+
+    #[test]
+    fn a_repeated_trim_does_not_pass_the_rate_while_its_rows_are_swept() {
+        let mut h = Harness::new();
+        let events = vec![Event { r#type: "T".into(), ..Event::default() }; 200];
+        h.apply(Op::Append(AppendRequest { stream: "s".into(), events, ..Default::default() }));
+        let trim = |before| {
+            let (stream, before) = ("s".into(), Some(before));
+            Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() })
+        };
+        let frees = |h: &Harness, before| {
+            let rights = h.view().rights_of_caller((Default::default(), None)).unwrap();
+            h.view().frees(&trim(before), rights.into(), h.machine.head().time).unwrap()
+        };
+        assert!(frees(&h, Before::BeforeVersion(150)));
+        h.apply(trim(Before::BeforeVersion(150)));
+        assert!(h.store.rows().keys().any(|key| key[0] == Table::StreamSweep as u8));
+        for before in [Before::BeforeVersion, Before::BeforePosition] {
+            let found = [2, 150, 151, 999].map(|at| frees(&h, before(at)));
+            assert_eq!(found, [false, false, true, false]);
+        }
+    }
+}

@@ -597,19 +597,3 @@ fn a_page_of_all_events_passes_a_bounded_number_that_were_deleted() {
     assert_eq!((events.len(), &*events[0].stream), (1, "kept"));
     assert!(pages > 4, "{pages} pages");
 }
-
-#[test]
-fn a_repeated_trim_does_not_pass_the_rate_while_its_rows_are_swept() {
-    let mut h = Harness::new();
-    append(&mut h, "s", 200);
-    let frees = |h: &Harness, before| {
-        let rights = h.view().rights_of_caller((Default::default(), None)).unwrap();
-        h.view().frees(&trim_op("s", before), rights.into(), h.machine.head().time).unwrap()
-    };
-    assert!(frees(&h, Before::BeforeVersion(150)));
-    trim(&mut h, "s", 150);
-    assert!(rows(&h, Table::StreamSweep) > 0);
-    for before in [Before::BeforeVersion, Before::BeforePosition] {
-        assert_eq!([2, 150, 151, 999].map(|at| frees(&h, before(at))), [false, false, true, false]);
-    }
-}
