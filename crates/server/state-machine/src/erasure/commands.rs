@@ -164,7 +164,7 @@ impl Command for EraseStreamRequest {
             user: buffer.requester().user,
             stream: name.clone(),
             trimmed: stream.trimmed,
-            start_ms: buffer.now.as_millis(),
+            outcomes_until_ms: buffer.now.as_millis(),
             namespace,
             ..ErasureRow::default()
         };

@@ -55,6 +55,10 @@ pub(crate) fn continue_erasure(
             Some(next) => row.set_stage(next),
             None => finish(buffer, &mut row)?,
         }
+        // A group, role or rule that was removed before the list may have left outcomes until now.
+        if row.stage() == Stage::Requests && buffer.has_level(2) {
+            row.outcomes_until_ms = buffer.now.as_millis();
+        }
     }
     if !row.is_purging() {
         buffer.set_timer(next, TimerKind::Erasure, timer);
@@ -109,7 +113,7 @@ fn visit(
     table: Table,
 ) -> Result<bool, StoreError> {
     plant!(ErasureKeepsOutcomes if matches!(table, Table::Request | Table::Sequence) => return Ok(true));
-    let (all, until) = (Key::of(table).prefix(), LogTime::from_millis(row.start_ms));
+    let (all, until) = (Key::of(table).prefix(), LogTime::from_millis(row.outcomes_until_ms));
     row.next_key = all.start.clone().max(row.next_key.clone());
     while !is_spent(buffer) {
         let rows = buffer.scan(&row.next_key, all.end.as_deref()).take(SCANNED_MAX);

@@ -102,7 +102,7 @@ pub(super) struct ErasureRow {
     pub(super) trimmed: u64,
     /// When the erasure started, in milliseconds of log time.
     #[prost(uint64, tag = "5")]
-    pub(super) start_ms: u64,
+    pub(super) outcomes_until_ms: u64,
     #[prost(enumeration = "Stage", tag = "6")]
     pub(super) stage: i32,
     /// The key at which the stage continues; empty at its start.

@@ -535,7 +535,7 @@ fn the_name_leaves_the_reason_of_an_abort_and_the_list_of_an_earlier_erasure() {
 }
 
 #[test]
-fn the_reason_of_an_abort_loses_the_name_of_a_stream_and_keeps_that_of_a_topic() {
+fn the_name_leaves_the_reason_of_an_abort_that_quotes_it_as_a_topic() {
     let mut h = cluster();
     let limits = Some(StreamLimits { max_count: Some(4), ..Default::default() });
     let limited = SetStreamLimitsRequest { stream: NAME.into(), limits, ..Default::default() };
@@ -550,11 +550,25 @@ fn the_reason_of_an_abort_loses_the_name_of_a_stream_and_keeps_that_of_a_topic()
         &mut h,
         Op::CommitTransaction(CommitRequest { transaction_id, events, ..Default::default() }),
     );
-    let is_in_reason = |h: &Harness, text| tables_with(h, text).contains(&(Table::Decision as u8));
-    let [as_topic, as_stream] = [format!("{NAME:?} is a topic"), format!("stream {NAME:?}")];
-    assert!(is_in_reason(&h, &as_topic) && is_in_reason(&h, &as_stream));
+    let is_in_reason = |h: &Harness| tables_with(h, NAME).contains(&(Table::Decision as u8));
+    assert!(is_in_reason(&h));
     ok(&mut h, erase(NAME));
     remove(&mut h, 1);
-    assert!(is_in_reason(&h, &as_topic) && !is_in_reason(&h, &as_stream));
-    assert_eq!(h.view().row_with_erased_name(NAME, &erasure(&h, 1)).unwrap(), None);
+    assert!(!is_in_reason(&h));
+}
+
+#[test]
+fn a_group_that_is_used_and_deleted_during_an_erasure_leaves_no_outcome_with_the_name() {
+    let mut h = cluster();
+    ok(&mut h, Op::Append(appending(NAME, vec![event("a"); 1_000], "")));
+    ok(&mut h, create_group("g", NAME, Strategy::RoundRobin, String::new()));
+    ok(&mut h, delete(NAME));
+    ok(&mut h, erase(NAME));
+    h.now_ms += 1;
+    let seek = group::SeekRequest { group: "g".into(), request_id: uuid(7), ..Default::default() };
+    ok(&mut h, Op::SeekGroup(seek));
+    ok(&mut h, Op::DeleteGroup(group::DeleteRequest { group: "g".into(), ..Default::default() }));
+    assert!(tables_with(&h, NAME).contains(&(Table::Request as u8)));
+    remove(&mut h, 1);
+    assert_eq!((erasure(&h, 1).remainders, tables_with(&h, NAME)), (vec![], vec![]));
 }

@@ -11,8 +11,7 @@ use quorate_store::StoreError;
 
 impl View {
     /// A row that has a name although `erasure` has removed it. The name must be one that only a stream
-    /// has had. It does not count as the start of a partition's name, or as that of a topic with several
-    /// partitions in the reason of an abort.
+    /// has had. It does not count as the start of a partition's name.
     pub fn row_with_erased_name(
         &self,
         name: &str,
@@ -27,19 +26,10 @@ impl View {
                 (0..bytes.len()).filter_map(|at| bytes[at..].strip_prefix(name.as_bytes()));
             rests.any(|rest| !matches!(rest, [b':', b'0'..=b'9', ..]))
         };
-        let has = |bytes: &[u8], text: &str| {
-            bytes.windows(text.len()).any(|part| part == text.as_bytes())
-        };
-        let (as_topic, as_stream) =
-            (format!("{name:?} is a topic with"), format!("stream {name:?}"));
         for row in self.reader().scan(&[], None) {
             let (key, value) = row?;
-            let table = Table::from_byte(key[0])?;
-            let is_excepted =
-                table.declaration().remainders.iter().any(|kind| kinds.contains(kind))
-                    || (table == Table::Decision
-                        && has(&value, &as_topic)
-                        && !has(&value, &as_stream));
+            let remainders = Table::from_byte(key[0])?.declaration().remainders;
+            let is_excepted = remainders.iter().any(|kind| kinds.contains(kind));
             if !is_excepted && (has_name(&key) || has_name(&value)) {
                 return Ok(Some((key, value)));
             }

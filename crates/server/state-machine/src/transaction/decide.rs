@@ -321,6 +321,12 @@ pub(crate) fn rename_stream_in_reason(
     (old, new): (&str, &str),
 ) -> Result<(), StoreError> {
     let mut row: DecisionRow = crate::core::rows::write_buffer::decode(row)?;
+    // That refusal also quotes a topic and its partitions, whose names start with the stream's.
+    if row.cause == reason_name(Reason::TopicExists) {
+        for end in ['"', ':'] {
+            row.reason = row.reason.replace(&format!("\"{old}{end}"), &format!("\"{new}{end}"));
+        }
+    }
     let [old, new] = [old, new].map(|name| format!("stream \"{name}\""));
     row.reason = Settlement::fit_reason(&row.reason.replace(&old, &new));
     buffer.save(key, &row);
