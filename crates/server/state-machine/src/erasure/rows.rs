@@ -100,7 +100,7 @@ pub(super) struct ErasureRow {
     /// The last version that was trimmed when the erasure started.
     #[prost(uint64, tag = "4")]
     pub(super) trimmed: u64,
-    /// When the erasure started, in milliseconds of log time.
+    /// The newest outcomes that may have the name, in milliseconds of log time; at level 1 the erasure's start.
     #[prost(uint64, tag = "5")]
     pub(super) outcomes_until_ms: u64,
     #[prost(enumeration = "Stage", tag = "6")]
