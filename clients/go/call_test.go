@@ -290,3 +290,44 @@ func TestARenewalPassesAConnectionThatIsFullOfStreamsOrWaits(t *testing.T) {
 		check(t, errorOf(lock.lease.renew(ctx)))
 	}
 }
+
+// oneStreamNode takes one stream for each connection, and reports each subscription. It grants all locks.
+func oneStreamNode(t *testing.T, subscribed chan<- struct{}) string {
+	return fakeNode(t, func(call fakeCall) error {
+		if call.method == "Subscribe" {
+			subscribed <- struct{}{}
+			<-call.Context().Done()
+			return nil
+		}
+		return call.SendMsg(&lockv1.AcquireResponse{Ttl: durationpb.New(time.Hour)})
+	}, grpc.MaxConcurrentStreams(1))
+}
+
+func TestALockIsGrantedWhileStreamsFillTheirConnection(t *testing.T) {
+	t.Parallel()
+	subscribed := make(chan struct{}, 1)
+	c := connect(t, Options{Endpoints: []string{oneStreamNode(t, subscribed)}})
+	go drainError(c.Events.Subscribe(testContext(t), "s"))
+	<-subscribed
+	mustAcquire(t, c, "l")
+}
+
+func TestAStreamLeavesAFullConnectionAndFailsIfAllAreFull(t *testing.T) {
+	t.Parallel()
+	ctx, subscribed, ended := testContext(t), make(chan struct{}, 2), make(chan error, 2)
+	endpoints := []string{oneStreamNode(t, subscribed), oneStreamNode(t, subscribed)}
+	c := connect(t, Options{Endpoints: endpoints[:1], Timeout: 2 * time.Second})
+	for i, endpoint := range endpoints {
+		check(t, c.nodes.add(endpoint))
+		c.nodes.avoid(c.nodes.all[i]) // So the second stream begins at the full connection.
+		go func() { ended <- drainError(c.Events.Subscribe(ctx, "s")) }()
+		select {
+		case <-subscribed:
+		case err := <-ended:
+			t.Fatal(err)
+		}
+	}
+	err := drainError(c.Events.Subscribe(ctx, "s"))
+	wantError(t, err, ErrUnavailable)
+	wantEqual(t, strings.Contains(err.Error(), "--streams-per-connection-max"), true)
+}

@@ -45,9 +45,9 @@ var errSilent = errors.New("the node has stopped responding")
 
 type node struct {
 	address string
-	// A node limits the concurrent streams of each connection. Streams and waiting calls have their own,
-	// which connects at its first use, so that they never delay a renewal or a probe.
-	calls, waits *grpc.ClientConn
+	// A node limits the concurrent streams of each connection. Waiting calls and streams each have their own,
+	// which connects at its first use. So neither delays a renewal or a probe, and streams delay no lock.
+	calls, waits, streams *grpc.ClientConn
 	// The number of streams and waiting calls, which have no deadline that would reveal a frozen node.
 	watchers atomic.Int64
 	wake     chan struct{}
@@ -58,6 +58,18 @@ type node struct {
 	failedAt time.Time
 	alive    context.Context // Ends when a probe gets no response, and is then replaced.
 	cut      context.CancelFunc
+}
+
+func (n *node) connections() []**grpc.ClientConn {
+	return []**grpc.ClientConn{&n.calls, &n.waits, &n.streams}
+}
+
+func (n *node) disconnect() {
+	for _, conn := range n.connections() {
+		if *conn != nil {
+			(*conn).Close()
+		}
+	}
 }
 
 // nodes has the configured nodes, and the leaders that refusals have named.
@@ -112,16 +124,14 @@ func (ns *nodes) add(address string) error {
 		// A transaction returns as many keys as its caller asks for.
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt)),
 	}
-	calls, err := grpc.NewClient(target, options...)
-	if err != nil {
-		return err
+	n := &node{address: address, wake: make(chan struct{}, 1), problem: "no response"}
+	for _, conn := range n.connections() {
+		var err error
+		if *conn, err = grpc.NewClient(target, options...); err != nil {
+			n.disconnect()
+			return err
+		}
 	}
-	waits, err := grpc.NewClient(target, options...)
-	if err != nil {
-		calls.Close()
-		return err
-	}
-	n := &node{address: address, calls: calls, waits: waits, wake: make(chan struct{}, 1), problem: "no response"}
 	// The random time spreads the streams of many clients over the nodes.
 	n.failedAt = time.Now().Add(-time.Hour - rand.N(time.Hour))
 	n.alive, n.cut = context.WithCancel(context.Background())
@@ -132,8 +142,7 @@ func (ns *nodes) add(address string) error {
 
 // monitor probes a node while it is not ready or has watchers, and disconnects when the client is closed.
 func (ns *nodes) monitor(n *node) {
-	defer n.calls.Close()
-	defer n.waits.Close()
+	defer n.disconnect()
 	for {
 		ns.mu.Lock()
 		isReady := n.isReady

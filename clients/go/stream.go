@@ -168,7 +168,14 @@ func (s *resumption[R]) follow(ctx context.Context, n *node) *Error {
 	ctx, stop := nodes.watch(ctx, n)
 	defer stop()
 	ctx, token := nodes.outgoing(ctx, s.origins)
-	call, err := n.waits.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.path)
+	// On a full connection, gRPC would wait until another stream ends, though other nodes may have room.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	opening := time.AfterFunc(s.c.timeout, cancel)
+	call, err := n.streams.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, s.path)
+	if !opening.Stop() {
+		return unavailable("%s has opened no stream within %v; the client may have reached its --streams-per-connection-max", n.address, s.c.timeout)
+	}
 	if err != nil {
 		return nodes.explain(ctx, n, fromRPC(err, false), token, nil)
 	}
