@@ -83,6 +83,11 @@ fn topics_hold_if_nothing_is_planted_and_reach_each_case() {
 }
 
 #[test]
+fn the_model_follows_an_erasure_that_is_repeated_by_the_entry_that_ends_it() {
+    assert_eq!(run(&draw(1_001_568), false).broken, None);
+}
+
+#[test]
 fn sweeps_have_topics_except_for_the_seeds_of_older_tests() {
     assert!((20_000_000..20_000_027).any(has_topics));
     assert!(!(TOPICS_FROM - 27..TOPICS_FROM).any(has_topics));

@@ -93,12 +93,19 @@ impl Erasures {
         rows: &dyn Reader,
     ) -> Result<Vec<String>, Broken> {
         let mut names = Vec::new();
+        let started = match step.call {
+            Some((_, Done::EraseStream(done))) => done.erasure.as_ref().map(|new| new.erasure_id),
+            _ => None,
+        };
         for (id, mut running) in core::mem::take(&mut self.running) {
             let erasure = catch_refusal(step.view.erasure(id)).expect(READABLE).unwrap_or_default();
             let state = erasure.state();
             if state != ErasureState::Removing {
                 names.extend(running.name.take());
                 running.waiting = Some(erasure.waiting_node_ids);
+            } else if started == Some(id) {
+                // A timer of this entry has ended the removal, and its command repeats it with the same id.
+                names.extend(running.name.take());
             }
             if state != ErasureState::Done {
                 self.running.insert(id, running);
