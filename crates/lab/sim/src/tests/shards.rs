@@ -7,7 +7,7 @@ use crate::{
     plan::{FAILING_LOADS_FROM, SHARDS_FROM, draw},
     run,
 };
-use quorate_types::Planted;
+use quorate_types::{Duration, Planted};
 
 /// The number of seeds; one in nine has shards.
 const SWEEP: u64 = 108;
@@ -104,6 +104,14 @@ fn shards_with_failing_loads_hold_if_nothing_is_planted_and_reach_each_case() {
         "shards moved on",
     ];
     hold(seeds.filter(|&seed| has_failing_loads(seed)), &reached);
+}
+
+/// One of its shards has failed eight times when the faults stop, and so waits for 128 s.
+#[test]
+fn a_shard_is_served_after_a_backoff_of_minutes() {
+    let report = run(&draw(1_002_224), false);
+    assert_eq!(report.broken, None);
+    assert!(report.simulated > Duration::from_secs(160), "{:?}", report.simulated);
 }
 
 fn hold(seeds: impl Iterator<Item = u64>, reached: &[&str]) {

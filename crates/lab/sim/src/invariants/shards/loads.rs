@@ -12,8 +12,21 @@ use quorate_types::Duration;
 
 /// The shortest time for which a shard stays with a member after its load has failed.
 const STAY: Duration = Duration::from_secs(1);
+/// How often further failures double that.
+const STAY_DOUBLINGS_MAX: u32 = 8;
 
 impl Model {
+    /// Each shard whose load has failed, with its owner's session and the longest back-off that S9
+    /// allows before it moves on.
+    pub(crate) fn backoffs(&self) -> impl Iterator<Item = (u32, u64, Duration)> {
+        self.table.shards.iter().filter_map(|slot| {
+            let shard = &slot.row;
+            let failure = shard.failure.as_ref().filter(|_| shard.load() == Load::Failed)?;
+            let doublings = failure.count.saturating_sub(1).min(STAY_DOUBLINGS_MAX);
+            Some((shard.number, shard.session_id, STAY * (1 << doublings)))
+        })
+    }
+
     pub(super) fn check_loads(&mut self, change: &Change) -> Result<(), Broken> {
         match change {
             Change::Member(member) => self.check_exclusion(member),

@@ -26,6 +26,8 @@ const READABLE: &str = "memory is readable";
 const TICK: Duration = Duration::from_millis(10);
 /// The time with a leader in which the set must settle, even if a sync takes as long as an election.
 const SETTLES: Duration = Duration::from_secs(120);
+/// The time for that after the back-off of a failed load, which can last longer than [`SETTLES`].
+const SETTLES_AFTER_BACKOFF: Duration = Duration::from_secs(30);
 /// How long nothing may move then.
 const STAYS: Duration = Duration::from_secs(1);
 
@@ -98,7 +100,14 @@ impl World {
         }
         fleet.healed_for += TICK;
         fleet.settled_for = if is_settled { fleet.settled_for + TICK } else { Duration::ZERO };
-        model.require(fleet.healed_for <= SETTLES, rule, || {
+        // Only the first back-off at each session counts, so a shard that moves in circles is late.
+        for (shard, session, backoff) in model.backoffs() {
+            if defects != Defects::Poisoned(shard) {
+                fleet.backoff_ends.entry((shard, session)).or_insert(fleet.healed_for + backoff);
+            }
+        }
+        let ends = fleet.backoff_ends.values().map(|end| *end + SETTLES_AFTER_BACKOFF);
+        model.require(fleet.healed_for <= ends.fold(SETTLES, Duration::max), rule, || {
             let loaded: Vec<_> = fleet
                 .members
                 .iter()

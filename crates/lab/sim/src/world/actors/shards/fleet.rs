@@ -33,6 +33,8 @@ pub(in crate::world) struct Fleet {
     /// settled.
     pub(in crate::world) healed_for: Duration,
     pub(in crate::world) settled_for: Duration,
+    /// The value of `healed_for` at which the first back-off of each shard and session ends.
+    pub(in crate::world) backoff_ends: BTreeMap<(u32, u64), Duration>,
     shard_count: u32,
     processes: u64,
     /// When the ids without a process get one.
@@ -64,6 +66,7 @@ impl Fleet {
             pending: BTreeMap::new(),
             healed_for: Duration::ZERO,
             settled_for: Duration::ZERO,
+            backoff_ends: BTreeMap::new(),
             shard_count,
             processes: 0,
             starts: BTreeMap::new(),
