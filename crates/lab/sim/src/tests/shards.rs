@@ -114,6 +114,12 @@ fn a_shard_is_served_after_a_backoff_of_minutes() {
     assert!(report.simulated > Duration::from_secs(160), "{:?}", report.simulated);
 }
 
+/// A failure from before the repair once kept a member from its exclusion, and a pinned shard moving.
+#[test]
+fn shards_settle_after_a_repair_of_log_time() {
+    assert_eq!(run(&draw(1_004_879), false).broken, None);
+}
+
 fn hold(seeds: impl Iterator<Item = u64>, reached: &[&str]) {
     let mut counts = Counts::default();
     for seed in seeds {

@@ -19,7 +19,7 @@ pub const RELEASED_LEVEL: u32 = 2;
 
 /// The draft of each level from 0 on. Each change of an unreleased level takes the next number, and a
 /// released level keeps its last one. Data of another draft is refused: its entries were applied differently.
-const DRAFTS: [u32; FEATURE_LEVEL as usize + 1] = [0, 0, 15];
+const DRAFTS: [u32; FEATURE_LEVEL as usize + 1] = [0, 0, 16];
 
 /// The level that every node supports.
 pub const FIRST_LEVEL: u32 = 1;

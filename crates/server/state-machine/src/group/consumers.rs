@@ -92,10 +92,12 @@ impl GroupRow {
         }
         let rows = scan(List::Consumers).map(|row| decode(row?.1));
         let rows = rows.collect::<Result<Vec<ConsumerRow>, _>>()?;
-        let newest_ms = rows.iter().map(|row| row.last_time_ms).max().unwrap_or_default();
-        let listed = rows.into_iter().filter(|row| {
-            in_flight.contains_key(&row.id) || newest_ms - row.last_time_ms <= LISTED_AGE_MS
-        });
+        // After a repair of log time, an earlier delivery may have a later time of day.
+        let newest = rows.iter().max_by_key(|row| row.last_entry);
+        let oldest_ms = newest.map_or(0, |row| row.last_time_ms.saturating_sub(LISTED_AGE_MS));
+        let listed = rows
+            .into_iter()
+            .filter(|row| in_flight.contains_key(&row.id) || row.last_time_ms >= oldest_ms);
         Ok(Vec::from_iter(listed.map(|row| Consumer {
             in_flight_count: in_flight.get(&row.id).copied().unwrap_or_default(),
             delivery_count: row.delivery_count,

@@ -17,7 +17,7 @@ use quorate_proto::shard::v1::{
     shard::{Load, State},
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime, plant};
+use quorate_types::{Duration, plant};
 
 /// The longest error of a load, in bytes.
 pub(super) const ERROR_BYTES_MAX: usize = 256;
@@ -39,12 +39,6 @@ fn doubled(first_ms: u64, count: u32, doublings_max: u32) -> u64 {
     first_ms << count.saturating_sub(1).min(doublings_max)
 }
 
-/// Whether a failure began after another, or at most the set's back-off before it.
-fn is_recent(failure: &LoadFailure, other: &LoadFailure, set: &ShardSet) -> bool {
-    let began = |of: &LoadFailure| of.first_time.map_or(LogTime::ZERO, LogTime::from_timestamp);
-    began(failure).after(Duration::from_millis(load_backoff(set))) >= began(other)
-}
-
 /// Records the results in a report. Returns the shards whose results no longer apply.
 pub(super) fn record(
     buffer: &mut WriteBuffer<'_>,
@@ -54,8 +48,8 @@ pub(super) fn record(
     let loaded = report.loaded.iter().map(|grant| (grant.shard, grant.fencing_token, None));
     let failed =
         report.failed.iter().map(|load| (load.shard, load.fencing_token, Some(&load.error)));
-    // For each owner, whether it has loaded a shard, and its last failure.
-    let mut owners: BTreeMap<String, (bool, Option<LoadFailure>)> = BTreeMap::new();
+    // For each owner, whether it has loaded a shard, and the last one that has failed.
+    let mut owners: BTreeMap<String, (bool, Option<ShardRow>)> = BTreeMap::new();
     let mut ignored = Vec::new();
     for (number, token, error) in loaded.chain(failed) {
         let mut row = ShardRow::load(buffer, &set.name, number)?;
@@ -69,9 +63,10 @@ pub(super) fn record(
             ignored.push(number);
             continue;
         }
-        let (has_loaded, failure) = owners.entry(shard.owner.clone()).or_default();
+        let (has_loaded, failed) = owners.entry(shard.owner.clone()).or_default();
         if let Some(error) = error {
-            *failure = Some(row.fail(buffer, error.clone()));
+            row.fail(buffer, error.clone());
+            *failed = Some(row.clone());
         } else {
             *has_loaded = true;
             row.set_load(buffer, Load::Loaded);
@@ -79,7 +74,7 @@ pub(super) fn record(
         row.save(buffer, &set.name)?;
         plant!(ShardFailureEndsGrant if error.is_some() => row.end_grant(buffer, set, crate::core::End::Closed)?);
     }
-    for (id, (has_loaded, failure)) in owners {
+    for (id, (has_loaded, failed)) in owners {
         request_pass(buffer, &set.name)?;
         let stored = MemberRow::load(buffer, &set.name, &id)?;
         let Some(stored) = stored.filter(|row| row.member.session_id == report.session_id) else {
@@ -90,8 +85,10 @@ pub(super) fn record(
         if has_loaded && row.member.excluded_until.is_none() {
             row.member.failure = None;
         }
-        plant!(ShardFailureExcludesAtOnce if failure.is_some() => row.exclude(buffer, set));
-        row.last_failure = failure.or(row.last_failure);
+        plant!(ShardFailureExcludesAtOnce if failed.is_some() => row.exclude(buffer, set));
+        if let Some(failed) = &failed {
+            row.record_failure(failed);
+        }
         if row != stored {
             row.save(buffer, &set.name)?;
         }
@@ -108,7 +105,7 @@ impl ShardRow {
     }
 
     /// Records that the owner's load has failed.
-    fn fail(&mut self, buffer: &WriteBuffer<'_>, error: String) -> LoadFailure {
+    fn fail(&mut self, buffer: &WriteBuffer<'_>, error: String) {
         let earlier = self.shard.failure.take().unwrap_or_else(|| {
             (self.failed_ms, self.failed_sessions) = (buffer.now.as_millis(), Vec::new());
             let first_time = Some(buffer.time_of_day().to_timestamp());
@@ -122,7 +119,7 @@ impl ShardRow {
         self.failed_sessions.push(session_id);
         self.set_load(buffer, Load::Failed);
         let (instance_id, count) = (self.shard.owner.clone(), earlier.count.saturating_add(1));
-        self.shard.failure.insert(LoadFailure { instance_id, error, count, ..earlier }).clone()
+        self.shard.failure = Some(LoadFailure { instance_id, error, count, ..earlier });
     }
 
     /// Whether it has an owner whose load counts as successful.
@@ -157,6 +154,19 @@ impl MemberRow {
             let until_ms = self.excluded_ms.saturating_add(wait).min(self.excluded_until_ms);
             self.exclude_until(buffer, until_ms);
         }
+    }
+
+    /// Records that it could not load a shard.
+    fn record_failure(&mut self, row: &ShardRow) {
+        self.last_failure.clone_from(&row.shard.failure);
+        self.last_failure_ms = row.failed_ms;
+    }
+
+    /// Whether its last failure began after a shard's, or at most the set's back-off before it. This
+    /// compares log time, because a repair sets the time of day back.
+    fn has_failed_with(&self, row: &ShardRow, set: &ShardSet) -> bool {
+        self.last_failure.is_some()
+            && self.last_failure_ms.saturating_add(load_backoff(set)) >= row.failed_ms
     }
 
     fn exclude(&mut self, buffer: &WriteBuffer<'_>, set: &ShardSet) {
@@ -289,23 +299,23 @@ impl Loads<'_> {
             } else if let Some((_, owner)) = timeout.filter(|(end_ms, _)| *end_ms <= self.now_ms) {
                 let limit = Duration::from_millis(load_timeout(self.set));
                 let error = format!("no result within the set's load_timeout of {limit:?}");
-                self.members[owner].last_failure = Some(row.fail(buffer, error));
-            } else if row.is_loaded()
-                && let Some(failure) = row.shard.failure.take()
-            {
+                row.fail(buffer, error);
+                self.members[owner].record_failure(row);
+            } else if row.is_loaded() && row.shard.failure.take().is_some() {
                 let owner = find(self.members, &row.shard.owner);
-                let own = owner.and_then(|at| self.members[at].last_failure.as_ref());
                 // If the owner has failed too, the cause was probably the shard or a dependency.
                 let is_common = row.failed_sessions.contains(&row.shard.session_id)
-                    || own.is_some_and(|own| is_recent(own, &failure, self.set));
+                    || owner.is_some_and(|at| self.members[at].has_failed_with(row, self.set));
                 // Serving nothing is no fault while the owner served nothing either.
                 let since_ms = owner.and_then(|at| tallies[at].serves_since_ms);
                 let was_serving = since_ms.is_some_and(|since_ms| since_ms < row.failed_ms);
                 let others = row.failed_sessions.iter().filter(|id| **id != row.shard.session_id);
                 for &other in others.filter_map(|id| sessions.get(id)) {
                     let member = &mut self.members[other];
+                    // Without an exclusion, the shard would return to its pin at once.
+                    let is_pin = member.member.instance_id == row.shard.pin;
                     if member.member.excluded_until.is_none()
-                        && (!is_common || was_serving && tallies[other].loaded == 0)
+                        && (!is_common || is_pin || was_serving && tallies[other].loaded == 0)
                     {
                         member.exclude(buffer, self.set);
                         has_excluded = true;

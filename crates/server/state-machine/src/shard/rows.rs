@@ -130,6 +130,9 @@ pub(super) struct MemberRow {
     pub(super) excluded_ms: u64,
     #[prost(uint64, tag = "12")]
     pub(super) excluded_until_ms: u64,
+    /// When `last_failure` began, in milliseconds of log time.
+    #[prost(uint64, tag = "13")]
+    pub(super) last_failure_ms: u64,
 }
 
 impl MemberRow {

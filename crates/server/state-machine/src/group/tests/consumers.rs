@@ -2,7 +2,7 @@
 
 use super::{super::consumers::CONSUMERS_MAX, *};
 use quorate_proto::{
-    command::v1::RaiseStateFormat,
+    command::v1::{RaiseStateFormat, SetTimeOffset},
     group::v1::{DescribeRequest, SeekRequest},
 };
 
@@ -41,6 +41,20 @@ fn a_description_names_who_holds_events_and_omits_who_stopped_long_ago() {
     assert_eq!(consumers(&h), ["a 1 2"]);
     h.apply(Op::SeekGroup(SeekRequest { group: "g".into(), ..Default::default() }));
     assert!(consumers(&h).is_empty());
+}
+
+#[test]
+fn a_delivery_before_a_repair_of_log_time_hides_no_later_consumer() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut h = with_a_group();
+    append_many(&mut h, "s", 2);
+    h.now_ms += DAY_MS;
+    let before = fetch(&mut h, "a", 1);
+    settle(&mut h, &before, Action::Acknowledge);
+    h.apply(Op::SetTimeOffset(SetTimeOffset { expected_ms: 0, offset_ms: DAY_MS }));
+    let after = fetch(&mut h, "b", 1);
+    settle(&mut h, &after, Action::Acknowledge);
+    assert_eq!(consumers(&h), ["a 0 1", "b 0 1"]);
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! Failed loads: shards move on, and members are excluded only with proof (rules S9 and S10).
 
 use super::*;
-use quorate_proto::shard::v1::{FailedLoad, ListRequest, Member, shard::Load};
+use quorate_proto::{
+    command::v1::SetTimeOffset,
+    shard::v1::{FailedLoad, ListRequest, Member, shard::Load},
+};
 
 /// Whether a member can load a shard; `None` if that hangs.
 type Ability = fn(&str, u32) -> Option<bool>;
@@ -141,6 +144,34 @@ fn a_pin_yields_to_a_failed_load_and_an_excluded_member_keeps_what_it_serves() {
     assert_eq!((&*f.play(20, B_CANNOT), &*f.picture()), ("b", "b b a a"));
     f.play(20, ALL_CAN);
     assert_eq!(f.shard(3).owner, "b");
+}
+
+#[test]
+fn shards_do_not_keep_returning_to_pins_that_fail_at_the_same_time() {
+    let mut f = Fleet::loaded(settings(4));
+    f.start_reporting(instance("b", 0));
+    f.play(3, ALL_CAN);
+    assert_eq!(f.picture(), "b b a a");
+    f.ok(pin(0, "a"));
+    f.ok(pin(3, "b"));
+    let failed = f.play(20, |id, shard| Some(![("a", 0), ("b", 3)].contains(&(id, shard))));
+    assert_eq!((&*failed, &*f.picture()), ("ab", "b b a a"));
+    f.play(20, ALL_CAN);
+    assert_eq!(f.picture(), "a b a b");
+}
+
+#[test]
+fn a_failure_before_a_repair_of_log_time_excuses_no_later_one() {
+    const YEAR_MS: u64 = 365 * 86_400_000;
+    let mut f = Fleet::new(settings(4), &[]);
+    f.wait(YEAR_MS);
+    f.start_reporting(instance("a", 0));
+    assert_eq!(f.play(1, |_, _| Some(false)), "aaaa");
+    f.ok(Op::SetTimeOffset(SetTimeOffset { expected_ms: 0, offset_ms: YEAR_MS }));
+    f.play(60, ALL_CAN);
+    f.start_reporting(instance("b", 0));
+    assert_eq!(f.play(20, |id, shard| Some(id != "b" || shard == 0)), "b");
+    assert_eq!((&*f.picture(), f.member(1).excluded_until.is_some()), ("b a a a", true));
 }
 
 #[test]
