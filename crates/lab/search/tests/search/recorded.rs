@@ -19,7 +19,7 @@ const COUNTS: [(usize, usize); RELEASED_LEVEL as usize] = [(96, 20), (110, 27)];
 
 /// For each level from 2 on: an earlier release, the level's draft, and the hash of that release's logs there.
 const HASHES: [(&str, u32, u64); FEATURE_LEVEL as usize - 1] =
-    [("0.1.0", 15, 9_535_271_966_080_715_079)];
+    [("0.1.0", 16, 4_071_160_870_208_337_313)];
 
 /// Random logs may lack these timers of level 2. They fire in its archive and in its data directory.
 const RARE_TIMERS: [&str; 2] = ["Purge", "QueryResume"];
