@@ -106,12 +106,12 @@ fn shards_with_failing_loads_hold_if_nothing_is_planted_and_reach_each_case() {
     hold(seeds.filter(|&seed| has_failing_loads(seed)), &reached);
 }
 
-/// One of its shards has failed eight times when the faults stop, and so waits for 128 s.
+/// One of its shards has failed eight times when the faults stop, so it waits for 128 s and 256 s.
 #[test]
 fn a_shard_is_served_after_a_backoff_of_minutes() {
-    let report = run(&draw(1_002_224), false);
+    let report = run(&draw(1_006_175), false);
     assert_eq!(report.broken, None);
-    assert!(report.simulated > Duration::from_secs(160), "{:?}", report.simulated);
+    assert!(report.simulated > Duration::from_secs(128 + 256), "{:?}", report.simulated);
 }
 
 /// A failure from before the repair once kept a member from its exclusion, and a pinned shard moving.

@@ -106,8 +106,7 @@ impl World {
                 fleet.backoff_ends.entry((shard, session)).or_insert(fleet.healed_for + backoff);
             }
         }
-        let ends = fleet.backoff_ends.values().map(|end| *end + SETTLES_AFTER_BACKOFF);
-        model.require(fleet.healed_for <= ends.fold(SETTLES, Duration::max), rule, || {
+        model.require(fleet.healed_for <= SETTLES || backs_off(fleet), rule, || {
             let loaded: Vec<_> = fleet
                 .members
                 .iter()
@@ -117,6 +116,11 @@ impl World {
         })?;
         // Late requests may still arrive.
         Ok(fleet.settled_for >= STAYS && fleet.healed_for > Duration::from_millis(LATE_MS_MAX))
+    }
+
+    /// Whether the set still has time to settle after the back-off of a failed load.
+    pub(in crate::world) fn shards_back_off(&self) -> bool {
+        self.fleet.as_deref().is_some_and(backs_off)
     }
 
     /// The nodes that run and know a leader.
@@ -224,6 +228,10 @@ impl World {
             member.inbox.push((purpose, answer));
         }
     }
+}
+
+fn backs_off(fleet: &Fleet) -> bool {
+    fleet.backoff_ends.values().any(|end| fleet.healed_for <= *end + SETTLES_AFTER_BACKOFF)
 }
 
 fn filter() -> ChangeFilter {
