@@ -83,6 +83,11 @@ fn topics_hold_if_nothing_is_planted_and_reach_each_case() {
 }
 
 #[test]
+fn the_model_follows_no_setting_of_a_topic_before_the_level_rises() {
+    assert_eq!(run(&draw(1_009_317), false).broken, None);
+}
+
+#[test]
 fn the_model_follows_an_erasure_that_is_repeated_by_the_entry_that_ends_it() {
     assert_eq!(run(&draw(1_001_568), false).broken, None);
 }
