@@ -305,6 +305,8 @@ pub enum Planted {
     BaseRetainedEarly,
     /// A member whose replay meets damage in its base does not fetch those rows.
     BaseNotPatched,
+    /// A block that is rebuilt from the rows of another index is taken whatever its checksum.
+    RebuiltBlockNotVerified,
     /// The repair of a log accepts one that may lack its end.
     SalvageAcceptsShortLog,
     /// A member becomes its own successor while another one is being replaced.

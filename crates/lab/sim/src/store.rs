@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::plan::Rot;
 use quorate_state_machine::View;
 use quorate_store::{
-    Batch, Checkpoint, Damage, Engine, EngineOptions, Found, MemoryStore, Reader, Replacement,
+    Batch, Checkpoint, Damage, Engine, EngineOptions, Found, MemoryStore, Reader, Replacement, Row,
     Rows, Store, StoreError,
     files::{Fault, MemoryFiles},
     scan_readable,
@@ -388,6 +388,17 @@ impl Store for SimStore {
 
     fn correct(&self, range: &KeyRange) -> Result<(), StoreError> {
         self.attempt(|engine| engine.correct(range))
+    }
+
+    fn rebuild(&self, rows: &[Row]) -> Result<(), StoreError> {
+        self.attempt(|engine| engine.rebuild(rows))?;
+        // A copy does not open if its list of segments is damaged. It has no rows that are not durable.
+        let found = self.copy().and_then(|copy| scan(&copy));
+        let mut truth = self.truth();
+        if found.is_ok_and(|found| truth.persisted_as(&found).is_none()) {
+            truth.wrong_repair = Some("has wrong rows after it has rebuilt blocks".into());
+        }
+        Ok(())
     }
 
     fn take_rewritten(&self) -> Vec<String> {

@@ -176,6 +176,16 @@ pub trait Store: Reader + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Tries to rebuild damaged blocks from ascending rows that may be older or newer than the current ones.
+    /// Only bytes with the right checksum are taken, so a block whose rows have changed stays damaged. It
+    /// may persist.
+    ///
+    /// # Errors
+    /// If the store fails for another reason than damage.
+    fn rebuild(&self, _rows: &[Row]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// The reasons of the damage that the store has repaired by itself since the last call.
     fn take_rewritten(&self) -> Vec<String> {
         Vec::new()

@@ -43,11 +43,19 @@ fn all_damaged(seed: u64) -> Plan {
     damaged_while_down(short(seed), 4)
 }
 
-/// Each of two members has only one source, so a replay that fails cannot be avoided.
+/// Each of two members has only one source, so a replay that fails cannot be avoided, unless all blocks can be rebuilt.
 fn both_damaged(seed: u64) -> Plan {
-    let mut plan = short(6 + seed);
+    let mut plan = short(33 + seed);
     (plan.settings.nodes, plan.settings.retained_log_bytes) = (2, 1_000);
-    damaged_while_down(plan, 6)
+    damaged_while_down(plan, 14)
+}
+
+/// The member that stops first has given up its base.
+fn without_a_common_base(seed: u64) -> Plan {
+    let mut plan = short(15 + seed);
+    (plan.settings.nodes, plan.settings.retained_log_bytes) = (2, 1_000);
+    plan.faults.push(Timed { at_ms: AT_MS - 1_000, fault: Fault::Short { node: 1, for_ms: 900 } });
+    damaged_while_down(plan, 8)
 }
 
 fn damaged_while_running(seed: u64, places: u8) -> Plan {
@@ -136,6 +144,12 @@ fn a_member_shares_a_base_with_the_others_soon_after_a_snapshot() {
     assert!(has("snapshots installed") && has("repairs by rows") && !has("ended without"));
 }
 
+/// A short disk and restarts leave two members without a common base. Then both stop at damage.
+#[test]
+fn a_member_rebuilds_a_block_from_one_that_is_stuck_at_another_index() {
+    hold_and_reach([draw(1_012_777)], &["blocks rebuilt"]);
+}
+
 #[test]
 fn members_with_lost_logs_become_their_own_successors_in_turn() {
     hold_and_reach((0..12).map(two_logs_lost), &["successors", "successors that wait"]);
@@ -165,6 +179,7 @@ planted! {
     a_scan_that_skips_damage: ScanSkipsDamage in all_damaged by "state-is-kept";
     a_base_that_is_retained_early: BaseRetainedEarly in all_damaged by "retained-behind-a-quorum";
     a_damaged_base_that_is_not_patched: BaseNotPatched in both_damaged by "damage-is-repaired";
+    a_rebuilt_block_with_another_checksum: RebuiltBlockNotVerified in without_a_common_base by "repaired-rows-are-true";
     an_erasure_that_keeps_the_retained_checkpoint: PurgeKeepsRetained in with_erasures by "erased-from-disks";
     a_repaired_log_without_its_end: SalvageAcceptsShortLog in two_logs_lost by "durable-is-kept";
     two_successors_at_once: SuccessorsAtOnce in two_logs_lost by "one-successor-at-a-time";

@@ -3,6 +3,9 @@
 //! It works in rounds. A round holds the applier, fetches the damaged ranges at the applied index,
 //! stores what has arrived, and lets the applier continue. So a round that fails costs only a delay,
 //! and a member that can still apply entries passes the others and can then serve them.
+//!
+//! If no member can serve the applied index, further rounds ask each stuck member for the rows at its
+//! own index. The store rebuilds those blocks from them whose checksums match.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +32,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const LOST_PAUSE: Duration = Duration::from_secs(30);
 /// After this long without progress, the store tries to correct its blocks.
 const CORRECT_AFTER: Duration = Duration::from_secs(2);
+/// After this long without progress, the store tries to rebuild its blocks from rows of other indexes.
+const REBUILD_AFTER: Duration = Duration::from_secs(5);
 /// After this long without progress, a snapshot is preferred.
 const SNAPSHOT_AFTER: Duration = Duration::from_secs(15);
 /// The interval at which the request for a snapshot is repeated.
@@ -42,6 +47,8 @@ enum Stage {
     Waiting(Instant),
     Holding,
     Fetching(Fetch),
+    /// The fetch is at the index of [`Episode::rebuilds_from`].
+    Rebuilding(Fetch),
     /// The applier is held until a snapshot of this member is installed.
     Snapshot {
         source: NodeId,
@@ -77,6 +84,8 @@ pub(super) struct Episode {
     pub(super) kind: &'static str,
     /// The ranges of the last round that fetched any.
     last_fetched: Vec<KeyRange>,
+    /// The member that the last round has asked for rows at its own index, if it was such a round.
+    rebuilds_from: Option<NodeId>,
     stage: Stage,
     /// The position and time of the next step of the verification.
     verify: Option<(u64, Instant)>,
@@ -102,6 +111,7 @@ impl Episode {
             fetched: 0,
             kind: "local",
             last_fetched: Vec::new(),
+            rebuilds_from: None,
             stage: Stage::Waiting(now),
             verify: Some((0, now)),
             poll_at: now,
@@ -146,13 +156,26 @@ impl Episode {
                     tracing::warn!(peer = source.value(), "replacing the state with a snapshot");
                     Stage::Snapshot { source, ask_at: now }
                 }
-                None => Stage::Fetching(Fetch::new(now, index, inputs.damage.to_vec())),
+                None => self.begin_fetch(index, inputs),
             };
         }
     }
 
+    fn begin_fetch(&mut self, applied: LogIndex, inputs: &Inputs<'_>) -> Stage {
+        let now = inputs.context.now;
+        let is_next =
+            |&(id, index): &(NodeId, LogIndex)| Some(id) > self.rebuilds_from && index != applied;
+        let next = inputs.reports.stuck(now).find(is_next);
+        let next = next.filter(|_| self.has_failed_for(now, REBUILD_AFTER));
+        self.rebuilds_from = next.map(|(id, _)| id);
+        match next {
+            Some((_, index)) => Stage::Rebuilding(Fetch::new(now, index, inputs.damage.to_vec())),
+            None => Stage::Fetching(Fetch::new(now, applied, inputs.damage.to_vec())),
+        }
+    }
+
     pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
-        if let Stage::Fetching(fetch) = &mut self.stage {
+        if let Stage::Fetching(fetch) | Stage::Rebuilding(fetch) = &mut self.stage {
             fetch.on_page(now, from, page);
         }
     }
@@ -179,7 +202,7 @@ impl Episode {
         if is_whole {
             (self.kind, self.verify) = ("snapshot", None);
         }
-        if matches!(self.stage, Stage::Holding | Stage::Fetching(_) | Stage::Snapshot { .. }) {
+        if !matches!(self.stage, Stage::Waiting(_) | Stage::Resuming(_)) {
             self.resume(Resume::default(), jobs);
         }
     }
@@ -218,6 +241,17 @@ impl Episode {
                 let is_full = fetch.bytes >= inputs.limits.round_bytes;
                 if is_full || fetch.step(now, &reports.servers(now, self.floor), jobs) {
                     self.end_round(inputs, jobs);
+                }
+            }
+            Stage::Rebuilding(fetch) => {
+                let is_full = fetch.bytes >= inputs.limits.round_bytes;
+                // No block may match these rows, so they do not count as progress.
+                if is_full || fetch.step(now, self.rebuilds_from.as_slice(), jobs) {
+                    let (index, parts) = (fetch.index, core::mem::take(&mut fetch.parts));
+                    if !parts.is_empty() {
+                        self.kind = "rows";
+                    }
+                    self.resume(Resume { index, parts, correct: Vec::new() }, jobs);
                 }
             }
             &mut Stage::Snapshot { source, .. } if !reports.is_intact(now, source) => {

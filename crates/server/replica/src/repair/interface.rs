@@ -146,7 +146,7 @@ pub enum HoldJob {
 /// The result of a round.
 #[derive(Debug, Default)]
 pub struct Resume {
-    /// The only index at which the rows are valid.
+    /// The index at which the rows are valid: the applied one, or that of a member that is stuck.
     pub index: LogIndex,
     /// The fetched ranges, ascending.
     pub parts: Vec<Replacement>,

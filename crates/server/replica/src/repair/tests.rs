@@ -60,6 +60,24 @@ fn a_member_whose_log_was_cut_behind_its_base_serves_rows_with_the_entries_of_an
 }
 
 #[test]
+fn stopped_members_repair_each_other_although_a_short_disk_has_left_them_no_common_base() {
+    for indexes in [&[110, 112][..], &[104, 110, 112]] {
+        let mut group = Group::of(indexes.len() as u64);
+        let last = indexes.len() as u64;
+        (1..last).for_each(|id| group.member(id).repair.set_disk_short(true));
+        group.persist_at(indexes);
+        assert_eq!(retained(&group).concat(), [100], "only the last member has a base");
+        for (id, member) in &mut group.members {
+            // Of three, only the first can read the rows that the others lack.
+            member.restart_damaged([request(if *id == 1 { 15 } else { 45 })]);
+            (member.origin, member.may_rebuild) = (100, true);
+        }
+        group.heals();
+        assert_eq!(group.member(last).completed, ["rows"]);
+    }
+}
+
+#[test]
 fn a_repair_continues_after_all_members_restart_in_the_middle() {
     for turns in 1..12 {
         let mut group = Group::of(3);

@@ -46,6 +46,20 @@ pub(super) fn pack(
     }
 }
 
+/// The bytes that a block with exactly these rows may have in the file: plain or compressed. There are none
+/// if the rows are too many for a block.
+pub(super) fn stored_forms(rows: &[Change<'_>]) -> Vec<Vec<u8>> {
+    // Only the start of the last row must be within reach of an offset.
+    if rows.is_empty() || fitting(rows, OFFSET_MAX) + 1 < rows.len() {
+        return Vec::new();
+    }
+    let mut plain = Vec::new();
+    encode(rows, &mut plain);
+    let mut frame = Vec::with_capacity(zstd_safe::compress_bound(plain.len()));
+    let is_compressed = CCtx::create().compress(&mut frame, &plain, LEVEL).is_ok();
+    [plain].into_iter().chain(is_compressed.then_some(frame)).collect()
+}
+
 /// How many of the first rows fit into a block of this size.
 fn fitting(rows: &[Change<'_>], bytes: usize) -> usize {
     let mut sum = 0;

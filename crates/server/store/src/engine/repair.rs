@@ -1,4 +1,4 @@
-//! Lists damage, corrects flipped bits, and writes runs again without their flaws.
+//! Lists damage, corrects flipped bits, rebuilds blocks, and writes runs again without their flaws.
 //!
 //! A damaged block may have deletions, so a range is always replaced in all runs. Damage outside of
 //! the range stays damage: it is written as a lost range, which survives a restart.
@@ -11,12 +11,13 @@ use std::{
 use bytes::Bytes;
 
 use super::{
+    compression, filter,
     run::{Cursor, Run, Table, Tables, all_segments, ending_below, table_of},
-    segment::{Context, Flaw, Segment},
-    space::{LIST_SEARCH_MAX, Result, correct_bit, unless_damaged},
+    segment::{Context, Flaw, Loaded, Segment},
+    space::{LIST_SEARCH_MAX, Result, correct_bit, has_checksum, unless_damaged},
     writer::Writer,
 };
-use crate::{Damage, Replacement, damage::intersection};
+use crate::{Damage, Replacement, Row, damage::intersection};
 use quorate_types::{KeyRange, lock, plant};
 
 /// The largest block in which a flipped bit is searched, in bytes. A larger one usually has one row.
@@ -131,6 +132,26 @@ pub(super) fn correct<'a>(
             if !segment.is_flawed() {
                 break;
             }
+        }
+    }
+    Ok(())
+}
+
+/// Looks for the right bytes of a segment's damaged blocks among ascending rows of any age.
+pub(super) fn rebuild(segment: &Arc<Segment>, rows: &[Row]) -> Result<()> {
+    let loaded = if segment.is_damaged() { unless_damaged(segment.load())? } else { None };
+    let Some(Loaded { summary, .. }) = loaded.as_deref() else { return Ok(()) };
+    for Flaw { span, checksum, damage, .. } in flaws_of(segment) {
+        let rows = rows[rows.partition_point(|row| row.0 < damage.range.start)..].iter();
+        let rows = rows.take_while(|row| damage.range.contains(&row.0));
+        // The range also has the rows of other runs.
+        let rows = rows.filter(|row| filter::passes(&summary.filter, filter::hash(&row.0)));
+        let rows = Vec::from_iter(rows.map(|(key, value)| (&**key, Some(&**value))));
+        let forms = compression::stored_forms(&rows);
+        let copy = forms.iter().find(|form| has_checksum(form, checksum));
+        plant!(RebuiltBlockNotVerified => let copy = forms.first());
+        if let (Some(copy), Some(flaw)) = (copy, lock(&segment.flaws).get_mut(&span.start)) {
+            flaw.copy.get_or_insert_with(|| Bytes::copy_from_slice(copy));
         }
     }
     Ok(())

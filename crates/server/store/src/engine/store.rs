@@ -443,6 +443,11 @@ impl Store for Engine {
         self.persist_for_flaws()
     }
 
+    fn rebuild(&self, rows: &[crate::Row]) -> Result<()> {
+        all_segments(&self.tables()).try_for_each(|segment| repair::rebuild(segment, rows))?;
+        self.persist_for_flaws()
+    }
+
     fn take_rewritten(&self) -> Vec<String> {
         mem::take(&mut lock(&self.context.rewritten))
     }
@@ -492,5 +497,7 @@ impl fmt::Debug for Engine {
 mod compression_tests;
 #[cfg(test)]
 mod damage_tests;
+#[cfg(test)]
+mod rebuild_tests;
 #[cfg(test)]
 mod tests;

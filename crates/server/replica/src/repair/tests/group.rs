@@ -71,6 +71,8 @@ pub(super) struct Member {
     pub(super) unreadable: Vec<u64>,
     pub(super) is_up: bool,
     pub(super) rounds: usize,
+    /// Whether it uses rows of another index. That would hide a replay that fails.
+    pub(super) may_rebuild: bool,
     pub(super) completed: Vec<&'static str>,
     pub(super) jobs: RepairJobs,
     hold: Hold,
@@ -97,6 +99,7 @@ impl Member {
             machine,
             is_up: true,
             rounds: 0,
+            may_rebuild: false,
             completed: Vec::new(),
             jobs: RepairJobs::default(),
             worker: Worker::new(Arc::clone(&bases), MachineConfig::default(), limits()),
@@ -174,7 +177,10 @@ impl Member {
         self.repair.step(context, &mut jobs);
         self.completed.extend(jobs.completed);
         for job in jobs.applier.drain(..) {
-            if let HoldJob::Resume(resume) = job {
+            if let HoldJob::Resume(mut resume) = job {
+                if resume.index.value() != self.applied() && !self.may_rebuild {
+                    resume.parts.clear();
+                }
                 self.hold.resume(&self.machine, &resume).unwrap();
                 self.apply(log);
                 self.events.push(self.hold.resumed());

@@ -41,7 +41,7 @@ fn offset_of_row(files: &MemoryFiles, engine: &Engine, key: &[u8]) -> u64 {
     offsets.find(|offset| file[*offset as usize..].starts_with(key)).unwrap()
 }
 
-fn verify(engine: &Engine) {
+pub(super) fn verify(engine: &Engine) {
     let mut from = Some(0);
     while let Some(offset) = from {
         from = engine.verify(offset, 20_000).unwrap();
