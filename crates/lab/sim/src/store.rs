@@ -390,15 +390,17 @@ impl Store for SimStore {
         self.attempt(|engine| engine.correct(range))
     }
 
-    fn rebuild(&self, rows: &[Row]) -> Result<(), StoreError> {
-        self.attempt(|engine| engine.rebuild(rows))?;
+    fn rebuild(&self, rows: &[Row]) -> Result<bool, StoreError> {
+        if !self.attempt(|engine| engine.rebuild(rows))? {
+            return Ok(false);
+        }
         // A copy does not open if its list of segments is damaged. It has no rows that are not durable.
         let found = self.copy().and_then(|copy| scan(&copy));
         let mut truth = self.truth();
         if found.is_ok_and(|found| truth.persisted_as(&found).is_none()) {
             truth.wrong_repair = Some("has wrong rows after it has rebuilt blocks".into());
         }
-        Ok(())
+        Ok(true)
     }
 
     fn take_rewritten(&self) -> Vec<String> {

@@ -177,13 +177,13 @@ pub trait Store: Reader + fmt::Debug + 'static {
     }
 
     /// Tries to rebuild damaged blocks from ascending rows that may be older or newer than the current ones.
-    /// Only bytes with the right checksum are taken, so a block whose rows have changed stays damaged. It
-    /// may persist.
+    /// Only bytes with the right checksum are taken, so a block whose rows have changed stays damaged. Returns
+    /// whether any was rebuilt. It may persist.
     ///
     /// # Errors
     /// If the store fails for another reason than damage.
-    fn rebuild(&self, _rows: &[Row]) -> Result<(), StoreError> {
-        Ok(())
+    fn rebuild(&self, _rows: &[Row]) -> Result<bool, StoreError> {
+        Ok(false)
     }
 
     /// The reasons of the damage that the store has repaired by itself since the last call.

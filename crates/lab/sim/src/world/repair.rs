@@ -192,6 +192,9 @@ impl World {
         let log = process.wal.as_ref().expect("a process has its log").reader();
         match process.repairs.worker.execute(job, &|range, bytes| log.read(range, bytes).ok()) {
             Ok(Some(event)) => {
+                if matches!(event, RepairEvent::Rebuilt { has_repaired: true }) {
+                    self.counts.count("blocks rebuilt");
+                }
                 if matches!(event, RepairEvent::Bases { .. }) && self.needs_repairs {
                     self.trace_line(|| format!("n{}: {event:?}", boot.node + 1));
                 }
@@ -264,7 +267,6 @@ impl World {
 
     fn store_rows(&mut self, node: usize, resume: &Resume) -> Result<(), Broken> {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
-        let damage = process.store.damage();
         if let Err(error) = process.repairs.hold.resume(&process.machine, resume) {
             self.state_failed(node, &error);
             return Ok(());
@@ -272,10 +274,6 @@ impl World {
         if let Some(what) = process.store.take_wrong_repair() {
             let message = format!("n{} at {:?} {what}", node + 1, process.machine.head().index);
             return Err(Broken::new("repaired-rows-are-true", message));
-        }
-        let is_rebuilt = resume.index != process.machine.head().index && !resume.parts.is_empty();
-        if is_rebuilt && process.store.damage() != damage {
-            self.counts.count("blocks rebuilt");
         }
         if process.repairs.sources.len() > 1 && resume.parts.len() > 1 {
             self.counts.count("rows from several peers");

@@ -3,9 +3,6 @@
 //! It works in rounds. A round holds the applier, fetches the damaged ranges at the applied index,
 //! stores what has arrived, and lets the applier continue. So a round that fails costs only a delay,
 //! and a member that can still apply entries passes the others and can then serve them.
-//!
-//! If no member can serve the applied index, further rounds ask each stuck member for the rows at its
-//! own index. The store rebuilds those blocks from them whose checksums match.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +10,7 @@ use super::{
     fetch::Fetch,
     interface::{HoldJob, RepairJobs, RepairLimits, Resume, WorkerJob},
     ranges,
+    rebuild::Rebuild,
     reports::{Context, Reports},
 };
 use quorate_proto::raft::v1::repair_request::{Page, Signal};
@@ -47,8 +45,6 @@ enum Stage {
     Waiting(Instant),
     Holding,
     Fetching(Fetch),
-    /// The fetch is at the index of [`Episode::rebuilds_from`].
-    Rebuilding(Fetch),
     /// The applier is held until a snapshot of this member is installed.
     Snapshot {
         source: NodeId,
@@ -84,9 +80,8 @@ pub(super) struct Episode {
     pub(super) kind: &'static str,
     /// The ranges of the last round that fetched any.
     last_fetched: Vec<KeyRange>,
-    /// The member that the last round has asked for rows at its own index, if it was such a round.
-    rebuilds_from: Option<NodeId>,
     stage: Stage,
+    rebuild: Rebuild,
     /// The position and time of the next step of the verification.
     verify: Option<(u64, Instant)>,
     poll_at: Instant,
@@ -111,8 +106,8 @@ impl Episode {
             fetched: 0,
             kind: "local",
             last_fetched: Vec::new(),
-            rebuilds_from: None,
             stage: Stage::Waiting(now),
+            rebuild: Rebuild::default(),
             verify: Some((0, now)),
             poll_at: now,
             pause: PAUSE_MIN,
@@ -156,27 +151,25 @@ impl Episode {
                     tracing::warn!(peer = source.value(), "replacing the state with a snapshot");
                     Stage::Snapshot { source, ask_at: now }
                 }
-                None => self.begin_fetch(index, inputs),
+                None => Stage::Fetching(Fetch::new(now, index, inputs.damage.to_vec())),
             };
         }
     }
 
-    fn begin_fetch(&mut self, applied: LogIndex, inputs: &Inputs<'_>) -> Stage {
-        let now = inputs.context.now;
-        let is_next =
-            |&(id, index): &(NodeId, LogIndex)| Some(id) > self.rebuilds_from && index != applied;
-        let next = inputs.reports.stuck(now).find(is_next);
-        let next = next.filter(|_| self.has_failed_for(now, REBUILD_AFTER));
-        self.rebuilds_from = next.map(|(id, _)| id);
-        match next {
-            Some((_, index)) => Stage::Rebuilding(Fetch::new(now, index, inputs.damage.to_vec())),
-            None => Stage::Fetching(Fetch::new(now, applied, inputs.damage.to_vec())),
+    pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
+        if let Stage::Fetching(fetch) = &mut self.stage {
+            fetch.on_page(now, from, page);
         }
+        self.rebuild.on_page(now, from, page);
     }
 
-    pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
-        if let Stage::Fetching(fetch) | Stage::Rebuilding(fetch) = &mut self.stage {
-            fetch.on_page(now, from, page);
+    pub(super) fn on_rebuilt(&mut self, now: Instant, has_repaired: bool) {
+        self.rebuild.on_rebuilt(now);
+        if has_repaired {
+            let peer = self.rebuild.source.map(NodeId::value);
+            tracing::info!(peer, "rebuilt damaged blocks from the current rows of another member");
+            self.kind = "rows";
+            self.hurry(now);
         }
     }
 
@@ -202,7 +195,7 @@ impl Episode {
         if is_whole {
             (self.kind, self.verify) = ("snapshot", None);
         }
-        if !matches!(self.stage, Stage::Waiting(_) | Stage::Resuming(_)) {
+        if matches!(self.stage, Stage::Holding | Stage::Fetching(_) | Stage::Snapshot { .. }) {
             self.resume(Resume::default(), jobs);
         }
     }
@@ -231,6 +224,9 @@ impl Episode {
         let needs_rows = self.is_stuck || !damage.is_empty();
         self.failing_since = needs_rows.then(|| self.failing_since.unwrap_or(now));
         self.unrepaired = ranges::intersect(&self.unrepaired, damage);
+        if self.has_failed_for(now, REBUILD_AFTER) {
+            self.rebuild.step(inputs, jobs);
+        }
         match &mut self.stage {
             Stage::Waiting(_) if !needs_rows && inputs.majority.is_empty() => {
                 self.held = None;
@@ -241,17 +237,6 @@ impl Episode {
                 let is_full = fetch.bytes >= inputs.limits.round_bytes;
                 if is_full || fetch.step(now, &reports.servers(now, self.floor), jobs) {
                     self.end_round(inputs, jobs);
-                }
-            }
-            Stage::Rebuilding(fetch) => {
-                let is_full = fetch.bytes >= inputs.limits.round_bytes;
-                // No block may match these rows, so they do not count as progress.
-                if is_full || fetch.step(now, self.rebuilds_from.as_slice(), jobs) {
-                    let (index, parts) = (fetch.index, core::mem::take(&mut fetch.parts));
-                    if !parts.is_empty() {
-                        self.kind = "rows";
-                    }
-                    self.resume(Resume { index, parts, correct: Vec::new() }, jobs);
                 }
             }
             &mut Stage::Snapshot { source, .. } if !reports.is_intact(now, source) => {

@@ -65,14 +65,10 @@ impl Hold {
     /// # Errors
     /// If the store cannot be written.
     pub fn resume(&mut self, machine: &Machine, resume: &Resume) -> Result<(), StoreError> {
-        match &resume.parts[..] {
-            [] => {}
-            parts if resume.index == machine.head().index => machine.store().replace(parts)?,
-            // They are of another member's index, or a snapshot was installed meanwhile.
-            parts => {
-                let rows = parts.iter().flat_map(|part| part.rows.iter().cloned());
-                machine.store().rebuild(&Vec::from_iter(rows))?;
-            }
+        // A snapshot may have been installed meanwhile.
+        let is_current = resume.index == machine.head().index;
+        if is_current && !resume.parts.is_empty() {
+            machine.store().replace(&resume.parts)?;
         }
         resume.correct.iter().try_for_each(|range| machine.store().correct(range))?;
         (self.is_paused, self.is_stuck) = (false, false);

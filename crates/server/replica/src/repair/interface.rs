@@ -7,7 +7,7 @@ use quorate_proto::raft::v1::{
     repair_request::{Content, Fetch, Page, Signal},
 };
 use quorate_raft::SendSnapshot;
-use quorate_store::{Damage, Replacement};
+use quorate_store::{Damage, Replacement, Row};
 use quorate_types::{Duration, KeyRange, LogIndex, NodeId};
 
 /// The sizes of a repair. Only tests change them; all members must have the same anchors.
@@ -94,6 +94,11 @@ pub enum RepairEvent {
     AnchorRequested(LogIndex),
     /// [`WorkerJob::Verify`] has ended, with the position of the next step if there is one.
     Verified(Option<u64>),
+    /// [`WorkerJob::Rebuild`] has ended.
+    Rebuilt {
+        /// Whether there is less damage.
+        has_repaired: bool,
+    },
     /// [`WorkerJob::Serve`] has ended.
     Served {
         /// The member that has asked.
@@ -146,7 +151,7 @@ pub enum HoldJob {
 /// The result of a round.
 #[derive(Debug, Default)]
 pub struct Resume {
-    /// The index at which the rows are valid: the applied one, or that of a member that is stuck.
+    /// The only index at which the rows are valid.
     pub index: LogIndex,
     /// The fetched ranges, ascending.
     pub parts: Vec<Replacement>,
@@ -170,6 +175,8 @@ pub enum WorkerJob {
     },
     /// Replaces damaged ranges of the base at this index, or damaged entries, in memory.
     Patch(LogIndex, Vec<Replacement>),
+    /// Lets the store rebuild damaged blocks from these ascending rows of any index.
+    Rebuild(Vec<Row>),
     /// Retains the base at this index, which may be the current state, beside the oldest one.
     Retain(LogIndex),
     /// Drops the bases before this index.

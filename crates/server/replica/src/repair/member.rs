@@ -11,6 +11,7 @@ use super::{
     fetch::{Fetch, RETRY_DELAY},
     interface::{RepairEvent, RepairJobs, RepairLimits, RepairStatus, WorkerJob},
     ranges,
+    rebuild::CURRENT,
     reports::{Context, Reports},
     retention::Retention,
 };
@@ -215,6 +216,10 @@ impl Repair {
             RepairEvent::Verified(next) => {
                 self.episode.iter_mut().for_each(|episode| episode.on_verified(now, next));
             }
+            RepairEvent::Rebuilt { has_repaired } => {
+                self.replacements += u64::from(has_repaired);
+                self.episode.iter_mut().for_each(|episode| episode.on_rebuilt(now, has_repaired));
+            }
             RepairEvent::Served { to, page, lacks } => {
                 self.serving.entry(to).and_modify(|count| *count = count.saturating_sub(1));
                 self.asked_at = Some(now);
@@ -304,7 +309,7 @@ impl Repair {
         fetch: wire::Fetch,
         jobs: &mut RepairJobs,
     ) {
-        let is_behind = context.applied.value() < fetch.index;
+        let is_behind = context.applied.value() < fetch.index && fetch.index != CURRENT.value();
         let outcome = if self.is_outvoted || (is_behind && self.is_stuck()) {
             Outcome::Unable
         } else if is_behind || self.serving.get(&to).is_some_and(|count| *count >= SERVING_MAX) {

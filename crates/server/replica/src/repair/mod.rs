@@ -3,7 +3,7 @@
 //! | File | Duty |
 //! |---|---|
 //! | `interface` | limits, events and jobs |
-//! | `member`, `episode`, `fetch`, `retention`, `reports` | all decisions; the replica runs them |
+//! | `member`, `episode`, `fetch`, `rebuild`, `retention`, `reports` | all decisions; the replica runs them |
 //! | `hold` | the applier's jobs |
 //! | `worker`, `patched` | the jobs of the repair thread: verifying, retaining, and serving rows |
 //! | `entries` | the entries that a replay fetches, because its log is damaged |
@@ -18,6 +18,7 @@ mod interface;
 mod member;
 mod patched;
 mod ranges;
+mod rebuild;
 mod reports;
 mod retention;
 #[cfg(test)]

@@ -57,12 +57,6 @@ impl Reports {
         fit.into_iter().map(|(id, _)| id).collect()
     }
 
-    /// The members whose appliers have stopped at damage, ascending, with their indexes.
-    pub(super) fn stuck(&self, now: Instant) -> impl Iterator<Item = (NodeId, LogIndex)> {
-        let stuck = self.recent(now).filter(|(_, peer)| peer.stuck && !peer.outvoted);
-        stuck.map(|(id, peer)| (id, LogIndex::new(peer.applied_index)))
-    }
-
     /// Whether a member answers, and can send a snapshot.
     pub(super) fn is_intact(&self, now: Instant, member: NodeId) -> bool {
         self.recent(now).any(|(id, peer)| id == member && !peer.damaged && !peer.outvoted)

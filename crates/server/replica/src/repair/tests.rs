@@ -2,8 +2,14 @@
 
 mod group;
 
+use std::collections::BTreeSet;
+
 use self::group::{Group, LAST, request, value};
-use super::{RepairEvent, RepairJobs, fetch::Fetch, ranges};
+use super::{
+    Context, RepairEvent, RepairJobs, RepairLimits, WorkerJob, episode::Inputs, fetch::Fetch,
+    ranges, rebuild::Rebuild, reports::Reports,
+};
+use crate::{Support, members::levels::Levels};
 use quorate_proto::raft::v1::{
     RepairRequest,
     repair_request::{self as wire, Condition, Content, Page, Part, Row, page::Outcome},
@@ -12,6 +18,7 @@ use quorate_proto::{
     command::v1::{RaiseStateFormat, command::Op},
     kv::v1::{DeleteRangeRequest, PutRequest},
 };
+use quorate_raft::Membership;
 use quorate_store::Batch;
 use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
 
@@ -75,6 +82,61 @@ fn stopped_members_repair_each_other_although_a_short_disk_has_left_them_no_comm
         group.heals();
         assert_eq!(group.member(last).completed, ["rows"]);
     }
+}
+
+#[test]
+fn a_stuck_member_rebuilds_its_block_from_one_without_a_base_that_still_applies_entries() {
+    let mut group = Group::of(2);
+    group.members.values_mut().for_each(|member| member.repair.set_disk_short(true));
+    group.persist_at(&[110, 125]);
+    group.member(1).restart_damaged([request(15)]);
+    group.member(2).restart_damaged([value(120)]);
+    group.members.values_mut().for_each(|member| member.origin = member.applied());
+    group.member(1).may_rebuild = true;
+    group.heals();
+}
+
+#[test]
+fn a_rebuild_reaches_the_damage_after_a_range_that_is_too_large_for_one_fetch() {
+    let range =
+        |start: u8, end: u8| KeyRange { start: vec![start].into(), end: Some(vec![end].into()) };
+    let (own_id, peer, now) = (NodeId::new(1), NodeId::new(2), Instant::from_nanos(1));
+    let (membership, levels) =
+        (Membership::of([own_id, peer]), Levels::new(own_id, Support::capped_at(0), 1));
+    let (term, applied, origin) = Default::default();
+    let context =
+        Context { now, own_id, term, applied, origin, membership: &membership, levels: &levels };
+    let condition = Condition { damaged: true, ..Condition::default() };
+    let inputs = Inputs {
+        context: &context,
+        limits: &RepairLimits { round_bytes: 4_000, ..RepairLimits::default() },
+        reports: &Reports([(peer, (now, condition))].into()),
+        damage: &[range(0, 10), range(20, 23)],
+        majority: &BTreeSet::new(),
+    };
+    let (mut rebuild, mut fetches) = (Rebuild::default(), Vec::new());
+    for _ in 0..50 {
+        let mut jobs = RepairJobs::default();
+        rebuild.step(&inputs, &mut jobs);
+        // Each page has one row of 1,000 bytes.
+        for (_, message) in jobs.messages {
+            let Some(Content::Fetch(wire::Fetch { index, ranges })) = message.content else {
+                panic!()
+            };
+            let key = ranges[0].start[0];
+            let rows = vec![Row { key: vec![key].into(), value: vec![0; 1_000].into() }];
+            let parts = vec![Part { range: Some(ranges::to_wire(&range(key, key + 1))), rows }];
+            let (outcome, next) = (Outcome::Read.into(), vec![key + 1].into());
+            rebuild.on_page(now, peer, &Page { index, outcome, parts, next });
+        }
+        for job in jobs.work {
+            let WorkerJob::Rebuild(rows) = job else { panic!("{job:?}") };
+            fetches.push(Vec::from_iter(rows.iter().map(|row| row.0[0])));
+            rebuild.on_rebuilt(now);
+        }
+    }
+    assert_eq!(fetches.last().unwrap(), &[20, 21, 22], "the second range is whole: {fetches:?}");
+    assert!(fetches.len() <= 5 && fetches.iter().all(|keys| keys.len() <= 4), "{fetches:?}");
 }
 
 #[test]

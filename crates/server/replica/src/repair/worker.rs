@@ -17,6 +17,7 @@ use super::{
     interface::{RepairEvent, RepairLimits, WorkerJob},
     patched::Patched,
     ranges,
+    rebuild::CURRENT,
 };
 use quorate_proto::raft::v1::repair_request::{Fetch, Page, Part, Row, page::Outcome};
 use quorate_raft::Entry;
@@ -102,6 +103,11 @@ impl Worker {
             WorkerJob::Serve { to, fetch, origin } => {
                 return Ok(Some(self.serve(to, &fetch, origin, read_log)));
             }
+            WorkerJob::Rebuild(rows) => {
+                let rebuild = |store: Arc<dyn Store>| store.rebuild(&rows);
+                let has_repaired = self.bases.store().map_or(Ok(false), rebuild)?;
+                return Ok(Some(RepairEvent::Rebuilt { has_repaired }));
+            }
             WorkerJob::Patch(index, parts) => {
                 if let fetched @ [_, ..] = &entries::from_parts(&parts)[..] {
                     self.cache.entries =
@@ -178,7 +184,7 @@ impl Worker {
     ) -> Result<Arc<dyn Reader>, Unserved> {
         let current = self.bases.store().ok_or(Unserved::Later)?.snapshot();
         plant!(RowsOfAnotherIndex => return Ok(current));
-        if index_of(Arc::clone(&current)) == Some(index) {
+        if index == CURRENT || index_of(Arc::clone(&current)) == Some(index) {
             return Ok(current);
         }
         let mut bases = self.bases.all();

@@ -137,11 +137,14 @@ pub(super) fn correct<'a>(
     Ok(())
 }
 
-/// Looks for the right bytes of a segment's damaged blocks among ascending rows of any age.
-pub(super) fn rebuild(segment: &Arc<Segment>, rows: &[Row]) -> Result<()> {
+/// Looks for the right bytes of a segment's damaged blocks among ascending rows of any age. Returns whether
+/// it has found some.
+pub(super) fn rebuild(segment: &Arc<Segment>, rows: &[Row]) -> Result<bool> {
     let loaded = if segment.is_damaged() { unless_damaged(segment.load())? } else { None };
-    let Some(Loaded { summary, .. }) = loaded.as_deref() else { return Ok(()) };
-    for Flaw { span, checksum, damage, .. } in flaws_of(segment) {
+    let Some(Loaded { summary, .. }) = loaded.as_deref() else { return Ok(false) };
+    let mut has_found = false;
+    let damaged = flaws_of(segment).into_iter().filter(|flaw| flaw.copy.is_none());
+    for Flaw { span, checksum, damage, .. } in damaged {
         let rows = rows[rows.partition_point(|row| row.0 < damage.range.start)..].iter();
         let rows = rows.take_while(|row| damage.range.contains(&row.0));
         // The range also has the rows of other runs.
@@ -151,10 +154,10 @@ pub(super) fn rebuild(segment: &Arc<Segment>, rows: &[Row]) -> Result<()> {
         let copy = forms.iter().find(|form| has_checksum(form, checksum));
         plant!(RebuiltBlockNotVerified => let copy = forms.first());
         if let (Some(copy), Some(flaw)) = (copy, lock(&segment.flaws).get_mut(&span.start)) {
-            flaw.copy.get_or_insert_with(|| Bytes::copy_from_slice(copy));
+            (flaw.copy, has_found) = (Some(Bytes::copy_from_slice(copy)), true);
         }
     }
-    Ok(())
+    Ok(has_found)
 }
 
 /// Whether the ranges and their rows ascend, and each row is in its range.

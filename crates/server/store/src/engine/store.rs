@@ -443,9 +443,12 @@ impl Store for Engine {
         self.persist_for_flaws()
     }
 
-    fn rebuild(&self, rows: &[crate::Row]) -> Result<()> {
-        all_segments(&self.tables()).try_for_each(|segment| repair::rebuild(segment, rows))?;
-        self.persist_for_flaws()
+    fn rebuild(&self, rows: &[crate::Row]) -> Result<bool> {
+        let mut has_rebuilt = false;
+        for segment in all_segments(&self.tables()) {
+            has_rebuilt |= repair::rebuild(segment, rows)?;
+        }
+        self.persist_for_flaws().map(|()| has_rebuilt)
     }
 
     fn take_rewritten(&self) -> Vec<String> {

@@ -10,7 +10,7 @@ use crate::{
     members::{founding, levels::Levels},
     repair::{
         Bases, Context, Hold, HoldJob, Repair, RepairEvent, RepairJobs, RepairLimits, Worker,
-        anchor_request,
+        WorkerJob, anchor_request,
     },
 };
 use quorate_proto::{
@@ -71,7 +71,7 @@ pub(super) struct Member {
     pub(super) unreadable: Vec<u64>,
     pub(super) is_up: bool,
     pub(super) rounds: usize,
-    /// Whether it uses rows of another index. That would hide a replay that fails.
+    /// Whether it rebuilds blocks. That would hide a replay that fails.
     pub(super) may_rebuild: bool,
     pub(super) completed: Vec<&'static str>,
     pub(super) jobs: RepairJobs,
@@ -177,10 +177,7 @@ impl Member {
         self.repair.step(context, &mut jobs);
         self.completed.extend(jobs.completed);
         for job in jobs.applier.drain(..) {
-            if let HoldJob::Resume(mut resume) = job {
-                if resume.index.value() != self.applied() && !self.may_rebuild {
-                    resume.parts.clear();
-                }
+            if let HoldJob::Resume(resume) = job {
                 self.hold.resume(&self.machine, &resume).unwrap();
                 self.apply(log);
                 self.events.push(self.hold.resumed());
@@ -195,6 +192,7 @@ impl Member {
             let is_readable = |entry: &&Entry| !self.unreadable.contains(&entry.index.value());
             Some(asked.take_while(is_readable).cloned().collect())
         };
+        jobs.work.retain(|job| self.may_rebuild || !matches!(job, WorkerJob::Rebuild(_)));
         for job in jobs.work.drain(..) {
             self.events.extend(self.worker.execute(job, &read).unwrap());
         }

@@ -44,10 +44,10 @@ fn a_plain_or_compressed_block_is_rebuilt_durably_from_its_own_rows_only() {
         fewer.remove(at);
         let huge = Vec::from_iter(rows.iter().map(|row| (row.0.clone(), vec![1; 9_000].into())));
         for other in [changed, fewer, huge, Vec::new()] {
-            engine.rebuild(&other).unwrap();
+            assert_eq!(engine.rebuild(&other), Ok(false));
             assert!(engine.get(&key(table, DAMAGED)).is_err());
         }
-        engine.rebuild(&rows).unwrap();
+        assert_eq!(engine.rebuild(&rows), Ok(true));
         assert_eq!(engine.damage(), []);
         assert_eq!(Vec::from_iter(all(&reopen(&files))), rows);
     }
@@ -60,7 +60,7 @@ fn a_block_of_a_newer_run_is_rebuilt_and_later_changes_stay() {
     assert_eq!(reopen(&files).tables()[&9].runs.len(), 2);
     let (engine, earlier) = damaged(&files, &key(9, DAMAGED + 299));
     persist(&engine, [(key(9, DAMAGED + 297), None)]);
-    engine.rebuild(&earlier).unwrap();
+    assert_eq!(engine.rebuild(&earlier), Ok(true));
     let current = earlier.into_iter().filter(|row| row.0 != key(9, DAMAGED + 297));
     assert!(all(&reopen(&files)).into_iter().eq(current));
 }

@@ -1,0 +1,84 @@
+//! Gets the store rows from which it may rebuild its blocks, if no member serves the applied index.
+//!
+//! It asks each damaged member in turn for its current rows; an intact one can send a snapshot instead. The
+//! store takes only blocks with the right checksum. So the rows' index does not matter, and no applier is held.
+
+use bytes::Bytes;
+
+use super::{
+    episode::Inputs,
+    fetch::Fetch,
+    interface::{RepairJobs, WorkerJob},
+    ranges,
+};
+use quorate_proto::raft::v1::repair_request::Page;
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
+
+/// The index that asks a member for its current rows.
+pub(super) const CURRENT: LogIndex = LogIndex::new(u64::MAX);
+/// The pause after all members were asked.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// The passes over the damaged ranges, one for each member.
+#[derive(Debug, Default)]
+pub(super) struct Rebuild {
+    /// The member that is being asked, or was asked last.
+    pub(super) source: Option<NodeId>,
+    /// The key at which its pass continues; `None` once that has ended.
+    from: Option<Bytes>,
+    fetch: Option<Fetch>,
+    /// The next fetch may begin at this time. It waits for the store, so one fetch is in memory at most.
+    due: Instant,
+}
+
+impl Rebuild {
+    pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
+        self.fetch.iter_mut().for_each(|fetch| fetch.on_page(now, from, page));
+    }
+
+    pub(super) const fn on_rebuilt(&mut self, now: Instant) {
+        self.due = now;
+    }
+
+    /// Does what is due.
+    pub(super) fn step(&mut self, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {
+        let now = inputs.context.now;
+        if self.fetch.is_none() && self.due <= now {
+            self.begin(inputs);
+        }
+        let has_ended = |fetch: &mut Fetch| {
+            fetch.bytes >= inputs.limits.round_bytes
+                || fetch.step(now, self.source.as_slice(), jobs)
+        };
+        let (Some(fetch), Some(source)) = (self.fetch.take_if(has_ended), self.source) else {
+            return;
+        };
+        let cut = fetch.parts.last().and_then(|part| part.range.end.clone());
+        let from = self.from.take();
+        self.from = cut.filter(|_| !fetch.is_exhausted(source)).map(|cut| {
+            // A block needs all its rows at once, so a range that was cut gets a fetch of its own.
+            let range = inputs.damage.iter().find(|range| range.contains(&cut));
+            let start = range.map(|range| range.start.clone());
+            start.filter(|start| Some(start) > from.as_ref()).unwrap_or(cut)
+        });
+        let rows = Vec::from_iter(fetch.parts.into_iter().flat_map(|part| part.rows));
+        if !rows.is_empty() {
+            self.due = Instant::FAR;
+            jobs.work.push(WorkerJob::Rebuild(rows));
+        }
+    }
+
+    fn begin(&mut self, &Inputs { context, reports, damage, .. }: &Inputs<'_>) {
+        if self.from.is_none() {
+            let damaged = reports.recent(context.now).filter(|(_, peer)| peer.damaged);
+            self.source = damaged.map(|(id, _)| id).find(|id| Some(*id) > self.source);
+            self.from = self.source.map(|_| Bytes::new());
+        }
+        let Some(start) = self.from.clone() else {
+            self.due = context.now.after(PAUSE);
+            return;
+        };
+        let missing = ranges::intersect(damage, &[KeyRange { start, end: None }]);
+        self.fetch = Some(Fetch::new(context.now, CURRENT, missing));
+    }
+}
