@@ -303,7 +303,7 @@ pub enum Planted {
     RowsOfAnotherIndex,
     /// The retained checkpoint moves forward although no other member has passed it.
     BaseRetainedEarly,
-    /// A member whose replay meets damage in its base does not fetch those rows.
+    /// A member whose replay meets damage in its base does not fetch those rows, and none rebuilds a block.
     BaseNotPatched,
     /// A block that is rebuilt from the rows of another index is taken whatever its checksum.
     RebuiltBlockNotVerified,

@@ -43,11 +43,11 @@ fn all_damaged(seed: u64) -> Plan {
     damaged_while_down(short(seed), 4)
 }
 
-/// Each of two members has only one source, so a replay that fails cannot be avoided, unless all blocks can be rebuilt.
+/// Each of two members has only one source, so a replay that fails cannot be avoided.
 fn both_damaged(seed: u64) -> Plan {
-    let mut plan = short(33 + seed);
+    let mut plan = short(6 + seed);
     (plan.settings.nodes, plan.settings.retained_log_bytes) = (2, 1_000);
-    damaged_while_down(plan, 14)
+    damaged_while_down(plan, 6)
 }
 
 /// The member that stops first has given up its base.

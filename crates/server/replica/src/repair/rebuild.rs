@@ -12,7 +12,7 @@ use super::{
     ranges,
 };
 use quorate_proto::raft::v1::repair_request::Page;
-use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId, plant};
 
 /// The index that asks a member for its current rows.
 pub(super) const CURRENT: LogIndex = LogIndex::new(u64::MAX);
@@ -42,6 +42,7 @@ impl Rebuild {
 
     /// Does what is due.
     pub(super) fn step(&mut self, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {
+        plant!(BaseNotPatched => return);
         let now = inputs.context.now;
         if self.fetch.is_none() && self.due <= now {
             self.begin(inputs);
