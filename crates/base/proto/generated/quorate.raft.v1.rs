@@ -230,7 +230,7 @@ pub mod repair_request {
     /// Asks for rows as they were after one entry.
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Fetch {
-        /// That entry.
+        /// That entry. The largest number asks for the current rows.
         #[prost(uint64, tag = "1")]
         pub index: u64,
         /// The ranges, ascending.

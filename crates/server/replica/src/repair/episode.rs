@@ -4,14 +4,12 @@
 //! stores what has arrived, and lets the applier continue. So a round that fails costs only a delay,
 //! and a member that can still apply entries passes the others and can then serve them.
 
-use std::collections::BTreeSet;
-
 use super::{
     fetch::Fetch,
-    interface::{HoldJob, RepairJobs, RepairLimits, Resume, WorkerJob},
+    interface::{HoldJob, RepairJobs, Resume, WorkerJob},
     ranges,
     rebuild::Rebuild,
-    reports::{Context, Reports},
+    reports::{Context, Inputs},
 };
 use quorate_proto::raft::v1::repair_request::{Page, Signal};
 use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
@@ -52,17 +50,6 @@ enum Stage {
     },
     /// With the ranges that the store tries to correct.
     Resuming(Vec<KeyRange>),
-}
-
-/// What a repair works with in a turn.
-pub(super) struct Inputs<'a> {
-    pub(super) context: &'a Context<'a>,
-    pub(super) limits: &'a RepairLimits,
-    pub(super) reports: &'a Reports,
-    /// The damaged ranges.
-    pub(super) damage: &'a [KeyRange],
-    /// The members from which an outvoted state is replaced.
-    pub(super) majority: &'a BTreeSet<NodeId>,
 }
 
 /// A repair in progress.

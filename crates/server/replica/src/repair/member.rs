@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     entries,
-    episode::{Episode, Inputs},
+    episode::Episode,
     fetch::{Fetch, RETRY_DELAY},
     interface::{RepairEvent, RepairJobs, RepairLimits, RepairStatus, WorkerJob},
     ranges,
     rebuild::CURRENT,
-    reports::{Context, Reports},
+    reports::{Context, Inputs, Reports},
     retention::Retention,
 };
 use quorate_proto::raft::v1::{

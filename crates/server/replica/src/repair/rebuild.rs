@@ -6,10 +6,10 @@
 use bytes::Bytes;
 
 use super::{
-    episode::Inputs,
     fetch::Fetch,
     interface::{RepairJobs, WorkerJob},
     ranges,
+    reports::Inputs,
 };
 use quorate_proto::raft::v1::repair_request::Page;
 use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId, plant};

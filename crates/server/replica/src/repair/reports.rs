@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::interface::RepairLimits;
 use crate::members::levels::Levels;
 use quorate_proto::raft::v1::repair_request::Condition;
 use quorate_raft::Membership;
-use quorate_types::{Duration, Instant, LogIndex, NodeId, Term};
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId, Term};
 
 /// A member whose last report is older does not answer.
 pub(super) const REPORT_TTL: Duration = Duration::from_secs(5);
@@ -30,6 +31,17 @@ impl Context<'_> {
         others.remove(&self.own_id);
         others
     }
+}
+
+/// What a repair works with in a turn.
+pub(super) struct Inputs<'a> {
+    pub(super) context: &'a Context<'a>,
+    pub(super) limits: &'a RepairLimits,
+    pub(super) reports: &'a Reports,
+    /// The damaged ranges.
+    pub(super) damage: &'a [KeyRange],
+    /// The members from which an outvoted state is replaced.
+    pub(super) majority: &'a BTreeSet<NodeId>,
 }
 
 /// The last report of each other member, with its time.

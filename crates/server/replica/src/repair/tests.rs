@@ -6,8 +6,11 @@ use std::collections::BTreeSet;
 
 use self::group::{Group, LAST, request, value};
 use super::{
-    Context, RepairEvent, RepairJobs, RepairLimits, WorkerJob, episode::Inputs, fetch::Fetch,
-    ranges, rebuild::Rebuild, reports::Reports,
+    Context, RepairEvent, RepairJobs, RepairLimits, WorkerJob,
+    fetch::Fetch,
+    ranges,
+    rebuild::Rebuild,
+    reports::{Inputs, Reports},
 };
 use crate::{Support, members::levels::Levels};
 use quorate_proto::raft::v1::{
