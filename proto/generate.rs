@@ -1,4 +1,4 @@
-//! Compiles `proto/`, for the root package's build script and `crates/base/proto/tests/generated.rs`.
+//! Compiles `proto/`, for `crates/base/proto/tests/generated.rs`.
 //!
 //! The generated code is part of the repository, so that programs with only the client need no
 //! compiler for protos.
@@ -147,8 +147,26 @@ fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "rs") {
             let (wrong, right) = (format!("{DEEP}\n{derive}"), format!("{derive}\n{DEEP}"));
-            fs::write(&path, fs::read_to_string(&path)?.replace(&wrong, &right))?;
+            let code = fs::read_to_string(&path)?.replace(&wrong, &right);
+            fs::write(&path, erase_unary_handlers(&code))?;
         }
     }
     Ok(())
+}
+
+/// Lets the unary methods of tonic's servers share their code; see `crates/base/proto/src/erased.rs`.
+fn erase_unary_handlers(code: &str) -> String {
+    const CALL: &str = "grpc.unary(method, req)";
+    let mut erased = String::new();
+    let mut rest = code;
+    while let Some((before, after)) = rest.split_once(CALL) {
+        let (head, settings) =
+            before.rsplit_once("crate::Codec::default()").expect("each method creates its codec");
+        erased += head;
+        erased += "crate::erased::AnyCodec";
+        erased += settings;
+        erased += "grpc.unary(crate::erased::Handler::new(method), req)";
+        rest = after;
+    }
+    erased + rest
 }

@@ -326,7 +326,7 @@ pub mod lock_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LockSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -336,7 +336,7 @@ pub mod lock_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -369,7 +369,7 @@ pub mod lock_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -379,7 +379,7 @@ pub mod lock_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -3,7 +3,7 @@
 //! The test `generated` of `quorate-proto` checks and renews this code too.
 
 pub use quorate_proto::Codec;
-use quorate_proto::deep;
+use quorate_proto::{deep, erased};
 
 macro_rules! package {
     ($package:ident) => {

@@ -1440,7 +1440,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RegisterSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1450,7 +1450,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1484,7 +1484,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1494,7 +1494,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1529,7 +1529,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeregisterSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1539,7 +1539,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1575,7 +1575,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetInstanceStateSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1585,7 +1585,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1624,7 +1624,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetInstanceHealthSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1634,7 +1634,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1669,7 +1669,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResolveSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1679,7 +1679,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1761,7 +1761,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListServicesSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1771,7 +1771,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1807,7 +1807,7 @@ pub mod discovery_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListMaintenanceSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1817,7 +1817,7 @@ pub mod discovery_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -2261,7 +2261,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AppendSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2271,7 +2271,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2398,7 +2398,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListStreamsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2408,7 +2408,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2443,7 +2443,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTopicsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2453,7 +2453,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2488,7 +2488,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeStreamSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2498,7 +2498,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2534,7 +2534,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetStreamLimitsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2544,7 +2544,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2580,7 +2580,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetPrefixLimitsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2590,7 +2590,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2626,7 +2626,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListPrefixLimitsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2636,7 +2636,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2672,7 +2672,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetTopicDefaultsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2682,7 +2682,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2718,7 +2718,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetTopicDefaultsSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2728,7 +2728,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2763,7 +2763,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TrimStreamSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2773,7 +2773,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2808,7 +2808,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteStreamSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2818,7 +2818,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2853,7 +2853,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RedactEventSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2863,7 +2863,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2898,7 +2898,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EraseStreamSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2908,7 +2908,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2943,7 +2943,7 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeErasureSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2953,7 +2953,7 @@ pub mod event_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

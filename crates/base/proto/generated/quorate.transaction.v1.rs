@@ -1410,7 +1410,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WriteSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1420,7 +1420,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1455,7 +1455,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1465,7 +1465,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1499,7 +1499,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AbortSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1509,7 +1509,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1544,7 +1544,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResolveSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1554,7 +1554,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1589,7 +1589,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinishSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1599,7 +1599,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1634,7 +1634,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1644,7 +1644,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1678,7 +1678,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1688,7 +1688,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1723,7 +1723,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1733,7 +1733,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1772,7 +1772,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RegisterResourceSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1782,7 +1782,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1818,7 +1818,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteResourceSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1828,7 +1828,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1864,7 +1864,7 @@ pub mod transaction_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListResourcesSvc(inner);
-                        let codec = crate::Codec::default();
+                        let codec = crate::erased::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1874,7 +1874,7 @@ pub mod transaction_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::erased::Handler::new(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

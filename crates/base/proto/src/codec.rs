@@ -17,6 +17,10 @@ const BUFFER_BYTES: usize = 512;
 /// The messages of a stream are passed on together up to this many bytes, as by default.
 const YIELD_BYTES: usize = 32 << 10;
 
+pub(crate) fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+}
+
 /// Encodes `T` and decodes `U`.
 #[derive(Clone, Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
@@ -53,6 +57,6 @@ impl<T: Message, U> Encoder for Codec<T, U> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        buffer_settings()
     }
 }

@@ -7,6 +7,8 @@ mod codec;
 mod compatibility_tests;
 #[doc(hidden)]
 pub mod deep;
+#[doc(hidden)]
+pub mod erased;
 mod grant;
 #[doc(hidden)]
 pub mod kept;

@@ -183,7 +183,9 @@ mod tests {
     use prost::Message as _;
     use quorate_fuzz as fuzz;
 
-    const PAGE: &str = include_str!("../../../../docs/reference/errors.md");
+    static PAGE: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+        std::fs::read_to_string("../../../docs/reference/errors.md").expect("the page exists")
+    });
 
     /// The reasons that clients see.
     fn reasons() -> impl Iterator<Item = Reason> {

@@ -4,11 +4,11 @@
 //! So does a read that has met damage. Only unary reads are forwarded, as linearizable ones, and only once:
 //! a node that receives a forwarded read refuses it immediately if it would have to wait too.
 
-use std::fmt;
+use std::{any::Any, fmt};
 
 use bytes::Bytes;
-use prost::Message as _;
-use tokio::time::{Instant, sleep_until};
+use prost::{DecodeError, Message};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{auth::principal::Principal, call::Call, peers::Pending};
 use quorate_proto::{
@@ -50,22 +50,49 @@ pub trait PeerReads: fmt::Debug + Send + Sync + 'static {
     ) -> PeerResponse<'_>;
 }
 
+/// The response to a read of any type.
+pub(crate) type AnyResponse = Box<dyn Any + Send>;
+
+/// A request of any type, as far as forwarding needs it.
+pub(crate) trait Forwardable: Send + Sync {
+    fn path(&self) -> &'static str;
+
+    /// The encoded request; `None` if it is too large to be forwarded.
+    fn to_forwarded(&self) -> Option<Bytes>;
+
+    fn decode_response(&self, encoded: Bytes) -> Result<AnyResponse, DecodeError>;
+}
+
+impl<R: Unary> Forwardable for R {
+    fn path(&self) -> &'static str {
+        R::METHOD.path
+    }
+
+    fn to_forwarded(&self) -> Option<Bytes> {
+        (self.encoded_len() <= FORWARDED_BYTES_MAX).then(|| self.encode_to_vec().into())
+    }
+
+    fn decode_response(&self, encoded: Bytes) -> Result<AnyResponse, DecodeError> {
+        Ok(Box::new(R::Response::decode(encoded)?))
+    }
+}
+
 /// The source of a read's response.
 #[derive(Debug)]
-pub(crate) enum ReadSource<A> {
+pub(crate) enum ReadSource {
     /// This node's state.
     Local,
     /// Another node's response.
-    Peer(A),
+    Peer(AnyResponse),
 }
 
 /// Waits for this node's state, and forwards the read if that takes long.
-pub(crate) async fn find<R: Unary>(
+pub(crate) async fn find(
     peer_reads: &dyn PeerReads,
-    request: &R,
+    request: &dyn Forwardable,
     call: &Call,
     local: impl Future<Output = Result<(), Refusal>>,
-) -> Result<ReadSource<R::Response>, Refusal> {
+) -> Result<ReadSource, Refusal> {
     if matches!(call.principal, Principal::Forwarded(..)) {
         if peer_reads.is_needed() {
             let message = "the fallback node cannot reach the leader either";
@@ -81,11 +108,11 @@ pub(crate) async fn find<R: Unary>(
 }
 
 /// Another node's response, which is requested after a delay unless a problem is known.
-async fn read_from_peer<R: Unary>(
+async fn read_from_peer(
     peer_reads: &dyn PeerReads,
-    request: &R,
+    request: &dyn Forwardable,
     call: &Call,
-) -> Result<R::Response, Refusal> {
+) -> Result<AnyResponse, Refusal> {
     if !peer_reads.is_needed() {
         let now = Instant::now();
         let half = call.deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
@@ -95,30 +122,27 @@ async fn read_from_peer<R: Unary>(
 }
 
 /// Another node's response. Retries until a node has one.
-pub(crate) async fn ask_peers<R: Unary>(
+pub(crate) async fn ask_peers(
     peer_reads: &dyn PeerReads,
-    request: &R,
+    request: &dyn Forwardable,
     call: &Call,
-) -> Result<R::Response, Refusal> {
+) -> Result<AnyResponse, Refusal> {
     let deadline = call.deadline;
-    if request.encoded_len() > FORWARDED_BYTES_MAX {
-        return core::future::pending().await;
-    }
-    let message = Bytes::from(request.encode_to_vec());
+    let Some(message) = request.to_forwarded() else { return core::future::pending().await };
     let mut failures = 0;
     loop {
         match peer_reads
-            .ask(R::METHOD.path, message.clone(), call.principal.clone(), deadline)
+            .ask(request.path(), message.clone(), call.principal.clone(), deadline)
             .await
         {
-            Some(Ok(response)) => match R::Response::decode(response) {
+            Some(Ok(response)) => match request.decode_response(response) {
                 Ok(response) => return Ok(response),
                 Err(error) => tracing::warn!(%error, "malformed response from another node"),
             },
             Some(Err(refused)) => return Err(refused),
             None => {}
         }
-        sleep_until(Instant::now() + backoff::doubled(PAUSE_MIN, failures, PAUSE_MAX)).await;
+        sleep(backoff::doubled(PAUSE_MIN, failures, PAUSE_MAX)).await;
         failures += 1;
     }
 }

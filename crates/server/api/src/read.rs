@@ -5,7 +5,7 @@ pub(crate) mod large;
 mod restored;
 pub(crate) mod views;
 
-use std::sync::Arc;
+use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -15,7 +15,7 @@ use crate::{
     admission::Arrival,
     auth::principal::Principal,
     call::Call,
-    forward::{self, FORWARDED_BYTES_MAX, ReadSource},
+    forward::{self, AnyResponse, FORWARDED_BYTES_MAX, Forwardable, ReadSource},
     limits::overload::is_rejection,
     node::{Api, invalid},
     operation::{Class, Kind, Operation, Permission},
@@ -24,6 +24,7 @@ use crate::{
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal},
+    kept::kept,
     refusal,
 };
 use quorate_replica::{Needs, awaits_repair};
@@ -79,6 +80,49 @@ pub trait Listed {
     /// The same request without `stale`.
     #[must_use]
     fn to_linearizable(&self) -> Self;
+}
+
+/// A [`Read`] of any type. With it, the steps of a read are compiled once and not for each request.
+trait AnyRead: Any + Forwardable + Requires {
+    fn is_stale(&self) -> bool;
+    fn to_linearizable(&self) -> Box<dyn Forwardable>;
+    fn required_revision(&self) -> u64;
+    fn run(&self, view: &View) -> Result<AnyResponse, Refusal>;
+    fn run_short(&self, view: &View) -> Option<Result<AnyResponse, Refusal>>;
+    fn awaited_views(&self) -> (&[String], u64);
+    fn completed(&self, response: AnyResponse, api: &Api) -> AnyResponse;
+}
+
+impl<R: Read> AnyRead for R {
+    fn is_stale(&self) -> bool {
+        Listed::is_stale(self)
+    }
+
+    fn to_linearizable(&self) -> Box<dyn Forwardable> {
+        Box::new(Listed::to_linearizable(self))
+    }
+
+    fn required_revision(&self) -> u64 {
+        Read::required_revision(self)
+    }
+
+    fn run(&self, view: &View) -> Result<AnyResponse, Refusal> {
+        Ok(Box::new(Read::run(self, view)?))
+    }
+
+    fn run_short(&self, view: &View) -> Option<Result<AnyResponse, Refusal>> {
+        let result = Read::run_short(self, view)?;
+        Some(result.map(|response| Box::new(response) as AnyResponse))
+    }
+
+    fn awaited_views(&self) -> (&[String], u64) {
+        Read::awaited_views(self)
+    }
+
+    fn completed(&self, mut response: AnyResponse, api: &Api) -> AnyResponse {
+        R::complete(response.downcast_mut().expect("this request has returned it"), api);
+        response
+    }
 }
 
 /// A request without the field `stale` is always linearizable.
@@ -140,14 +184,23 @@ impl Api {
     /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
     pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
         request.check(&call)?;
-        if call.origins.is_some() && self.may_be_lost(&request, &call) {
-            boxed(self.check_history(&request, &call)).await?;
+        let response = self.read_any(Arc::new(request), call).await?;
+        Ok(*response.downcast().expect("a request gets a response of its own type"))
+    }
+
+    async fn read_any(
+        &self,
+        request: Arc<dyn AnyRead>,
+        call: Call,
+    ) -> Result<AnyResponse, Refusal> {
+        if call.origins.is_some() && self.may_be_lost(&*request, &call) {
+            boxed(self.check_numbers(&kept(&*request), &*request, &call)).await?;
         }
         if !request.is_stale() {
             // The local read keeps waiting if this node's state has stalled, because another node
             // responds.
             let local = self.catch_up(call.deadline, Needs::Leader);
-            let source = forward::find(&*self.peer_reads, &request, &call, local).await;
+            let source = forward::find(&*self.peer_reads, &*request, &call, local).await;
             if let ReadSource::Peer(response) =
                 source.map_err(|why| self.refused_by_peer(&call, why))?
             {
@@ -156,31 +209,27 @@ impl Api {
         } else {
             self.try_to_reach(request.required_revision()).await;
         }
-        let view = self.authorized_view(self.node.view(), &call, &request);
-        let (request, refusal) = match view.as_ref().ok().and_then(|view| request.run_short(view)) {
-            Some(Ok(response)) => return Ok(self.completed::<R>(response)),
-            Some(Err(refusal)) => {
+        let view = self.authorized_view(self.node.view(), &call, &*request);
+        let result = match view.as_ref().ok().and_then(|view| request.run_short(view)) {
+            Some(result) => {
                 drop(view);
-                (Arc::new(request), refusal)
+                result.map(|response| request.completed(response, self))
             }
-            None => {
-                let request = Arc::new(request);
-                match boxed(self.read_on_thread(view, &request, &call)).await {
-                    Err(refusal) => (request, refusal),
-                    response => return response,
-                }
-            }
+            None => boxed(self.read_on_thread(view, &request, &call)).await,
         };
-        boxed(self.read_again(&request, refusal, call)).await
+        match result {
+            Ok(response) => Ok(response),
+            Err(refusal) => boxed(self.read_again(&request, refusal, call)).await,
+        }
     }
 
     /// Serves a read that has met damage or a materialized view that is behind. Returns other refusals.
-    async fn read_again<R: Read>(
+    async fn read_again(
         &self,
-        request: &Arc<R>,
+        request: &Arc<dyn AnyRead>,
         mut refusal: Refusal,
         mut call: Call,
-    ) -> Result<R::Response, Refusal> {
+    ) -> Result<AnyResponse, Refusal> {
         loop {
             let reason = refusal.reason();
             let result = if awaits_repair(&refusal) {
@@ -190,7 +239,7 @@ impl Api {
                 call.permit = None;
                 let view = self.await_views(request.awaited_views(), &**request, &call).await?;
                 match request.run_short(&view) {
-                    Some(result) => result.map(|response| self.completed::<R>(response)),
+                    Some(result) => result.map(|response| request.completed(response, self)),
                     None => self.read_on_thread(Ok(view), request, &call).await,
                 }
             } else {
@@ -203,29 +252,24 @@ impl Api {
         }
     }
 
-    async fn read_on_thread<R: Read>(
+    async fn read_on_thread(
         &self,
         view: Result<View, Refusal>,
-        request: &Arc<R>,
+        request: &Arc<dyn AnyRead>,
         call: &Call,
-    ) -> Result<R::Response, Refusal> {
-        let (view, request) = (view?, Arc::clone(request));
-        let response = self.reads.run(call.tenant, view, move |view| request.run(view)).await?;
-        Ok(self.completed::<R>(response))
-    }
-
-    fn completed<R: Read>(&self, mut response: R::Response) -> R::Response {
-        R::complete(&mut response, self);
-        response
+    ) -> Result<AnyResponse, Refusal> {
+        let shared = Arc::clone(request);
+        let response = self.reads.run(call.tenant, view?, move |view| shared.run(view)).await?;
+        Ok(request.completed(response, self))
     }
 
     /// Serves a read that has met damage: by another node, or here after the repair if that is sooner.
-    async fn read_damaged<R: Read>(
+    async fn read_damaged(
         &self,
-        request: &Arc<R>,
+        request: &Arc<dyn AnyRead>,
         refusal: Refusal,
         call: &Call,
-    ) -> Result<R::Response, Refusal> {
+    ) -> Result<AnyResponse, Refusal> {
         if matches!(call.principal, Principal::Forwarded(..)) {
             // This only starts the repair. The sender has other nodes to ask.
             self.node.await_repair(refusal.clone(), Some(Instant::now())).await?;
@@ -242,7 +286,7 @@ impl Api {
         tokio::select! {
             biased;
             response = local => response,
-            response = forward::ask_peers(&*self.peer_reads, &forwarded, call) => {
+            response = forward::ask_peers(&*self.peer_reads, &*forwarded, call) => {
                 response.map_err(|refusal| self.refused_by_peer(call, refusal))
             }
         }

@@ -9,6 +9,7 @@ mod texts;
 
 pub use listener::Frontend;
 pub use quorate_proto::Codec;
+use quorate_proto::erased;
 
 /// The messages and stubs that are generated from `proto/flagd`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]

@@ -27,12 +27,12 @@ use crate::{
         outcome::{Cause, RetryDecision, decide, decides_both},
         raw,
     },
+    client::credential::Credential,
     client::stack::{BREAKER_TIME_MIN, Node, breaker_bypass_wait, release_permit, silence_timeout},
-    client::{batch::needs_stream, credential::Credential},
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
-use quorate_proto::{Effect, Method, TRACEPARENT, Unary, command::v1::Reason};
+use quorate_proto::{Effect, Method, TRACEPARENT, command::v1::Reason};
 use quorate_resilience::{
     layers::{
         Repeatable, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit, hang::TimeLimit,
@@ -59,12 +59,6 @@ type Responder = Option<Arc<str>>;
 /// Encodes the request for an attempt.
 type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 
-/// The field of a request that limits its wait; `None` if it has no such limit.
-pub(crate) type Wait<Q> = fn(&mut Q) -> Option<&mut prost_types::Duration>;
-
-/// A callback that gets the request of each attempt before it is sent.
-pub(crate) type OnAttempt<'a, Q> = dyn FnMut(&Q) + Send + 'a;
-
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
@@ -88,6 +82,10 @@ impl Limit {
     }
 }
 
+pub(super) fn decode<R: prost::Message + Default>(encoded: Bytes) -> Result<R, Status> {
+    R::decode(encoded).map_err(|error| Status::internal(format!("malformed response: {error}")))
+}
+
 impl Client {
     /// Sends a request as it is, without drawing a request id.
     pub(crate) async fn call_method<R: prost::Message + Default>(
@@ -97,57 +95,19 @@ impl Client {
         request: &impl prost::Message,
     ) -> Result<R, Error> {
         let request = Bytes::from(request.encode_to_vec());
-        Ok(self.call_encoded(method, limit, &mut || request.clone()).await?.0)
-    }
-
-    /// Calls a method whose request may wait. A repeated attempt waits only for the
-    /// rest of that time, so that it ends before the call's deadline.
-    pub(crate) async fn call_waiting<Q: Unary>(
-        &self,
-        limit: Limit,
-        request: &mut Q,
-        wait: Wait<Q>,
-        sending: &mut OnAttempt<'_, Q>,
-    ) -> Result<Q::Response, Error> {
-        let naming = self.origins(&*request).map(|origins| Box::new(self.naming(&origins)));
-        let is_small = Q::METHOD.is_small && !needs_stream(&*request);
-        let (method, mut sent_at) = (Method { is_small, ..Q::METHOD }, None);
-        let mut encode = || {
-            let now = Instant::now();
-            if let (Some(before), Some(wait)) = (sent_at.replace(now), wait(request))
-                && let Ok(span) = Duration::try_from(*wait)
-            {
-                *wait = span.saturating_sub(now - before).try_into().expect("it has not grown");
-            }
-            sending(request);
-            Bytes::from(request.encode_to_vec())
-        };
-        let client = naming.as_deref().unwrap_or(self);
-        let (response, cluster) = client.call_encoded(method, limit, &mut encode).await?;
-        cluster.inspect(|cluster| self.history.record(cluster, &*request, &response));
-        Ok(response)
-    }
-
-    async fn call_encoded<R: prost::Message + Default>(
-        &self,
-        method: Method,
-        limit: Limit,
-        request: &mut Encode<'_>,
-    ) -> Result<(R, Responder), Error> {
         let mut response = R::default();
-        let mut take = |encoded: Bytes| {
-            response = R::decode(encoded)
-                .map_err(|error| Status::internal(format!("malformed response: {error}")))?;
+        let mut take = |encoded| {
+            response = decode(encoded)?;
             Ok(())
         };
-        let cluster = self.exchange(limit, method, request, &mut take).await?;
-        Ok((response, cluster))
+        self.exchange(limit, method, &mut || request.clone(), &mut take).await?;
+        Ok(response)
     }
 
     /// Sends an encoded request until `take` accepts an encoded response.
     ///
     /// The future is boxed so that it is compiled once, and not for each message in each program.
-    fn exchange<'a>(
+    pub(super) fn exchange<'a>(
         &'a self,
         limit: Limit,
         method: Method,

@@ -9,5 +9,6 @@ pub(crate) mod reconcile;
 pub(crate) mod resume;
 pub(crate) mod withdraw;
 
-pub(crate) use attempts::{Attempts, ESTABLISHED_AFTER, Limit, OnAttempt, Wait};
+pub(crate) use attempts::{Attempts, ESTABLISHED_AFTER, Limit};
+pub(crate) use change::Wait;
 pub(crate) use raw::RESPONSE_BYTES_MAX;

@@ -21,12 +21,12 @@ impl Groups {
         wait: Duration,
     ) -> Result<FetchResponse, Error> {
         let wait = bounded(wait);
-        let mut request = FetchRequest { wait: wait.try_into().ok(), ..request.clone() };
+        let request = FetchRequest { wait: wait.try_into().ok(), ..request.clone() };
         let (group, client, cleaner) =
             (request.group.clone(), self.client.clone(), self.client.clone());
         let call = async move {
             let limit = Limit::Waiting(client.timeout + wait);
-            client.call_waiting(limit, &mut request, |fetch| fetch.wait.as_mut(), &mut |_| ()).await
+            client.call_within(limit, request, |fetch| fetch.wait.as_mut(), &mut |_| ()).await
         };
         let hand_back = |fetched: Result<FetchResponse, Error>| async move {
             let Some(FetchResponse { deliveries }) =

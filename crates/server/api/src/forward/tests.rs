@@ -85,7 +85,7 @@ async fn find_with(
 ) -> Result<RangeResponse, Refusal> {
     match find(others, &range(), call, local).await? {
         ReadSource::Local => panic!("there is no state here"),
-        ReadSource::Peer(response) => Ok(response),
+        ReadSource::Peer(response) => Ok(*response.downcast().expect("it answers a range")),
     }
 }
 

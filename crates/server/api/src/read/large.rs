@@ -10,7 +10,7 @@ use std::{
 };
 
 use prost::Message as _;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::{Stream, StreamExt as _};
 
 use crate::{
@@ -301,9 +301,7 @@ impl Api {
         let attempts = async {
             loop {
                 match self.node.run_intact(call.deadline, &attempt).await {
-                    Err(full) if full.reason() == Reason::Overloaded => {
-                        sleep_until(Instant::now() + MEMORY_PAUSE).await
-                    }
+                    Err(full) if full.reason() == Reason::Overloaded => sleep(MEMORY_PAUSE).await,
                     result => return result,
                 }
             }

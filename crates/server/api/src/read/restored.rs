@@ -48,7 +48,7 @@ impl Api {
         self.check_numbers(&kept(request), request, call).await
     }
 
-    async fn check_numbers(
+    pub(super) async fn check_numbers(
         &self,
         numbers: &[Kept<'_>],
         request: &(dyn Requires + Sync),
