@@ -428,7 +428,6 @@ fn number_key(number: u64) -> Key {
 }
 
 /// Compares the counters of remembered requests with their rows.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(
     recount: &crate::core::rows::recount::Recount<'_>,
     counters: &crate::core::rows::head::Counters,

@@ -23,7 +23,7 @@ mod session;
 mod shard;
 mod snapshot;
 mod sql;
-#[cfg(any(test, feature = "simulated"))]
+#[doc(hidden)]
 pub mod testing;
 mod transaction;
 

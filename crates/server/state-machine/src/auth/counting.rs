@@ -192,7 +192,6 @@ fn add(
 }
 
 /// Compares the usage of each namespace with what a new one would count.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(
     recount: &crate::core::rows::recount::Recount<'_>,
     has_overhead: bool,

@@ -160,7 +160,6 @@ pub(crate) fn count_change(
 
 /// Checks for each counted table that its rows, with all that are declared to serve them, take at most
 /// five times the bytes that they count.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn compare_sizes(
     recount: &crate::core::rows::recount::Recount<'_>,
 ) -> Result<(), StoreError> {

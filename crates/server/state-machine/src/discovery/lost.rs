@@ -73,7 +73,6 @@ pub(crate) fn forget_loss(buffer: &mut WriteBuffer<'_>, service: &[u8]) -> Resul
 }
 
 /// Checks that no service has both instances and a record.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     for (key, _) in recount.rows(key(b""))? {
         let has_instances = has_instances(recount.reader, &key[1..])?;

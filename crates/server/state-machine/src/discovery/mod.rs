@@ -12,7 +12,6 @@ mod read;
 
 pub use instances::{check_registration, decode_instance};
 pub(crate) use instances::{remove_nodes, row_key as instance_key};
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) use lost::recount;
 pub(crate) use lost::{forget_loss, record_loss};
 pub use outages::{OutageCause, ServiceOutage};

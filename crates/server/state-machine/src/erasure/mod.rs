@@ -14,7 +14,6 @@ mod share;
 
 pub(crate) use purge::{finish_erasures, forget_purges, last_id, start_delayed_purge};
 pub(crate) use removal::continue_erasure;
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) use share::recount;
 
 #[cfg(test)]

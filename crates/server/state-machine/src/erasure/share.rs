@@ -203,7 +203,6 @@ pub(super) fn start_purge(buffer: &mut WriteBuffer<'_>, purge: u64) -> Result<()
 }
 
 /// Compares the shares of erasures and notices with their rows.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     use crate::core::{Key, Table, rows::write_buffer::load, tenant::share};
 

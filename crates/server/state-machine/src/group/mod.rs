@@ -15,7 +15,6 @@ mod deliver;
 mod erased;
 pub(crate) mod quota;
 mod read;
-#[cfg(any(test, feature = "simulated"))]
 mod recount;
 mod removed;
 mod rows;
@@ -27,7 +26,6 @@ pub(crate) use backlog::{continue_counting, count};
 pub(crate) use deliver::on_timer;
 pub(crate) use erased::{all_settings, drop_swept, forget_reasons, rewind};
 pub use read::{Availability, SearchCursor};
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) use recount::recount;
 pub(crate) use removed::{AffectedGroups, forget_removals, record_removal};
 pub(crate) use rows::settings;

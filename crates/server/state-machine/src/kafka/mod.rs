@@ -32,5 +32,4 @@ pub use rows::Partition;
 pub(crate) use rows::require_partitions;
 pub(crate) use topics::check_first_level_topic;
 pub(crate) use topics::erase;
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) use {offsets::recount as recount_offsets, producers::recount};

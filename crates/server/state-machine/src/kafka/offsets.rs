@@ -272,7 +272,6 @@ pub(super) fn drop_of_topic(
 }
 
 /// Compares the totals of the topics with the subscriptions.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let mut counted = BTreeMap::<_, Totals>::new();
     for (key, value) in recount.rows(Key::of(Table::KafkaGroupTopic))? {

@@ -412,7 +412,6 @@ pub(crate) fn expire_producers(
 }
 
 /// Compares the numbers of producers with their rows.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     use crate::core::{decode, text};
 

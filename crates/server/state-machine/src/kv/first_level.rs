@@ -87,6 +87,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: .ci/slow runs it"]
     fn a_wide_transaction_pays_for_each_scan_over_the_keys_that_it_has_deleted() {
         let mut h = Harness::new();
         h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));

@@ -12,16 +12,16 @@ mod holds;
 mod mode;
 mod queue;
 mod read;
+mod recount;
 mod release;
 
 pub use acquire::revocation;
 pub(crate) use grant::{admit, admit_from, grant_to};
 pub use holds::lock_rows;
 pub(crate) use holds::{holder, is_held, is_taken};
-#[cfg(any(test, feature = "simulated"))]
-pub(crate) use queue::recount;
 pub use read::lock_event;
 pub(crate) use read::longest_ttl;
+pub(crate) use recount::recount;
 pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 
 #[cfg(test)]

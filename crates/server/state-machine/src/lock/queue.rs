@@ -319,20 +319,3 @@ fn number(key: &[u8]) -> Result<u64, StoreError> {
     fields.name()?;
     fields.u64()
 }
-
-/// Compares the length of each queue with its rows.
-#[cfg(any(test, feature = "simulated"))]
-pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
-    let mut waiters = 0;
-    for (key, row) in recount.rows(queue_key(""))? {
-        let (name, queue) = (write_buffer::text(&key[1..])?, write_buffer::decode::<Queue>(row)?);
-        recount.equal_rows(
-            &format!("the waiters for {name:?}"),
-            queue.count,
-            waiters_key(&name),
-        )?;
-        waiters += queue.count;
-    }
-    recount.equal_rows("all waiters", waiters, Key::of(Table::Waiter))?;
-    recount.equal_rows("the waits of sessions", waiters, Key::of(Table::SessionDetail))
-}

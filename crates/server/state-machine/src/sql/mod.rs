@@ -28,7 +28,6 @@ pub(crate) use quota::resume_waiting;
 pub use roster::{Assignment, OFFER_TTL, QueryShare};
 pub use status::REASON_BYTES_MAX;
 pub(crate) use status::pause_if_refused;
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) use view_rows::recount;
 pub use view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewPage};
 pub use view_state::ViewState;

@@ -408,7 +408,6 @@ pub(super) fn exists(reader: &dyn Reader, id: u64) -> Result<bool, StoreError> {
 }
 
 /// Compares the totals of each view with its rows and changes.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let reader = recount.reader;
     for table in [Table::ViewData, Table::ViewOverlay, Table::ViewLog] {

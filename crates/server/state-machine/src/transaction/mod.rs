@@ -17,7 +17,6 @@ mod write;
 
 pub(crate) use decide::rename_stream_in_reason;
 pub use read::TransactionCounts;
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) use resources::recount;
 pub(crate) use retention::{drop_excess, expire_decisions, expire_history, overdue_decisions};
 

@@ -294,7 +294,6 @@ impl Command for ReportRequest {
 }
 
 /// Compares the numbers of unfinished branches, and the shares of namespaces, with their rows.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     use super::rows::HistoryRow;
     use crate::core::{Key, Table, decode, tenant::share};

@@ -12,7 +12,6 @@ pub(crate) mod keyspace;
 pub(crate) mod page;
 pub(crate) mod pending;
 pub(crate) mod read;
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) mod recount;
 pub(crate) mod sizes;
 pub(crate) mod tables;

@@ -244,7 +244,6 @@ pub(crate) fn check_share_of<'a>(
 }
 
 /// Compares each queue with its rows, and each count with the namespaces of the rows in `counted`.
-#[cfg(any(test, feature = "simulated"))]
 pub(crate) fn recount(
     recount: &crate::core::rows::recount::Recount<'_>,
     queues: &[Shared],
