@@ -26,7 +26,7 @@ use quorate_xds::{
 use tokio::{
     sync::mpsc::{UnboundedSender, unbounded_channel},
     task::JoinSet,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -92,7 +92,7 @@ async fn main() {
         }
         let (mut each, mut last, mut whole) = (Vec::new(), Vec::new(), Vec::new());
         for change in 0..options.changes {
-            sleep_until(Instant::now() + PAUSE).await;
+            sleep(PAUSE).await;
             let sent = Instant::now();
             let revision = register(0, 2 + change).await;
             let (acknowledged, mut times) = (Instant::now(), Vec::<Instant>::new());

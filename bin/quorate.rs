@@ -19,7 +19,6 @@ fn main() -> ExitCode {
 
 /// The allocator returns memory only while it is being called, so an idle process would keep its
 /// peak. A busy one keeps what it freed in the last seconds, because it will need it again.
-#[expect(clippy::disallowed_methods, reason = "this thread does nothing else")]
 fn purge() {
     let used = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     loop {

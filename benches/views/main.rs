@@ -15,7 +15,7 @@ use quorate::{
 };
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 
 /// The pause before each write, so that the cluster is idle.
@@ -113,11 +113,11 @@ async fn measure(client: &Client, rows: u64, calls: u64) -> [f64; 5] {
         let began = Instant::now();
         let before = client.sql_get(lookup()).await.expect("a quorum answers");
         record(1, began);
-        sleep_until(Instant::now() + PAUSE).await;
+        sleep(PAUSE).await;
         let began = Instant::now();
         client.kv().put(Put::new("key", "value")).await.expect("it fits");
         record(2, began);
-        sleep_until(Instant::now() + PAUSE).await;
+        sleep(PAUSE).await;
         let began = Instant::now();
         let appended = client.events().append(orders([customer])).await.expect("it fits");
         record(3, began);
@@ -125,7 +125,7 @@ async fn measure(client: &Client, rows: u64, calls: u64) -> [f64; 5] {
         let after = client.sql_get(lookup().min_position(appended.last_position)).await;
         record(4, began);
         assert_ne!(after.expect("the view runs").rows[0].json, before.rows[0].json);
-        sleep_until(Instant::now() + PAUSE).await;
+        sleep(PAUSE).await;
     }
     times.map(|mut times| {
         times.sort();

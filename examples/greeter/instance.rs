@@ -18,11 +18,7 @@ use pb::{
     greeter_service_server::{GreeterService, GreeterServiceServer},
 };
 use quorate::client::{self, Client, Registration};
-use tokio::{
-    net::TcpListener,
-    runtime::Runtime,
-    time::{Instant, sleep_until},
-};
+use tokio::{net::TcpListener, runtime::Runtime, time::sleep};
 use tonic::{
     Request, Response, Status,
     transport::{Server, server::TcpIncoming},
@@ -62,7 +58,7 @@ impl GreeterService for Serves {
         request: Request<GreetRequest>,
     ) -> Result<Response<GreetResponse>, Status> {
         let delay = Duration::from_millis(self.0.delay_millis.load(Relaxed));
-        sleep_until(Instant::now() + delay).await;
+        sleep(delay).await;
         let greeting = format!("{} greets {}", self.0.name, request.into_inner().name);
         Ok(Response::new(GreetResponse { greeting }))
     }

@@ -27,7 +27,7 @@ use quorate::{
 };
 use tokio::{
     task::JoinSet,
-    time::{Instant, interval, sleep_until},
+    time::{interval, sleep},
 };
 
 use crate::instance::{
@@ -117,7 +117,7 @@ async fn greet(mut greeter: GreeterServiceClient<Balancer>, caller: usize, count
             Err(_) => {
                 counts.failed.fetch_add(1, Relaxed);
                 // If no instance is available, calls fail immediately.
-                sleep_until(Instant::now() + FAST).await;
+                sleep(FAST).await;
             }
         }
     }

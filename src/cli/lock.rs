@@ -8,7 +8,7 @@ mod once;
 use std::{convert::Infallible, ffi::OsString, future::Future};
 
 use clap::{Args, Subcommand};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::cli::{
     Error,
@@ -253,7 +253,7 @@ async fn show_position(locks: &client::Locks, request: &AcquireRequest) -> Infal
         DescribeRequest { name: name.clone(), waiter_owner: request.owner.clone(), stale: true };
     let mut shown = None;
     loop {
-        sleep_until(Instant::now() + WAIT_NOTICE_DELAY).await;
+        sleep(WAIT_NOTICE_DELAY).await;
         let lock = locks.describe(describe.clone()).await.ok().and_then(|answer| answer.lock);
         // The position is known only if no other waiter has this label.
         let position = match lock.unwrap_or_default().waiters.as_slice() {

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::Path, pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use tokio::{
     net::TcpListener,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::TcpListenerStream};
 use tonic::{
@@ -86,7 +86,7 @@ impl Bench {
             match channel(listen).await {
                 Ok(channel) => opened.push(channel),
                 Err(error) if server.has_ended() || Instant::now() > give_up => return Err(error),
-                Err(_) => sleep_until(Instant::now() + Duration::from_millis(20)).await,
+                Err(_) => sleep(Duration::from_millis(20)).await,
             }
         }
         let value = vec![b'x'; value_size].into();

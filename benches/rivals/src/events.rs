@@ -109,10 +109,6 @@ pub(crate) async fn disk(quorate: &Recipe, dir: &Path) -> Result<(), Error> {
             .append(AppendRequest { stream: STREAM.into(), events, ..Default::default() })
             .await?;
     }
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the node does not report when it has written all"
-    )]
     tokio::time::sleep(SETTLING).await;
     let full = allocated(&state)?.saturating_sub(empty).max(1);
     println!("\n| disk, 1 node | |\n|---|--:|");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::{
     sync::mpsc,
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval, sleep_until, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 
 use crate::{
@@ -31,7 +31,7 @@ const REST: Duration = Duration::from_secs(1);
 
 /// Kills the leader, measures, starts it again. Returns the time without a leader.
 pub(crate) async fn measure(cluster: &mut Cluster) -> Result<Duration, Error> {
-    sleep_until(Instant::now() + REST).await;
+    sleep(REST).await;
     let leader = cluster.wait_until_ready().await?;
     let mut survivors = Vec::new();
     for member in (0..MEMBERS).filter(|member| *member != leader) {

@@ -1,8 +1,6 @@
 //! Kills nodes with SIGKILL while `quorate bench put --verify` writes, again and again on the same
 //! directories. That command reads back every acknowledged write, and fails if one is missing.
 
-#![expect(clippy::disallowed_methods, reason = "the pauses choose the moments of the faults")]
-
 use std::{
     path::Path,
     process::{Command, Stdio},

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::{
     cells,
@@ -185,7 +185,7 @@ impl Turn<'_> {
     }
 
     async fn pause(&self, seconds: f64) {
-        sleep_until(Instant::now() + Duration::from_secs_f64(seconds)).await;
+        sleep(Duration::from_secs_f64(seconds)).await;
     }
 }
 

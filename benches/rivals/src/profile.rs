@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{error::Error, process::processor_seconds};
 use quorate_harness::load::Times;
@@ -65,7 +65,7 @@ pub(crate) async fn watch(
     times: Times,
     file: Option<&Path>,
 ) -> Result<impl FnOnce() -> Result<Used, Error>, Error> {
-    sleep_until(Instant::now() + times.warm_up).await;
+    sleep(times.warm_up).await;
     let seconds = times.measured.as_secs_f64();
     let perf = file.map(|file| {
         let mut perf = Command::new("perf");

@@ -5,7 +5,7 @@
 
 use std::{path::Path, time::Duration};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::{
     cells::Bench,
@@ -158,7 +158,7 @@ impl Run<'_> {
     async fn filled(&self, recipe: &Recipe, name: &str) -> Result<(Cluster, Bench, f64), Error> {
         let (cluster, bench) = start(recipe, self.options, &self.dir.join(name)).await?;
         bench.write(self.puts()).await?;
-        sleep_until(Instant::now() + SETTLING).await;
+        sleep(SETTLING).await;
         let largest = cluster.kilobytes("RssAnon").into_iter().max();
         let largest = largest.ok_or("the kernel does not report RssAnon")?;
         Ok((cluster, bench, largest as f64 * 1.024e-3))

@@ -1,7 +1,5 @@
 //! What idle watches cost the writers, and how far apart the watchers of one key get a change.
 
-#![expect(clippy::disallowed_methods, reason = "a pause separates the changes")]
-
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -13,10 +13,7 @@ use quorate::{
     },
     testing::Cluster,
 };
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep_until},
-};
+use tokio::{task::JoinSet, time::sleep};
 use uuid::Uuid;
 
 use account::{Account, AccountCommand};
@@ -33,7 +30,7 @@ const TELLERS: u64 = 8;
 const TRANSFERS: u64 = 200;
 
 async fn pause(span: Duration) {
-    sleep_until(Instant::now() + span).await;
+    sleep(span).await;
 }
 
 /// A bank on a cluster.

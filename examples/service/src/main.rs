@@ -151,7 +151,6 @@ impl Shop {
                 }
                 Err(error) => eprintln!("cannot campaign: {error}"),
             }
-            #[expect(clippy::disallowed_methods, reason = "the pause between two campaigns")]
             sleep(SECOND).await;
         }
     }
@@ -165,7 +164,6 @@ impl Shop {
                 Ok(false) => return,
                 Err(error) => eprintln!("cannot write the report: {error}"),
             }
-            #[expect(clippy::disallowed_methods, reason = "the pause between two reports")]
             sleep(Duration::from_secs(self.config.get().report_seconds)).await;
         }
     }

@@ -17,7 +17,6 @@ pub(crate) fn stopped() -> impl Future<Output = ()> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a store sends no events, and retries need a pause")]
 pub(crate) async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
 }

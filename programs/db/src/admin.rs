@@ -15,7 +15,7 @@ use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, ser
 use hyper_util::rt::TokioIo;
 use tokio::{
     net::TcpListener,
-    time::{Instant, sleep_until, timeout},
+    time::{sleep, timeout},
 };
 
 use crate::{failure::Failure, service::Tasks};
@@ -84,7 +84,7 @@ impl<T: Health> Admin<T> {
         let mut connections = VecDeque::<tokio::task::JoinHandle<_>>::new();
         loop {
             let Ok((socket, _)) = listener.accept().await else {
-                sleep_until(Instant::now() + ACCEPT_PAUSE).await;
+                sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             connections.retain(|connection| !connection.is_finished());

@@ -4,7 +4,7 @@ use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use quorate_transaction::outbox::{Error, Relay, Status};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 use tracing::Instrument as _;
 
 use crate::{
@@ -150,7 +150,7 @@ async fn count_rows(
         }
         has_failed = backlog.is_err();
         health.with(|health| health.backlog = backlog.ok());
-        sleep_until(Instant::now() + COUNT_INTERVAL).await;
+        sleep(COUNT_INTERVAL).await;
     }
 }
 

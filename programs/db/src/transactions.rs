@@ -97,7 +97,6 @@ async fn check(
 }
 
 /// Fails only for what is wrong at the start. Later, no database stops the resolvers of the others.
-#[expect(clippy::disallowed_methods, reason = "an operator needs time to correct the set-up")]
 async fn resolve(
     client: Client,
     database: Database,

@@ -4,7 +4,7 @@
 //! within its time limit, and reports a wrong address or CA at once.
 
 use clap::{Args, Subcommand};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::cli::{
     Error,
@@ -290,7 +290,7 @@ async fn refreshed(context: &Context, name: &str) -> Result<Issuer, Error> {
         if !issuer.refreshing || Instant::now() >= deadline {
             return Ok(issuer);
         }
-        sleep_until(Instant::now() + POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

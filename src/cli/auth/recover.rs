@@ -4,7 +4,7 @@
 
 use std::{io::Write as _, path::Path};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     cli::{Error, output::say},
@@ -32,7 +32,7 @@ pub(super) async fn recover(data_dir: &Path) -> Result<(), Error> {
             let file = request.display();
             say(&format!("waiting until the node runs and has a quorum; to cancel, delete {file}"));
         }
-        sleep_until(Instant::now() + LOOK_INTERVAL).await;
+        sleep(LOOK_INTERVAL).await;
     }
     say("the token is valid for one day: see its user with `quorate auth whoami`, and create a \
          lasting one with `quorate token create USER`");

@@ -152,7 +152,6 @@ impl Tree {
     }
 
     /// Sends SIGTERM, and SIGKILL after `grace`. Blocks until all processes have ended.
-    #[expect(clippy::disallowed_methods, reason = "only children report their end")]
     pub(super) fn stop(&mut self, grace: Duration) {
         let all = Receivers { group: true, others: true };
         let early =

@@ -3,7 +3,7 @@
 //! The cluster carries a change out by itself, so interrupting a command that waits cancels nothing.
 
 use clap::Subcommand;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::cli::{
     Error,
@@ -201,7 +201,7 @@ async fn wait_while(
             say(&format!("waiting: {}", open.join(", ")));
             said = open;
         }
-        sleep_until(Instant::now() + POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

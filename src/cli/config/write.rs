@@ -15,7 +15,7 @@ use clap::Args;
 use nix::sys::signal::Signal;
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep_until},
+    time::sleep,
 };
 
 use crate::cli::{
@@ -122,7 +122,7 @@ impl WriteArgs {
 
     async fn notify(&self, orders: &Orders, changed: &Notify) -> Infallible {
         loop {
-            sleep_until(Instant::now() + NOTIFY_INTERVAL).await;
+            sleep(NOTIFY_INTERVAL).await;
             changed.notified().await;
             match self.reload_signal() {
                 Some(signal) => orders.notify(signal).await,
@@ -169,7 +169,7 @@ impl Mirror {
                     let what = format!("cannot watch {:?}, the file stays: {error}", self.name);
                     warning.raise(&what);
                 }
-                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -226,7 +226,7 @@ impl Mirror {
                     }
                     Err(error) => warning.raise(&format!("{error}; retrying")),
                 }
-                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }

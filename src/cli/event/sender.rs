@@ -5,7 +5,7 @@
 
 use tokio::{
     sync::mpsc,
-    time::{Duration, Instant, sleep_until},
+    time::{Duration, Instant, sleep},
 };
 use tonic::Code;
 
@@ -304,7 +304,7 @@ impl Sender<'_> {
             if !(has_begun && is_transient && start.elapsed() < client.patience()) {
                 return Err(error);
             }
-            sleep_until(Instant::now() + RETRY_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 

@@ -6,7 +6,7 @@
 //! the lock, so a loser never waits, and a winner waits for a run that outlasts its period.
 
 use prost_types::Timestamp;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::cli::{Error, common::parse_duration, context::Context, output::say};
@@ -53,7 +53,7 @@ pub(super) async fn claim(
                 if (error.is_outage() || error.outcome_unknown())
                     && began.elapsed() < context.client.patience() =>
             {
-                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
             Err(error) => return Err(error),
         }

@@ -2,7 +2,7 @@
 
 use tokio::{
     signal::unix::{SignalKind, signal},
-    time::{Duration, Instant, MissedTickBehavior, interval, sleep_until},
+    time::{Duration, MissedTickBehavior, interval, sleep},
 };
 use unicode_width::UnicodeWidthStr as _;
 
@@ -114,7 +114,7 @@ impl Runner<'_> {
 /// Ends the process soon after Ctrl-C, even if a script is blocked on a full pipe.
 pub(super) async fn exit_if_stuck() {
     if tokio::signal::ctrl_c().await.is_ok() {
-        sleep_until(Instant::now() + Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
         std::process::exit(INTERRUPTED.into());
     }
 }

@@ -285,7 +285,6 @@ fn try_lock(file: &fs::File) -> bool {
         if flock(file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return true;
         }
-        #[expect(clippy::disallowed_methods, reason = "nothing else is running yet")]
         std::thread::sleep(LOCK_PAUSE);
     }
     false

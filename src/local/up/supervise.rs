@@ -13,7 +13,7 @@ use rustix::process::Signal as Kill;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::mpsc,
-    time::{Instant, interval, sleep_until, timeout_at},
+    time::{Instant, interval, sleep, timeout_at},
 };
 
 use crate::local::up::{
@@ -259,7 +259,7 @@ impl Supervisor {
             }
             let follow = async {
                 members.refresh(directory).await;
-                sleep_until(Instant::now() + MEMBERS_INTERVAL).await;
+                sleep(MEMBERS_INTERVAL).await;
             };
             let (id, how) = tokio::select! {
                 () = follow => continue,

@@ -21,7 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
-    time::{Instant, Sleep, sleep_until, timeout},
+    time::{Sleep, sleep, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt as _;
@@ -197,8 +197,7 @@ impl<T: Unpin> WriteLimit<T> {
             self.blocked = None;
             return polled;
         }
-        let timer =
-            self.blocked.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + IO_TIMEOUT)));
+        let timer = self.blocked.get_or_insert_with(|| Box::pin(sleep(IO_TIMEOUT)));
         timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }

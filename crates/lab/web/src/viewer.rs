@@ -14,7 +14,7 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 use tonic::{
     Code,
     metadata::{MetadataMap, MetadataValue},
@@ -134,7 +134,7 @@ impl Checks {
     /// Returns when the viewer is no longer admitted.
     pub(crate) async fn until_denied(&self, viewer: &Viewer, wanted: Use) {
         loop {
-            sleep_until(Instant::now() + RECHECK_INTERVAL).await;
+            sleep(RECHECK_INTERVAL).await;
             if self.admit(viewer, wanted).await.is_err() {
                 return;
             }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use http::{Request, Response};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status, body::Body};
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
@@ -60,7 +60,7 @@ pub(crate) async fn watch<F>(
             return;
         }
         reported(Health::NotServing).await;
-        sleep_until(Instant::now() + AGAIN).await;
+        sleep(AGAIN).await;
     }
 }
 

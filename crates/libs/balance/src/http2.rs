@@ -28,7 +28,7 @@ use http_body::{Body as HttpBody, Frame};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    time::{Instant, sleep_until, timeout},
+    time::{sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Status, body::Body};
@@ -144,7 +144,7 @@ async fn silence(mut pings: PingPong, heard: &Heard, keep_alive: &KeepAlive) {
         let rest = unanswered.map_or(idle, |rest| rest.min(idle));
         if !rest.is_zero() {
             // A call may be sent in the meantime.
-            sleep_until(Instant::now() + rest.min(interval)).await;
+            sleep(rest.min(interval)).await;
             continue;
         }
         let mut answered = pin!(pings.ping(Ping::opaque()));

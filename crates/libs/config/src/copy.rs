@@ -7,10 +7,7 @@ use std::{collections::BTreeMap, fs, path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::watch, time::sleep};
 
 use crate::{
     document::{Document, missing},
@@ -107,7 +104,7 @@ impl LocalCopy {
             if self.save().await {
                 changes.changed().await.expect("the copy has a sender");
             } else {
-                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::{
     error::{Fault, Source, catch_panic},
@@ -54,7 +54,7 @@ impl Document {
                     return;
                 }
             }
-            sleep_until(Instant::now() + RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 

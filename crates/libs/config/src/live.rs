@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
-    time::{Instant, sleep_until},
+    time::sleep,
 };
 
 use crate::{
@@ -200,7 +200,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Shared<T> {
 
     pub(crate) async fn follow_files(self: Arc<Self>, interval: Duration) {
         loop {
-            sleep_until(Instant::now() + interval).await;
+            sleep(interval).await;
             self.read_files(File::poll).await;
         }
     }

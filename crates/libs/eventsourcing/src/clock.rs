@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 /// The current time.
 #[expect(clippy::disallowed_methods, reason = "timers are due at a time of the day")]
@@ -12,5 +12,5 @@ pub(crate) fn now() -> SystemTime {
 
 /// Waits before another attempt.
 pub(crate) async fn pause(span: Duration) {
-    sleep_until(Instant::now() + span).await;
+    sleep(span).await;
 }

@@ -242,7 +242,6 @@ impl Reporter {
                     tracing::warn!(check, %from, %to, detail, "health changed");
                 }
             }
-            #[expect(clippy::disallowed_methods, reason = "the pause between two runs")]
             tokio::time::sleep(options.interval).await;
         }
     }

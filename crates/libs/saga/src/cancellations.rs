@@ -14,7 +14,7 @@ use quorate_client::{Client, EventsOf, Filter};
 use quorate_proto::event::v1::SubscribeRequest;
 use tokio::{
     sync::broadcast::{self, error::TryRecvError},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 
 use crate::protocol::{EventType, Queue};
@@ -74,7 +74,7 @@ impl Cancellations {
             if let Err(error) = self.follow(client, queue).await {
                 tracing::warn!(%error, "cancellations of sagas not followed");
             }
-            sleep_until(Instant::now() + PAUSE).await;
+            sleep(PAUSE).await;
         }
     }
 

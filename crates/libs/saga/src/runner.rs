@@ -24,7 +24,7 @@ use quorate_proto::{
 use quorate_runtime::Clock;
 use tokio::{
     task::{JoinError, JoinSet},
-    time::{Instant, MissedTickBehavior, interval, sleep_until, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_rustls::rustls::ClientConfig;
 
@@ -253,7 +253,7 @@ async fn pause_after(error: quorate_client::Error) -> ClusterResult<()> {
         return Err(error);
     }
     tracing::warn!(%error, "saga runner interrupted");
-    sleep_until(Instant::now() + PAUSE).await;
+    sleep(PAUSE).await;
     Ok(())
 }
 

@@ -195,7 +195,6 @@ fn is_gone(error: &quorate_client::Error) -> bool {
         || error.reason() == Some(quorate_client::Reason::InstanceReplaced)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a pause is intended, and may be very long")]
 async fn pause(span: Duration) {
     tokio::time::sleep(span).await;
 }

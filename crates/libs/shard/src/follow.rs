@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use quorate_client::{Client, Error, Reason, ShardUpdate, ShardWatch};
 use quorate_types::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::protocol::Assignment;
 
@@ -37,7 +37,7 @@ pub(crate) async fn follow(
                     tracing::warn!(set, %error, "watch of shards failed");
                 }
                 take(Err(error));
-                sleep_until(Instant::now() + PAUSE).await;
+                sleep(PAUSE).await;
                 watch = client.shards().watch(set);
             }
         }

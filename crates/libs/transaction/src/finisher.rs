@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep_until},
+    time::sleep,
 };
 
 use crate::{
@@ -81,7 +81,7 @@ async fn run(
     let mut is_behind = false;
     while let Some(first) = queue.recv().await {
         if !is_behind && matches!(first, Message::Finish { .. }) {
-            sleep_until(Instant::now() + LINGER).await;
+            sleep(LINGER).await;
         }
         let mut batch = Batch::default();
         let mut next = Some(first);

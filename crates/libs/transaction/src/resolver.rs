@@ -5,7 +5,7 @@
 
 use std::{convert::Infallible, fmt, time::Duration};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::{
     database::{Database, Resource},
@@ -136,7 +136,7 @@ impl Resolver {
                 None => tracing::info!(resource, "resolver recovered"),
             }
             logged = failure;
-            sleep_until(Instant::now() + self.interval).await;
+            sleep(self.interval).await;
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use uuid::Uuid;
 
 use crate::{
@@ -73,7 +73,7 @@ impl Api {
     pub(crate) async fn outlast_outage(&self) -> Result<(), Refusal> {
         let outage = || self.admission().outages.current(Needs::CurrentState);
         if outage().is_some() {
-            sleep_until(Instant::now() + OUTAGE_WAIT).await;
+            sleep(OUTAGE_WAIT).await;
             outage().map_or(Ok(()), Err)?;
         }
         Ok(())

@@ -50,7 +50,7 @@ impl InProcess {
                     return Ok(node);
                 }
                 Err(error) if Instant::now() > give_up => return Err(error.to_string()),
-                Err(_) => tokio::time::sleep_until(Instant::now() + RETRY_INTERVAL).await,
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }

@@ -18,7 +18,7 @@ use futures_util::TryFutureExt as _;
 use hdrhistogram::Histogram;
 use tokio::{
     task::{JoinError, JoinSet},
-    time::{Instant, interval_at, sleep_until, timeout_at},
+    time::{Instant, interval_at, sleep, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -271,7 +271,7 @@ impl Worker {
             }
             Err(reason) => {
                 *self.errors.entry(reason).or_default() += 1;
-                sleep_until(Instant::now() + PAUSE_AFTER_ERROR).await;
+                sleep(PAUSE_AFTER_ERROR).await;
                 None
             }
         }
@@ -358,6 +358,8 @@ fn histogram() -> Histogram<u64> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep_until;
+
     use super::*;
 
     const MINUTE: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
-    time::{Instant, sleep_until},
+    time::sleep,
 };
 
 use crate::codec::{Decoded, Malformed};
@@ -58,7 +58,7 @@ pub(crate) async fn body(
             while capacity > Memory::UNCOUNTED_MAX
                 && memory.hold_request(&mut held, capacity).is_err()
             {
-                sleep_until(Instant::now() + RETRY_DELAY).await;
+                sleep(RETRY_DELAY).await;
             }
             buffer.reserve_exact(capacity - buffer.len());
         }

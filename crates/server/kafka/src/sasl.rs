@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
@@ -223,7 +223,7 @@ impl Login {
             if !context.api.is_unchecked(token, &context.caller) {
                 break;
             }
-            sleep_until(Instant::now() + Duration::from_millis(pause)).await;
+            sleep(Duration::from_millis(pause)).await;
         }
         let login = context.api.log_in(user, token, context.call()?).await?;
         if *self.user_id.get_or_insert(login.user_id) != login.user_id {

@@ -8,7 +8,7 @@ use std::mem::{replace, take};
 
 use tokio::{
     task::{JoinHandle, JoinSet},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
@@ -154,7 +154,7 @@ impl Connections {
         replace(&mut self.end, next_end).cancel();
         let closing = take(&mut self.tasks);
         self.tasks.spawn(async move {
-            sleep_until(Instant::now() + GRACE).await;
+            sleep(GRACE).await;
             drop(closing);
         });
     }
@@ -163,7 +163,7 @@ impl Connections {
     fn ask_to_reconnect(&mut self, next_end: CancellationToken) {
         let end = replace(&mut self.end, next_end);
         self.tasks.spawn(async move {
-            end.run_until_cancelled(sleep_until(Instant::now() + GRACE)).await;
+            end.run_until_cancelled(sleep(GRACE)).await;
             end.cancel();
         });
     }

@@ -24,7 +24,7 @@ use http::{
     uri::{Authority, PathAndQuery},
 };
 use http_body::Body as _;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use crate::{
@@ -118,7 +118,7 @@ pub(crate) async fn serve(
 async fn vanished(pings: Option<PingPong>, shared: &Shared, limits: &ConnectionLimits) {
     if let Some(mut pings) = pings {
         loop {
-            sleep_until(Instant::now() + limits.keepalive_interval).await;
+            sleep(limits.keepalive_interval).await;
             let mut answer = pin!(pings.ping(Ping::opaque()));
             let answer = loop {
                 shared.is_active.store(false, Relaxed);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::Extensions;
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep_until, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 use tonic::{Code, Status};
 
@@ -264,7 +264,7 @@ impl Resolver for LocalResolver {
             Ok(endpoints) => Ok(endpoints),
             Err(refusal) => {
                 self.changes = None;
-                sleep_until(Instant::now() + RETRY_DELAY).await;
+                sleep(RETRY_DELAY).await;
                 Err(Error::Unresolved(refusal.message))
             }
         }

@@ -16,7 +16,7 @@ use std::{
 use tokio::{
     select,
     sync::mpsc,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
@@ -173,7 +173,7 @@ impl LaneTask {
         let mut pause = REPORT_DELAY;
         while let Err(reason) = dial::check(&self.shared, &self.inbox, &self.link).await {
             self.report(true, &reason);
-            sleep_until(Instant::now() + pause).await;
+            sleep(pause).await;
             pause = CHECK_INTERVAL;
         }
         self.set_failing(None);

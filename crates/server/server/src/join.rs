@@ -14,7 +14,7 @@ use std::{
 
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tonic::{Code, transport::Channel};
 
@@ -225,7 +225,7 @@ pub(crate) async fn join(
                 "cannot join yet; --join needs a peer address of a cluster with a leader"
             );
         }
-        sleep_until(Instant::now() + RETRY_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! The tasks that deal with wrong clocks.
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use quorate_proto::{
@@ -23,7 +23,7 @@ pub(crate) fn share_with_tls(node: Handle) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(boxed(async move {
         loop {
             quorate_net::set_time_of_day(Duration::from_millis(node.time_of_day().as_millis()));
-            sleep_until(Instant::now() + SHARE_INTERVAL).await;
+            sleep(SHARE_INTERVAL).await;
         }
     })))
 }
@@ -36,7 +36,7 @@ pub(crate) fn share_with_tls(node: Handle) -> AbortOnDropHandle<()> {
 pub(crate) async fn repair_log_time(node: Handle) {
     let clock = Clock::start();
     loop {
-        sleep_until(Instant::now() + REPAIR_INTERVAL).await;
+        sleep(REPAIR_INTERVAL).await;
         let deadline = Some(Instant::now() + REPAIR_TIMEOUT);
         // The last entry of an idle log is old; the new one has the current log time.
         if node.status().alarms().any(|alarm| alarm == Alarm::LogTimeAhead)

@@ -14,7 +14,7 @@ use std::{
     },
 };
 
-use tokio::time::{Duration, Instant, sleep_until, timeout_at};
+use tokio::time::{Duration, Instant, sleep, sleep_until, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use quorate_api::{
@@ -92,7 +92,7 @@ impl PersistentQueries {
     pub(crate) async fn run(self: Arc<Self>) -> ! {
         let (mut owners, mut renewals, mut seen) = (BTreeMap::new(), None, None);
         loop {
-            sleep_until(Instant::now() + POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let index = Some(self.node.feed().head().index);
             if index == seen {
                 continue;
@@ -194,9 +194,9 @@ impl PersistentQueries {
     ) -> Result<usize, Refusal> {
         let needed = usize::try_from(query.awaited_bytes).unwrap_or(usize::MAX);
         let reserved = needed.saturating_add(needed / 4).min(lease.memory_max());
-        sleep_until(Instant::now() + self.memory_delay(query.id)).await;
+        sleep(self.memory_delay(query.id)).await;
         while needed > reserved || !lease.try_memory(reserved) {
-            sleep_until(Instant::now() + MEMORY_INTERVAL).await;
+            sleep(MEMORY_INTERVAL).await;
         }
         let (name, epoch) = (query.name.clone(), query.epoch);
         let query_id = if query.is_view() { query.id } else { 0 };

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep_until, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use quorate_net::{FairSemaphore, Tenant};
@@ -87,10 +87,7 @@ async fn refresh(
         if found.is_some() && found != before {
             changed.notify_one();
         }
-        sleep_until(
-            Instant::now() + if found.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL },
-        )
-        .await;
+        sleep(if found.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
     }
 }
 

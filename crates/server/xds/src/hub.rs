@@ -14,7 +14,7 @@ use prost::Message as _;
 use tokio::{
     sync::{Notify, watch},
     task::AbortHandle,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -225,7 +225,7 @@ impl Publisher {
             self.hosts.follow(names, reader.tenant(), &self.wake).await;
             self.publish(state);
             self.read.send_replace(Some(revision));
-            sleep_until(Instant::now() + pause).await;
+            sleep(pause).await;
             tokio::select! {
                 () = reader.changed(revision) => {}
                 () = self.wake.notified() => {}

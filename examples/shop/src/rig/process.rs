@@ -126,7 +126,6 @@ pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -
 }
 
 /// Lets time pass.
-#[expect(clippy::disallowed_methods, reason = "polling, pacing and freezing are intended pauses")]
 pub(crate) async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
 }

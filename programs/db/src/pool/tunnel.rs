@@ -54,7 +54,6 @@ impl Entrance {
     }
 
     /// The next connection of this process. Another process would get the use of our client certificate.
-    #[expect(clippy::disallowed_methods, reason = "a lack of file descriptors must not spin")]
     pub(super) async fn accept(&self) -> UnixStream {
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {

@@ -1,6 +1,6 @@
 //! Fetches the events of one consumer. After the first response, it outlasts failovers and outages.
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::cli::{Error, context::Context, output::say};
@@ -74,7 +74,7 @@ impl Fetcher {
                     if since.elapsed() > self.reconnect_timeout {
                         return Err(error.into());
                     }
-                    sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error.into()),
             }

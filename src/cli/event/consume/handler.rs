@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use nix::sys::signal::Signal;
 use tokio::{
     sync::Mutex,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -330,7 +330,7 @@ impl Handler {
             {
                 return answer;
             }
-            sleep_until(Instant::now() + RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }

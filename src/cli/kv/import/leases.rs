@@ -6,10 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep_until},
-};
+use tokio::{task::JoinSet, time::sleep};
 use tonic::Code;
 
 use crate::cli::{
@@ -68,7 +65,7 @@ impl Leases {
             self.known.insert(id, session);
             self.renewals.spawn(async move {
                 loop {
-                    sleep_until(Instant::now() + pause).await;
+                    sleep(pause).await;
                     // `finish` reports a lease that has expired because of failed renewals.
                     let _ = sessions.keep_alive(session).await;
                 }

@@ -10,7 +10,7 @@ use std::{
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 use crate::cli::{Error, common::Input};
@@ -279,7 +279,7 @@ impl Source {
                 return Err(error);
             }
             self.preferred.set((preferred + 1) % self.addresses.len());
-            sleep_until(Instant::now() + RETRY_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 

@@ -17,7 +17,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
     sync::{Semaphore, mpsc},
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::Stream;
@@ -83,7 +83,7 @@ pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
     let admit = tokio::spawn(admit(waiting, shared, sender));
     let sweep = tokio::spawn(async move {
         loop {
-            sleep_until(Instant::now() + SWEEP_INTERVAL).await;
+            sleep(SWEEP_INTERVAL).await;
             pool.sweep();
         }
     });
@@ -123,7 +123,7 @@ async fn accept(
                     let listener = shared.options.listener;
                     tracing::warn!(listener, %error, left_out, "accepting connections failed");
                 }
-                sleep_until(Instant::now() + ACCEPT_RETRY_DELAY).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };

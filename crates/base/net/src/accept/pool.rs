@@ -16,7 +16,7 @@ use std::{
 
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -189,7 +189,7 @@ impl Pool {
     pub(crate) async fn wait_for_logins(&self, source: Source) -> bool {
         let must_wait = self.audience == Audience::Clients && self.take_queue_step(source);
         if must_wait {
-            sleep_until(Instant::now() + QUEUE_STEP).await;
+            sleep(QUEUE_STEP).await;
         }
         must_wait
     }

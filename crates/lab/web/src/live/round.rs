@@ -14,7 +14,7 @@ use std::{
 
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -148,7 +148,7 @@ impl Round {
                 }
             }
             waits();
-            sleep_until(Instant::now() + READ_BACK_PAUSE).await;
+            sleep(READ_BACK_PAUSE).await;
         }
         false
     }

@@ -2,6 +2,7 @@
 
 use h2::{server, server::SendResponse};
 use http_body_util::{BodyExt as _, Full, StreamBody};
+use tokio::time::{Instant, sleep_until};
 use tokio::{io::DuplexStream, sync::mpsc, task::JoinHandle};
 use tokio_stream::wrappers::ReceiverStream;
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use http::{HeaderName, HeaderValue, Request, Response, header::AUTHORIZATION};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 
 use crate::{Error, client::batch::Batching};
@@ -119,7 +119,7 @@ impl Credential {
     /// Resolves after a pause, once the token has been replaced since `start`.
     pub(crate) async fn replaced(&self, start: Instant) {
         loop {
-            sleep_until(Instant::now() + WATCH_INTERVAL).await;
+            sleep(WATCH_INTERVAL).await;
             if self.current(WATCH_INTERVAL).changed_at.is_some_and(|at| at >= start) {
                 return;
             }
@@ -195,7 +195,7 @@ impl Connect for Connector {
 /// Shows the credential with a health check. A connection to a standby node may get no other call, and a
 /// node closes those that have not authenticated.
 async fn introduce(connection: Weak<Authenticated>) {
-    sleep_until(Instant::now() + INTRODUCTION_DELAY).await;
+    sleep(INTRODUCTION_DELAY).await;
     let request = Request::post("/grpc.health.v1.Health/Check")
         .header("content-type", "application/grpc")
         .header("te", "trailers")

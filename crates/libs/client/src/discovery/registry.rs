@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Code;
 
@@ -160,7 +160,7 @@ pub(crate) fn follow_registry(client: Client) -> DropGuard {
                     tracing::debug!(%error, "registry of nodes unavailable");
                     router.registry_lost();
                     if error.is_denied() {
-                        sleep_until(Instant::now() + DENIED_RETRY_DELAY).await;
+                        sleep(DENIED_RETRY_DELAY).await;
                     }
                 }
             }

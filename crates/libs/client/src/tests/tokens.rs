@@ -57,7 +57,7 @@ async fn a_jwt_that_is_renewed_late_is_awaited_but_not_one_that_was_wrong_from_t
     assert!(put(&client).await.is_err() || began.elapsed() >= Duration::from_secs(1));
 
     write(&jwt(2));
-    #[expect(clippy::disallowed_methods, reason = "the client must be older than a second")]
+    // The client must be older than a second.
     tokio::time::sleep(Duration::from_secs(1)).await;
     node.script().turns.extend([Turn::Fail(3, expired()), Turn::Refuse(expired())]);
     node.script().turns.push_back(Turn::Revisions(vec![4]));

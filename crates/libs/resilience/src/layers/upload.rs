@@ -19,7 +19,7 @@ use http::Request;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::{
     sync::Notify,
-    time::{Duration, Instant, sleep_until},
+    time::{Duration, sleep},
 };
 use tonic::{Status, body::Body};
 
@@ -89,7 +89,7 @@ impl Upload {
         loop {
             match progress.wait_for(|phase| phase != FIRST_MESSAGE).await {
                 ENDED => return pending().await,
-                PAUSED => Box::pin(sleep_until(Instant::now() + PAUSE)).await,
+                PAUSED => Box::pin(sleep(PAUSE)).await,
                 INCOMPLETE => {
                     let is_whole =
                         progress.wait_for(|phase| phase >= MORE_MESSAGES || phase == PAUSED);

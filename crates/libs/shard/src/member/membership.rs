@@ -10,7 +10,7 @@ use quorate_proto::{
 use quorate_types::{Duration, SessionId};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout},
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -135,7 +135,7 @@ impl Membership {
                 self.shared.change(|state| state.machine.lose());
             }
             tracing::warn!(set = &*self.shared.set, %error, "joining again failed");
-            sleep_until(Instant::now() + PAUSE).await;
+            sleep(PAUSE).await;
         }
     }
 
@@ -197,7 +197,7 @@ impl Membership {
             if !error.is_outage() {
                 return;
             }
-            sleep_until(Instant::now() + PAUSE).await;
+            sleep(PAUSE).await;
         }
         let session = SessionId::new(self.instance.session_id);
         tokio::select! {

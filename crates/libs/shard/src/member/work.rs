@@ -10,7 +10,7 @@ use quorate_types::Duration;
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
@@ -144,7 +144,7 @@ pub(super) async fn send_reports(shared: &Shared) -> Infallible {
         match shards.report(request).await {
             Err(error) if error.reason() != Some(Reason::FeatureLevelTooLow) => {
                 tracing::warn!(set = &*shared.set, %error, "report of shards failed");
-                sleep_until(Instant::now() + PAUSE).await;
+                sleep(PAUSE).await;
             }
             _ => shared.lock().machine.reported(&report),
         }

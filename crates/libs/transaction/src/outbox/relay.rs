@@ -14,7 +14,7 @@ use std::{
 
 use quorate_client::{Client, Reason};
 use quorate_proto::event::v1::{AppendRequest, Event};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     error::Error,
@@ -109,7 +109,7 @@ impl Relay {
                 if let Some(lock) = held.take() {
                     lock.release().await;
                 }
-                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         };
         let stopped = tokio::select! {

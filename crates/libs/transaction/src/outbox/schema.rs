@@ -90,7 +90,6 @@ impl Outbox {
                     return result.map_err(|error| error.if_denied(remedy));
                 }
             }
-            #[expect(clippy::disallowed_methods, reason = "the application gets its turn")]
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

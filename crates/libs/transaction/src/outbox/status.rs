@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::{
     access::{check_reader, check_relay},
@@ -120,7 +120,7 @@ async fn has_relay(connection: &mut Connection) -> Result<bool, Error> {
     let deadline = Instant::now() + BEAT_TIMEOUT;
     let Some(first) = Pulse::read(connection).await?.beat else { return Ok(false) };
     while Instant::now() < deadline {
-        sleep_until(Instant::now() + LOOK_INTERVAL).await;
+        sleep(LOOK_INTERVAL).await;
         let Some(beat) = Pulse::read(connection).await?.beat else { break };
         if beat != first || beat == UNKNOWN_BEAT {
             return Ok(true);

@@ -4,7 +4,7 @@
 //! A connection leaves it with its first valid credential, in every mode, so that it stays open when
 //! permissions are enforced later. It never returns. From then on it counts against its tenant's share.
 
-use tokio::time::{Duration, Instant, sleep_until};
+use tokio::time::{Duration, sleep};
 
 use crate::{auth::principal::Principal, node::Api, operation::Class};
 use quorate_net::{Caller, Full};
@@ -73,7 +73,7 @@ impl Api {
         async move {
             loop {
                 if !apply() {
-                    sleep_until(Instant::now() + RETRY_DELAY).await;
+                    sleep(RETRY_DELAY).await;
                 } else if changes.changed().await.is_err() {
                     return;
                 }

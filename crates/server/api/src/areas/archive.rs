@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     call::Call,
@@ -96,7 +96,7 @@ async fn stream(
                 continue;
             }
         }
-        sleep_until(Instant::now() + BATCH_INTERVAL).await;
+        sleep(BATCH_INTERVAL).await;
     }
 }
 

@@ -258,7 +258,7 @@ impl Api {
         }
         let until = Instant::now() + ACCEPT_TIMEOUT;
         while Instant::now() < until {
-            tokio::time::sleep_until(Instant::now() + STATUS_TIMEOUT / 10).await;
+            tokio::time::sleep(STATUS_TIMEOUT / 10).await;
             if self.node.accept_clock_jump().is_none() {
                 return Ok(Some(jump));
             }
@@ -341,7 +341,7 @@ impl Api {
         let mut unresponsive: Vec<u64> = rest.iter().copied().filter(|id| *id != own_id).collect();
         let until = Instant::now() + 2 * STATUS_TIMEOUT;
         while lacks_majority(&unresponsive) && Instant::now() < until {
-            tokio::time::sleep_until(Instant::now() + STATUS_TIMEOUT / 20).await;
+            tokio::time::sleep(STATUS_TIMEOUT / 20).await;
             let others: Vec<_> =
                 unresponsive.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
             let statuses = request_statuses(&self.peers, others.into_iter(), call.deadline).await;

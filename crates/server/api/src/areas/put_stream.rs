@@ -17,7 +17,7 @@ use bytes::BytesMut;
 use prost::Message as _;
 use tokio::{
     task::yield_now,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
@@ -442,7 +442,7 @@ where
             return Err(self.api.refused(self.with_position(refusal)));
         }
         if !arrived_early {
-            sleep_until(Instant::now() + RETRY_BACKOFF).await;
+            sleep(RETRY_BACKOFF).await;
         }
         let entry = self.window.front_mut().expect("it is still there");
         entry.is_reproposed = true;

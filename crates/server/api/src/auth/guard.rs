@@ -6,7 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::{
     auth::{authorizer::Authorizer, denials::Label, principal::Principal},
@@ -89,7 +89,7 @@ impl Guard for CallGuard {
                     };
                 let expiry = async {
                     match valid_for {
-                        Some(span) => sleep_until(Instant::now() + span.min(EXPIRY_WAIT_MAX)).await,
+                        Some(span) => sleep(span.min(EXPIRY_WAIT_MAX)).await,
                         None => core::future::pending().await,
                     }
                 };

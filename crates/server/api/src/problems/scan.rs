@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{board::Found, scanner::Scanner};
@@ -49,7 +49,7 @@ impl Scan {
                 };
                 self.scanned.send_replace(self.scanner.scanned());
             }
-            sleep_until(Instant::now() + pause).await;
+            sleep(pause).await;
         }
     }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::cluster::cluster_problems;
@@ -109,13 +109,15 @@ impl Surveys {
 
     /// Waits until the next survey should begin.
     pub(crate) async fn next_turn(&self) {
-        sleep_until(Instant::now() + PAUSE_MIN).await;
+        sleep(PAUSE_MIN).await;
         let _ = timeout(INTERVAL, self.wanted.notified()).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::sleep_until;
+
     use super::*;
 
     fn publish(surveys: &Surveys, began: Instant, voter: u64) {

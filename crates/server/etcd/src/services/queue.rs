@@ -6,10 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::oneshot, time::sleep};
 
 use quorate_api::{Api, Call, Refusal};
 use quorate_proto::{
@@ -105,7 +102,7 @@ impl Queue {
             if !is_transient || self.api.admission().drain().requests.is_cancelled() {
                 return tracing::debug!(reason = %refusal.message, "cannot remove a waiter");
             }
-            sleep_until(Instant::now() + REMOVAL_RETRY_DELAY).await;
+            sleep(REMOVAL_RETRY_DELAY).await;
         }
     }
 

@@ -22,7 +22,7 @@ use futures_util::{
 use tokio::{
     sync::watch,
     task::coop,
-    time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sleep_until},
+    time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sleep},
 };
 use tonic::{Request, Response, Status, Streaming};
 
@@ -221,7 +221,7 @@ impl Watches {
             let update = source.next().await;
             return self.update(update, source);
         }
-        let timer = || Box::pin(sleep_until(Instant::now() + HOLD_TIMEOUT));
+        let timer = || Box::pin(sleep(HOLD_TIMEOUT));
         self.hold = self.multiplexer.is_holding().then(|| self.hold.take().unwrap_or_else(timer));
         // The sources are exempt from the task's budget. With that used up, each ready one would be
         // polled in vain and lose its place in the queue.

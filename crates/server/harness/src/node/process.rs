@@ -220,7 +220,6 @@ const BLINK: Duration = Duration::from_millis(1);
 fn blink_until(mut obeyed: impl FnMut() -> bool) {
     let mut left = OBEY_LIMIT;
     while !obeyed() && !left.is_zero() {
-        #[expect(clippy::disallowed_methods, reason = "a drop has no runtime to wait on")]
         std::thread::sleep(BLINK);
         left = left.saturating_sub(BLINK);
     }

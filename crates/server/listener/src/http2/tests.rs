@@ -6,6 +6,7 @@ use futures_util::stream;
 use h2::client::{Builder, SendRequest};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use tokio::time::{Instant, sleep_until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -75,7 +76,8 @@ impl Node {
             keepalive_interval: LIMIT,
             keepalive_timeout: LIMIT,
         };
-        let socket = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let socket =
+            TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
         let (address, stop) = (socket.local_addr().unwrap(), CancellationToken::new());
         let options = ListenOptions {
             listener: "client",

@@ -12,7 +12,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split},
     select,
     sync::{mpsc, oneshot},
-    time::{Instant, sleep_until, timeout},
+    time::{sleep, timeout},
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Code, Status, Streaming, transport::Channel};
@@ -131,7 +131,7 @@ pub(crate) async fn serve_callbacks(
             Err(status) if status.code() == Code::Unimplemented => return pending().await,
             Err(_) => {}
         }
-        sleep_until(Instant::now() + REOPEN_DELAY).await;
+        sleep(REOPEN_DELAY).await;
     }
 }
 

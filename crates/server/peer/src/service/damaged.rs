@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 use tonic::Status;
 
@@ -117,7 +117,7 @@ pub(crate) fn copy_state(
         {
             chunks = rest;
             if let (Ok(chunk), Some(_)) = (&chunk, node.leader()) {
-                sleep_until(Instant::now() + paced.pace_snapshot(chunk.len())).await;
+                sleep(paced.pace_snapshot(chunk.len())).await;
             }
             let response = chunk.map(|chunk| CopyStateResponse { chunk });
             let response = response.map_err(|_| Status::unavailable("it cannot read its state"));

@@ -11,7 +11,7 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::{
     select,
     sync::mpsc,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming, transport::Channel};
@@ -195,7 +195,7 @@ impl<'a> OutgoingSnapshot<'a> {
                 Err(AttemptEnd::NoSpace { reason, .. }) => {
                     // The view would keep the store from reusing its pages.
                     drop(self);
-                    sleep_until(Instant::now() + OFFER_RETRY_DELAY).await;
+                    sleep(OFFER_RETRY_DELAY).await;
                     return Err(reason);
                 }
                 Ok(never) => match never {},
@@ -208,7 +208,7 @@ impl<'a> OutgoingSnapshot<'a> {
                 node = %self.shared.directory.node_id, peer = %self.to, chunk = self.confirmed,
                 reason, "snapshot stream broke"
             );
-            sleep_until(Instant::now() + backoff.next_pause(&mut rng)).await;
+            sleep(backoff.next_pause(&mut rng)).await;
         }
     }
 
@@ -465,7 +465,7 @@ impl Summaries for Receiver {
                     },
                 }
             }
-            sleep_until(Instant::now() + backoff.next_pause(&mut rng)).await;
+            sleep(backoff.next_pause(&mut rng)).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A grant that is not reported is revoked, also if the caller leaves during the confirmation.
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     Handle, Needs,
@@ -106,7 +106,7 @@ impl Handle {
                 Err(refused) if refused.reason() == Reason::SessionNotFound => return Ok(false),
                 // The loop ends at the latest when the grant expires.
                 Err(refused) if refused.reason() == Reason::Overloaded => {
-                    sleep_until(Instant::now() + OVERLOAD_RETRY_DELAY).await;
+                    sleep(OVERLOAD_RETRY_DELAY).await;
                     continue;
                 }
                 Err(refused) => refused.message,

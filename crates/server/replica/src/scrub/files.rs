@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     Handle, handle::intact::REPAIR_WAIT_MAX, read_error::covers, threads::scrub_state::FileCheck,
@@ -120,7 +120,7 @@ impl Handle {
             self.shared.notice_damage();
             next = verified.map_err(|error| error.to_string())?;
             if next.is_some() && !pause.is_zero() {
-                sleep_until(Instant::now() + pause).await;
+                sleep(pause).await;
             }
         }
         Ok(())
@@ -136,7 +136,7 @@ impl Handle {
             if !is_verifying && damaged.iter().all(|range| covers(&lost, range)) {
                 return;
             }
-            sleep_until(Instant::now() + STATE_INTERVAL).await;
+            sleep(STATE_INTERVAL).await;
         }
     }
 
@@ -144,7 +144,7 @@ impl Handle {
     async fn await_log_repair(&self) -> bool {
         let (until, mut pause) = (Instant::now() + REPAIR_TIMEOUT, LOG_INTERVAL);
         while Instant::now() + pause < until {
-            sleep_until(Instant::now() + pause).await;
+            sleep(pause).await;
             if self.verify_log().await {
                 return true;
             }

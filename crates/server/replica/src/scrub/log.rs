@@ -1,6 +1,6 @@
 //! Verifies the log on disk, so that its damage is repaired before a start or a peer needs the entries.
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::Handle;
 use quorate_types::{Duration, LogIndex, lock};
@@ -20,7 +20,7 @@ impl Handle {
                 Ok(Ok(Some((next, bytes)))) => {
                     index = next;
                     let pause = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
-                    sleep_until(Instant::now() + pause).await;
+                    sleep(pause).await;
                 }
                 Ok(Ok(None)) | Err(_) => break,
                 Ok(Err(error)) => {

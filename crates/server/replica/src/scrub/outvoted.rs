@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::{
     majority::{largest_group, may_replace},
@@ -151,7 +151,7 @@ impl Handle {
         let before = self.replacements();
         self.shared.send(Event::Repair(RepairEvent::Verdict { is_outvoted: true, sources }));
         while self.replacements() == before && self.shared.scrub.difference.load().is_some() {
-            sleep_until(Instant::now() + CHECK_INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
         }
         self.scrub(peers).await.map(drop).map_err(|refusal| refusal.message)
     }

@@ -3,8 +3,6 @@
 //! The members take views after the same log entry, so that any difference is damage. New views are
 //! taken every few seconds. A member without such a view is skipped, never blamed.
 
-#![expect(clippy::disallowed_methods, reason = "the pauses limit the rate of scrubs")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

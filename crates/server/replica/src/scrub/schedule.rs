@@ -1,7 +1,5 @@
 //! Decides when a node runs a scrub, verifies its files, and tries to repair a state that differs.
 
-#![expect(clippy::disallowed_methods, reason = "the pauses limit the rate of scrubs")]
-
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use tokio::time::{sleep, timeout};

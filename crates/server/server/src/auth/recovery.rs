@@ -13,7 +13,7 @@ use std::{
 };
 
 use prost::Message as _;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::Addresses;
 use quorate_proto::{
@@ -73,7 +73,7 @@ pub(crate) async fn serve_recoveries(node: Handle, data_dir: PathBuf) {
                 failed.insert(file);
             }
         }
-        sleep_until(Instant::now() + CHECK_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use crate::{Addresses, ConfigError, health::NodeHealth};
 use quorate_net::Token;
@@ -95,7 +95,7 @@ async fn initialize(node: &Handle, secret: Secret) {
             tracing::debug!(error = refused.message, "first token not proposed yet");
         }
         if !has_users() {
-            sleep_until(Instant::now() + RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 }
@@ -103,7 +103,7 @@ async fn initialize(node: &Handle, secret: Secret) {
 /// The state of a node that has just started may be old.
 async fn catch_up(node: &Handle) {
     while node.read_barrier(Some(Instant::now() + ATTEMPT_TIMEOUT)).await.is_err() {
-        sleep_until(Instant::now() + RETRY_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -116,7 +116,7 @@ async fn warn_without_administrator(node: &Handle, address: Option<SocketAddr>) 
             %address,
             "any caller can make itself the first administrator; run `quorate auth init`, or set --admin-token-file"
         );
-        sleep_until(Instant::now() + REPEAT_INTERVAL).await;
+        sleep(REPEAT_INTERVAL).await;
     }
 }
 
@@ -139,6 +139,6 @@ async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr
             _ => {}
         }
         before = is_enforced;
-        sleep_until(Instant::now() + CHECK_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }

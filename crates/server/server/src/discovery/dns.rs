@@ -16,7 +16,7 @@ use tokio::{
     net::UdpSocket,
     sync::Semaphore,
     task::JoinSet,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_stream::StreamExt as _;
 
@@ -144,7 +144,7 @@ impl Dns {
         loop {
             let mut query = Vec::with_capacity(QUERY_BYTES_MAX);
             let Ok((_, from)) = self.udp.recv_buf_from(&mut query).await else {
-                sleep_until(Instant::now() + ERROR_RETRY_DELAY).await;
+                sleep(ERROR_RETRY_DELAY).await;
                 continue;
             };
             let query =

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 
 use super::targets::ProbeTargets;
@@ -117,7 +117,7 @@ impl Probes {
         let mut evaluator = HealthEvaluator::new(&subject.probe);
         let share = self.service_permits(&subject.service);
         loop {
-            sleep_until(Instant::now() + pause).await;
+            sleep(pause).await;
             let _of_service = share.acquire().await;
             let _permit = self.in_flight.acquire(self.tenants.of_name(&subject.service)).await;
             // Boxed, so that an instance costs little memory between its probes.
@@ -196,7 +196,7 @@ impl Probes {
                 }
             }
             drop((of_service, permit));
-            sleep_until(Instant::now() + candidate.interval).await;
+            sleep(candidate.interval).await;
         }
     }
 

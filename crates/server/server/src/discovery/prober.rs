@@ -7,10 +7,7 @@
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use bytes::Bytes;
-use tokio::{
-    task::JoinHandle,
-    time::{Instant, sleep_until},
-};
+use tokio::{task::JoinHandle, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -43,7 +40,7 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
     let mut tasks = BTreeMap::new();
     let mut confirmations = BTreeMap::new();
     loop {
-        sleep_until(Instant::now() + POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         if let Err(error) = follow(&node, &mut shares).await {
             tracing::debug!(%error, "cannot read the instances to probe");
         }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, transport::Channel};
 
@@ -169,14 +169,14 @@ impl Node<'_> {
                 tracing::warn!(%node, problem, reason, "no repair yet; see docs/operations/repair.md");
             }
             let delay = began.elapsed().clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-            sleep_until(Instant::now() + delay).await;
+            sleep(delay).await;
         }
         self.metrics.set_repairing(false);
         // The next attempt binds the same port, which an aborted task releases only when it runs again.
         drop(pages);
         let until = Instant::now() + RESPONSE_TIMEOUT;
         while listeners::bind(admin_address).await.is_err() && Instant::now() < until {
-            sleep_until(Instant::now() + RELEASE_POLL_INTERVAL).await;
+            sleep(RELEASE_POLL_INTERVAL).await;
         }
         Ok(())
     }

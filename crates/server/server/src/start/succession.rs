@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
 use crate::assemble::Server;
 use quorate_metrics::Metrics;
@@ -84,7 +84,7 @@ async fn withdraw_request(node: Handle, path: PathBuf) {
             if node.propose(remove, None).await.is_ok() {
                 return;
             }
-            sleep_until(Instant::now() + RETRY_DELAY_MIN).await;
+            sleep(RETRY_DELAY_MIN).await;
         } else if changes.changed().await.is_err() {
             return;
         }
@@ -110,7 +110,7 @@ async fn delete_predecessor(node: Handle, peers: Arc<PeerTransport>, path: PathB
                 tracing::warn!(reason, "keeping the old files in damaged/")
             }
         }
-        sleep_until(Instant::now() + delay).await;
+        sleep(delay).await;
         delay = RETRY_DELAY_MAX.min(delay * 2);
     }
 }

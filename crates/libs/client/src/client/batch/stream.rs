@@ -22,7 +22,7 @@ use prost::{Message as _, encoding::message};
 use tokio::{
     runtime::Handle,
     sync::oneshot,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 use tonic::{Code, Status, Streaming, body::Body, codec::Codec as _, metadata::MetadataMap};
 
@@ -188,7 +188,7 @@ impl BatchStream {
         };
         sender.into_iter().for_each(Waker::wake);
         loop {
-            sleep_until(Instant::now() + ABANDONED_INTERVAL).await;
+            sleep(ABANDONED_INTERVAL).await;
             if self.callers.load(Relaxed) == 0 {
                 return;
             }

@@ -83,7 +83,6 @@ service!(
 async fn expired(upload: &Upload, limit: Duration) {
     if timeout(limit, upload.is_stream()).await.is_ok() {
         upload.ended().await;
-        #[expect(clippy::disallowed_methods, reason = "the time limit, which may be very long")]
         tokio::time::sleep(limit).await;
     }
 }

@@ -13,7 +13,7 @@ use std::{
 use tokio::{
     sync::Notify,
     task::JoinSet,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 
 use crate::{
@@ -163,7 +163,7 @@ impl Refreshes {
         loop {
             let Ok(rows) = node.view().issuer_rows() else {
                 // The node repairs its state meanwhile, or raises an alarm.
-                sleep_until(Instant::now() + TICK).await;
+                sleep(TICK).await;
                 continue;
             };
             let failing = rows.iter().filter(|row| !row.issuer.refresh_error.is_empty());
@@ -182,7 +182,7 @@ impl Refreshes {
                 }
                 _ = changes.changed() => {}
                 () = self.wake.notified() => {}
-                () = sleep_until(Instant::now() + tick), if !rows.is_empty() => {}
+                () = sleep(tick), if !rows.is_empty() => {}
             }
         }
     }
