@@ -38,7 +38,7 @@ jobs:
         run: |
           parts=$(bash .ci/conformance --list | jq --raw-input . | jq --slurp --compact-output .)
           echo "parts=$parts" >>"$GITHUB_OUTPUT"
-      - run: cargo build --locked --release --bin quorate
+      - run: cargo build --locked --release -p quorate
       - uses: actions/upload-artifact@v6
         with:
           name: program

@@ -22,6 +22,7 @@
 //! ```
 
 #[cfg(test)]
+#[cfg(feature = "simulated")]
 mod simulated;
 
 pub use quorate_harness::{Cluster, ClusterBuilder};

@@ -110,6 +110,7 @@ async fn a_subscription_that_resumes_after_an_erasure_ends_instead_of_skipping_e
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_read_of_a_stream_that_is_erased_meanwhile_ends_instead_of_joining_its_successor() {
     let cluster = settle(Cluster::processes(PROGRAM, 1).await).await;
     let (events, cli) = (cluster.client().events(), Cli::of(&cluster));

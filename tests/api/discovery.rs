@@ -152,6 +152,7 @@ async fn only_changes_of_health_enter_the_log() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn nodes_share_the_probes_and_take_over_those_of_a_dead_node() {
     const INSTANCES: usize = 30;
     let mut cluster = settled().await;
@@ -186,6 +187,7 @@ async fn probes_continue_after_a_restart_and_end_with_their_instance() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_instance_that_stays_critical_is_removed_also_by_a_new_leader() {
     let mut cluster = settled().await;
     let web = Web::start().await;

@@ -35,6 +35,7 @@ async fn progress(groups: &Groups) -> Progress {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn consumers_share_the_events_and_none_is_lost_when_all_nodes_restart() {
     let mut cluster = settled().await;
     let client = cluster.client();
@@ -81,8 +82,15 @@ async fn consumers_share_the_events_and_none_is_lost_when_all_nodes_restart() {
 }
 
 #[tokio::test]
-async fn a_waiting_consumer_gets_an_event_that_is_appended_at_another_node() {
+async fn on_one_cluster() {
     let cluster = settled().await;
+    cases! {
+        a_waiting_consumer_gets_an_event_that_is_appended_at_another_node(&cluster);
+        wrong_requests_for_groups_are_refused_with_the_name_of_the_field(&cluster);
+    }
+}
+
+async fn a_waiting_consumer_gets_an_event_that_is_appended_at_another_node(cluster: &Cluster) {
     let strategy = Strategy::SingleConsumer.into();
     let client = cluster.client_at(1);
     client.groups().create(Group { strategy, ..group("one") }).await.expect("created");
@@ -100,6 +108,7 @@ async fn a_waiting_consumer_gets_an_event_that_is_appended_at_another_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn groups_are_managed_and_consumed_from_the_command_line() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -217,9 +226,7 @@ async fn consume_warns_of_events_that_it_acknowledges_too_late() {
     assert!(String::from_utf8_lossy(&stderr).contains("acknowledged too late"), "{stderr:?}");
 }
 
-#[tokio::test]
-async fn wrong_requests_for_groups_are_refused_with_the_name_of_the_field() {
-    let cluster = settled().await;
+async fn wrong_requests_for_groups_are_refused_with_the_name_of_the_field(cluster: &Cluster) {
     let groups = cluster.client().groups();
     let status = |error: quorate::client::Error| tonic::Status::from(error);
     let invalid = [

@@ -116,6 +116,7 @@ async fn what_cannot_be_broken_is_named() {
 
 /// A leader that no node can hear is replaced, and its cut ends by itself.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_unhealed_cut_ends_with_its_lease() {
     let mut cluster = lab().await;
     let old = cluster.wait_for_leader().await;

@@ -3,6 +3,10 @@
 //! All tests use real processes. They wait for conditions, with a time limit of ten times the
 //! expected duration, so that they also pass on a slow machine.
 
+#[macro_use]
+#[path = "../cluster/cases.rs"]
+mod cases;
+
 mod batch;
 mod child;
 mod cli;

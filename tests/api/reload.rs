@@ -18,6 +18,7 @@ const BASE: &str = "[node]\ndata_dir = 'data'\nbootstrap = true\ninitial_cluster
 listen = '127.0.0.1:0'\npeer_listen = '127.0.0.1:0'\nadmin_listen = '127.0.0.1:0'\n";
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_applies_its_changed_file_and_names_what_needs_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);

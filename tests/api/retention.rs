@@ -182,6 +182,7 @@ async fn an_idle_stream_lets_old_events_go_by_itself() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_subscription_that_is_too_slow_for_a_trim_is_notified() {
     let cluster = settled().await;
     let mut node = Node::of(&cluster, 1).await;
@@ -216,6 +217,7 @@ async fn a_subscription_that_is_too_slow_for_a_trim_is_notified() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_read_backwards_that_resumes_below_the_first_event_is_complete() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     cluster.wait_until_ready().await;
@@ -237,6 +239,7 @@ async fn a_read_backwards_that_resumes_below_the_first_event_is_complete() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn on_the_command_line() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);

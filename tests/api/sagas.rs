@@ -129,6 +129,7 @@ async fn run(sagas: &Sagas, id: &str, steps: Vec<Step>) -> (State, String) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_saga_is_completed_or_compensated_over_http_and_grpc() {
     let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let sagas = Sagas::new(&cluster.client(), Queue::default());
@@ -187,6 +188,7 @@ async fn a_saga_is_completed_or_compensated_over_http_and_grpc() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn two_runners_run_each_saga_once_despite_second_starts_and_malformed_ones() {
     let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let client = cluster.client();
@@ -228,6 +230,7 @@ async fn two_runners_run_each_saga_once_despite_second_starts_and_malformed_ones
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_hanging_participant_stalls_no_other_and_a_dead_runner_is_replaced() {
     let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let sagas = Sagas::new(&cluster.client(), Queue::default());
@@ -252,6 +255,7 @@ async fn a_hanging_participant_stalls_no_other_and_a_dead_runner_is_replaced() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     let (cluster, participant) =
         (Cluster::builder(1).auth().start().await, Participant::start().await);
@@ -358,6 +362,7 @@ async fn a_cancellation_compensates_a_step_that_hangs_fails_or_is_stuck_but_no_c
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_deleted_saga_is_a_problem_until_it_is_mended_but_a_given_up_one_is_none() {
     let (cluster, participant) = (Cluster::start(1).await, Participant::start().await);
     let client = cluster.client();

@@ -43,6 +43,7 @@ struct Search {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn random_calls_of_three_protocols_on_the_same_names_stop_no_node() {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let seconds = number("QUORATE_SEARCH_SECONDS");

@@ -210,6 +210,7 @@ async fn a_file_that_the_caller_may_not_read_fails_the_request_whether_or_not_it
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_without_a_quorum_answers_503_instead_of_an_old_state() {
     let mut cluster = Cluster::builder(2).http().start().await;
     let node = cluster.http_address(1);

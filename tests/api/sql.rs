@@ -77,6 +77,7 @@ pub(crate) async fn wait_for_queries(cluster: &Cluster, count: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_select_sees_every_acknowledged_event_and_needs_a_quorum() {
     let mut cluster = settled().await;
     let leader = cluster.wait_for_leader().await;
@@ -136,6 +137,7 @@ async fn sources_deliver_their_events_in_log_order_from_history_and_live() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_client_that_never_reads_stops_its_query_at_a_constant_number_of_bytes() {
     let cluster = one("").await;
     let client = cluster.client();
@@ -178,6 +180,7 @@ async fn a_query_fails_if_events_are_removed_before_it_reads_them() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_select_fails_exactly_if_removed_events_belong_to_its_result() {
     let cluster = one("").await;
     let client = cluster.client();
@@ -202,6 +205,7 @@ async fn a_select_fails_exactly_if_removed_events_belong_to_its_result() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_live_query_ends_if_no_node_has_a_leader() {
     let mut cluster = settled().await;
     let builder = Client::builder().endpoints([cluster.endpoint(1)]);

@@ -45,6 +45,7 @@ fn create(key: &str) -> Txn {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_write_changes_keys_and_events_together_or_not_at_all() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let client = cluster.client();
@@ -195,6 +196,7 @@ impl App {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_first_decision_wins_and_survives_a_failover_and_a_restore() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let shell = Shell::new(&cluster.endpoints());

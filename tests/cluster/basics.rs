@@ -140,8 +140,15 @@ async fn the_session_check_fails_once_the_cluster_has_ended_the_session() {
 }
 
 #[tokio::test]
-async fn metrics_report_what_happened() {
+async fn on_one_cluster() {
     let mut cluster = Cluster::start(3).await;
+    cases! {
+        metrics_report_what_happened(&mut cluster);
+        every_node_registers_itself(&cluster);
+    }
+}
+
+async fn metrics_report_what_happened(cluster: &mut Cluster) {
     let leader = cluster.wait_for_leader().await;
     cluster.client_at(leader).kv().set("a", "1").await.expect("written");
     let (code, text) = page(cluster.admin_address(leader), "/metrics").expect("an answer");
@@ -182,9 +189,7 @@ async fn both_listeners_answer_for_their_health() {
     }
 }
 
-#[tokio::test]
-async fn every_node_registers_itself() {
-    let cluster = Cluster::start(3).await;
+async fn every_node_registers_itself(cluster: &Cluster) {
     let client = cluster.client();
     eventually("three instances of `quorate`", async || {
         let request = quorate::pb::discovery::v1::ResolveRequest {

@@ -72,47 +72,55 @@ async fn described(cluster: &Cluster, name: &str) -> Lock {
 }
 
 #[tokio::test]
-async fn a_key_is_printed_raw_and_an_absent_one_is_an_exit_code() {
+async fn on_one_cluster() {
     let cluster = Cluster::start(3).await;
-    printed(&cluster, &["kv", "put", "a", "1"]).await;
-    assert_eq!(printed(&cluster, &["kv", "get", "a"]).await, "1", "not a byte more");
-    let json = printed_json(&cluster, &["-o", "json", "kv", "get", "a"]).await;
+    cases! {
+        a_key_is_printed_raw_and_an_absent_one_is_an_exit_code(&cluster);
+        a_lock_is_held_while_its_command_runs(&cluster);
+        a_service_is_registered_and_found(&cluster);
+        events_go_in_and_come_out_as_lines(&cluster);
+    }
+}
+
+async fn a_key_is_printed_raw_and_an_absent_one_is_an_exit_code(cluster: &Cluster) {
+    printed(cluster, &["kv", "put", "a", "1"]).await;
+    assert_eq!(printed(cluster, &["kv", "get", "a"]).await, "1", "not a byte more");
+    let json = printed_json(cluster, &["-o", "json", "kv", "get", "a"]).await;
     assert_eq!((&json["kvs"][0]["key"], &json["kvs"][0]["value"]), (&json!("a"), &json!("1")));
 
-    let absent = run(&cluster, &["kv", "get", "x"]).await;
+    let absent = run(cluster, &["kv", "get", "x"]).await;
     assert_eq!(absent.status.code(), Some(69));
     assert!(absent.stdout.is_empty());
     assert!(text(&absent.stderr).contains("key \"x\" not found"), "{absent:?}");
 
-    let put = run_with(&cluster, &["kv", "put", "b", "-"], "two\nlines\n").await;
+    let put = run_with(cluster, &["kv", "put", "b", "-"], "two\nlines\n").await;
     assert!(put.status.success());
-    assert_eq!(printed(&cluster, &["kv", "get", "b"]).await, "two\nlines\n");
-    let list = printed(&cluster, &["kv", "list"]).await;
+    assert_eq!(printed(cluster, &["kv", "get", "b"]).await, "two\nlines\n");
+    let list = printed(cluster, &["kv", "list"]).await;
     assert_eq!(list.lines().count(), 3, "{list}");
 }
 
-#[tokio::test]
-async fn a_lock_is_held_while_its_command_runs() {
-    let cluster = Cluster::start(3).await;
+async fn a_lock_is_held_while_its_command_runs(cluster: &Cluster) {
     let script = "echo $QUORATE_LOCK_NAME $QUORATE_FENCING_TOKEN; exit 7";
     let arguments = ["lock", "acquire", "demo", "--ttl", "5s", "--", "sh", "-c", script];
-    let ran = run(&cluster, &arguments).await;
+    let ran = run(cluster, &arguments).await;
     assert_eq!(ran.status.code(), Some(7));
     let out = text(&ran.stdout);
     let token: u64 = out.trim().strip_prefix("demo ").expect("the name").parse().expect("a token");
-    assert!(described(&cluster, "demo").await.holder.is_none(), "it is released at the end");
+    assert!(described(cluster, "demo").await.holder.is_none(), "it is released at the end");
 
-    let grant = printed_json(&cluster, &["-o", "json", "lock", "acquire", "demo"]).await;
+    let grant = printed_json(cluster, &["-o", "json", "lock", "acquire", "demo"]).await;
     let next = grant["fencingToken"].as_u64().expect("a number");
     assert!(next > token);
     assert_eq!((&grant["name"], &grant["ttl"]), (&json!("demo"), &json!("30s")));
 
-    let held = run(&cluster, &["lock", "acquire", "demo", "--wait", "0s"]).await;
+    let held = run(cluster, &["lock", "acquire", "demo", "--wait", "0s"]).await;
     assert_eq!(held.status.code(), Some(73), "64 + FAILED_PRECONDITION");
     assert_eq!(text(&held.stderr).lines().count(), 2, "what is wrong, and what to do: {held:?}");
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_command_is_stopped_when_its_lock_is_lost() {
     let cluster = Cluster::start(3).await;
     let script = "trap 'echo stopped; exit 0' TERM; echo started; while :; do sleep 0.05; done";
@@ -144,34 +152,30 @@ async fn ended(child: Child) -> Output {
     timeout(LIMIT, child.wait_with_output()).await.expect("it ends").expect("its end is seen")
 }
 
-#[tokio::test]
-async fn a_service_is_registered_and_found() {
-    let cluster = Cluster::start(3).await;
+async fn a_service_is_registered_and_found(cluster: &Cluster) {
     let register = ["service", "register", "web", "--address", "127.0.0.1:9000", "--ttl", "30s"];
-    let id = printed(&cluster, &register).await;
-    let found = printed_json(&cluster, &["-o", "jsonl", "discovery", "resolve", "web"]).await;
+    let id = printed(cluster, &register).await;
+    let found = printed_json(cluster, &["-o", "jsonl", "discovery", "resolve", "web"]).await;
     assert_eq!(found["instances"][0]["instanceId"], json!(id.trim()));
     assert_eq!(found["instances"][0]["address"], json!("127.0.0.1:9000"));
-    printed(&cluster, &["service", "deregister", "web", id.trim()]).await;
+    printed(cluster, &["service", "deregister", "web", id.trim()]).await;
 
     // With a command, the instance stays registered while that runs.
     let inner = format!("{PROGRAM} -o jsonl service resolve api");
     let register = ["service", "register", "api", "--address", "a:1", "--", "sh", "-c", &inner];
-    let during = printed_json(&cluster, &register).await;
+    let during = printed_json(cluster, &register).await;
     assert_eq!(during["instances"][0]["address"], json!("a:1"));
     assert_eq!(
-        printed_json(&cluster, &["-o", "json", "service", "resolve", "api"]).await["instances"],
+        printed_json(cluster, &["-o", "json", "service", "resolve", "api"]).await["instances"],
         json!([])
     );
 }
 
-#[tokio::test]
-async fn events_go_in_and_come_out_as_lines() {
-    let cluster = Cluster::start(3).await;
+async fn events_go_in_and_come_out_as_lines(cluster: &Cluster) {
     let lines = "{\"type\":\"Created\",\"data\":{\"z\":1.10,\"a\":[]}}\n{\"type\":\"Paid\",\"tags\":[\"x\"]}\n";
-    let appended = run_with(&cluster, &["events", "append", "orders"], lines).await;
+    let appended = run_with(cluster, &["events", "append", "orders"], lines).await;
     assert!(appended.status.success(), "{appended:?}");
-    let read = printed(&cluster, &["events", "read", "orders"]).await;
+    let read = printed(cluster, &["events", "read", "orders"]).await;
     assert!(
         read.lines().next().expect("a line").ends_with(r#""data":{"z":1.10,"a":[]}}"#),
         "{read}"
@@ -180,17 +184,17 @@ async fn events_go_in_and_come_out_as_lines() {
     assert_eq!((&second["version"], &second["type"]), (&json!(2), &json!("Paid")));
 
     let subscribe = ["events", "subscribe", "orders", "--from", "start", "--limit", "2"];
-    assert_eq!(printed(&cluster, &subscribe).await, read);
+    assert_eq!(printed(cluster, &subscribe).await, read);
 
     // Exported events can be appended elsewhere, but only once, because they keep their ids.
     for _ in 0..2 {
-        let copied = run_with(&cluster, &["events", "append", "copy"], &read).await;
+        let copied = run_with(cluster, &["events", "append", "copy"], &read).await;
         assert!(copied.status.success(), "{copied:?}");
     }
-    assert_eq!(printed(&cluster, &["events", "read", "copy"]).await.lines().count(), 2);
+    assert_eq!(printed(cluster, &["events", "read", "copy"]).await.lines().count(), 2);
 
     let wrong = ["events", "append", "orders", "--expect", "no-stream"];
-    let refused = run_with(&cluster, &wrong, "{\"type\":\"T\"}\n").await;
+    let refused = run_with(cluster, &wrong, "{\"type\":\"T\"}\n").await;
     assert_eq!(refused.status.code(), Some(74), "64 + ABORTED");
 }
 
@@ -224,6 +228,7 @@ async fn status_is_one_answer_for_the_whole_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_benchmark_rides_over_a_killed_leader_and_finds_every_acknowledged_write() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;

@@ -33,6 +33,7 @@ const LEASES: [(i64, u64); 4] = [(-7, 600), (11, 700), (12, 800), (i64::MAX, 9_0
 const QUEUE: [(&str, i64); 3] = [("lock/b", 12), ("lock/c", -7), ("lock/a", 11)];
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_import_copies_one_revision_with_leases_and_queues_and_reports_what_it_cannot() {
     let (source, target) =
         tokio::join!(Cluster::builder(1).etcd().tls().auth().start(), Cluster::start(1));

@@ -123,6 +123,7 @@ async fn observed(node: &Client, what: &str, fits: impl Fn(&ObserveResponse) -> 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_operator_sees_logs_messages_and_any_clients_requests_but_no_values() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).tls().settings(CALM).start().await;
     let leader = cluster.wait_for_leader().await;
@@ -163,6 +164,7 @@ async fn an_operator_sees_logs_messages_and_any_clients_requests_but_no_values()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn members_are_followed_as_they_change_and_without_a_quorum() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let live = Live::start(cluster.client_at(1), None);
@@ -191,6 +193,7 @@ async fn nodes_of_the_previous_release_are_shown() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn overlapping_faults_compose_and_survive_restarts() {
     let (live, mut page, owner) = lab(0).await;
     let node = owner.0.lock().await.client_at(1);
@@ -230,6 +233,7 @@ async fn overlapping_faults_compose_and_survive_restarts() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_page_and_the_command_line_see_and_end_each_others_faults() {
     let (live, mut page, owner) = lab(0).await;
     let node = owner.0.lock().await.client_at(1);
@@ -273,6 +277,7 @@ async fn the_page_and_the_command_line_see_and_end_each_others_faults() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn wrong_clocks_of_all_nodes_leave_nothing_broken() {
     let (live, _, owner) = lab(0).await;
     let client = owner.0.lock().await.client();
@@ -310,6 +315,7 @@ async fn wrong_clocks_of_all_nodes_leave_nothing_broken() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn verdicts_are_green_when_proven_open_without_a_quorum_and_red_after_a_violation() {
     let (live, mut page, owner) = lab(60).await;
     let client = owner.0.lock().await.client();

@@ -3,18 +3,12 @@
 //! All tests wait for conditions, with a time limit of ten times the expected duration, so that
 //! they also pass on a slow machine.
 
-/// Runs cases in turn. A failure does not hide those of the later ones.
-macro_rules! cases {
-    ($($case:ident($($argument:expr),*);)*) => {
-        let mut failed = Vec::new();
-        $(let case = std::panic::AssertUnwindSafe(Box::pin($case($($argument),*)));
-        failed.extend(futures_util::FutureExt::catch_unwind(case).await.err().map(|_| stringify!($case)));)*
-        assert!(failed.is_empty(), "{failed:#?}");
-    };
-}
+#[macro_use]
+mod cases;
 
 mod basics;
 mod browser;
+mod chaos;
 mod commands;
 mod disk;
 mod etcd;

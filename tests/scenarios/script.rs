@@ -1,4 +1,4 @@
-//! How golden scenarios are written, for both of their players: `tests/raft/scenarios.rs` (the
+//! How golden scenarios are written, for both of their players: `crates/server/raft/tests/raft/scenarios.rs` (the
 //! consensus core) and `crates/server/replica/src/replica/tests/scenarios.rs` (whole replicas).
 //!
 //! A block is commands, a line `----`, and what they bring about; `#` begins a comment. With

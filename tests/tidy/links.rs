@@ -14,7 +14,7 @@ const FOLDERS: &[&str] = &["crates/", "docs/", "tests/"];
 
 #[test]
 fn links_and_paths_resolve_and_the_index_has_every_page() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = crate::root();
     let mut sources = Vec::new();
     collect(root, root, &mut sources);
     let problems = check(&sources, &|path| root.join(path).exists());

@@ -76,11 +76,13 @@ mod layers;
 mod links;
 mod markdown;
 mod modules;
-mod phrases;
+mod names;
 mod plants;
 mod programs;
 mod pronouns;
 mod rules;
+mod sleeps;
+mod tiers;
 
 /// A file of the repository.
 struct Source {
@@ -88,9 +90,14 @@ struct Source {
     text: String,
 }
 
+/// The folder of the repository.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this is tests/tidy")
+}
+
 #[test]
 fn the_house_is_tidy() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut sources = Vec::new();
     collect(root, root, &mut sources);
     assert!(sources.iter().any(|source| source.path == "src/lib.rs"), "no sources were found");
@@ -103,12 +110,13 @@ fn the_house_is_tidy() {
     problems.extend(programs::check(&sources));
     problems.extend(pronouns::check(&sources));
     problems.extend(rules::check(&sources));
+    problems.extend(sleeps::check(&sources));
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
 #[test]
 fn no_code_of_a_node_plants_a_bug() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut sources = Vec::new();
     for folder in ["bin", "src", "crates"] {
         collect(root, &root.join(folder), &mut sources);
@@ -138,7 +146,7 @@ const EVIDENCE: &[(&str, &str)] = &[
 
 #[test]
 fn the_files_that_architecture_names_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let page = fs::read_to_string(root.join("ARCHITECTURE.md")).expect("the page can be read");
     let mut named = page.split('`').skip(1).step_by(2).filter(|name| name.contains('/'));
     let folders = ["", "crates/server", "crates/server/state-machine/src", "crates/libs/sql/src"];
@@ -153,7 +161,7 @@ fn the_files_that_architecture_names_exist() {
 
 #[test]
 fn the_tests_that_pages_name_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut sources = Vec::new();
     for folder in ["src", "crates", "tests"] {
         collect(root, &root.join(folder), &mut sources);
@@ -207,7 +215,7 @@ fn no_documented_query_compares_an_aggregate_with_zero() {
 /// The crate `quorate` builds the whole server.
 #[test]
 fn the_guides_import_from_the_small_crates() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut guides = Vec::new();
     collect(root, &root.join("docs/guides"), &mut guides);
     assert!(!guides.is_empty(), "no guides were found");
@@ -261,7 +269,11 @@ fn check_determinism(source: &Source) -> Vec<String> {
         return Vec::new();
     }
     // It starts no thread, and depends on no other.
-    let code = code_of(&source.text).replace("std::thread::panicking()", "");
+    let mut code = code_of(&source.text).replace("std::thread::panicking()", "");
+    if path.ends_with("tests.rs") {
+        // Tests read pages while they run, so that an edit of a page recompiles nothing.
+        code = code.replace("std::fs::read_to_string", "");
+    }
     let mut found = Vec::new();
     for (line, name) in names_after(&code, "std") {
         if BANNED_STD.contains(&name.as_str()) {

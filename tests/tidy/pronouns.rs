@@ -3,7 +3,7 @@
 //! The check reads Rust code, also the examples in comments and pages. It allows Rust's idiom
 //! `let this = self.get_mut()`, where `this` replaces `self`.
 
-use super::{Source, phrases::identifiers, words};
+use super::{Source, names::identifiers, words};
 
 const PRONOUNS: &[&str] = &["it", "its", "this", "that", "these", "those", "them"];
 

@@ -53,6 +53,7 @@ async fn the_tour_works_as_written() {
                 return;
             }
             assert!(Instant::now() < deadline, "{line}: no {expected:?} in {output}");
+            // The pause between two polls.
             sleep(Duration::from_millis(100));
         }
     };

@@ -28,7 +28,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The version and the commit that was built.
+/// The version, and in a release its commit.
 const LONG_VERSION: &str = env!("QUORATE_VERSION");
 
 /// The commands.

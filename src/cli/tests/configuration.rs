@@ -11,7 +11,9 @@ use crate::{
     server::{Config, Settings},
 };
 
-const PAGE: &str = include_str!("../../../docs/reference/settings.md");
+static PAGE: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+    std::fs::read_to_string("docs/reference/settings.md").expect("the page exists")
+});
 const NODE: &str = "Settings of a node";
 const CLIENT: &str = "Settings of client commands";
 

@@ -23,7 +23,7 @@ pub(super) fn run_each(default_count: u64, mut run: impl FnMut(u64) -> Vec<Strin
     for seed in (first.unwrap_or(1)..).take(count as usize) {
         let Ok(trace) = catch_unwind(AssertUnwindSafe(|| run(seed).join("\n"))) else {
             let replay =
-                format!("QUORATE_TURMOIL_SEED={seed} cargo test --lib {test} -- --nocapture");
+                format!("QUORATE_TURMOIL_SEED={seed} bash .ci/slow --lib {test} -- --nocapture");
             println!("seed {seed} failed: {replay}");
             replays.push(replay);
             continue;

@@ -60,6 +60,7 @@ fn in_each_setting<C: Copy>(cases: &[C]) -> impl Iterator<Item = (C, (bool, bool
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_release_waits_for_all_processes_however_long_they_shut_down() {
     let cases = [
         (Ending::Exit, 3),
@@ -104,6 +105,7 @@ async fn the_release_waits_for_all_processes_however_long_they_shut_down() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn all_processes_are_killed_if_the_lock_cannot_be_kept() {
     let cases = [
         (Ending::Signal(SIGKILL), 137),

@@ -214,6 +214,7 @@ fn send(pid: Pid, signal: Signal) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_reconnect_timeout_limits_a_wait_and_is_named_in_the_error() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     let cli = crate::cli::Cli::of(&cluster);

@@ -22,6 +22,7 @@ fn environments() -> impl Iterator<Item = (&'static str, bool)> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn each_signal_for_quorate_or_its_group_reaches_the_command_once() {
     let cases = environments().chain([(PORTABLE, true)]);
     search(cases, async |mut trial, (inherited, has_terminal)| {
@@ -52,6 +53,7 @@ async fn each_signal_for_quorate_or_its_group_reaches_the_command_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_command_inherits_the_signals_and_descriptors_that_it_gets_from_flock() {
     search(environments(), async |mut trial, (inherited, has_terminal)| {
         let show = "grep -e SigBlk -e SigIgn /proc/self/status";
@@ -73,6 +75,7 @@ async fn the_command_inherits_the_signals_and_descriptors_that_it_gets_from_floc
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_exit_code_is_that_of_a_shell() {
     let cases = [
         ("sh -c 'exit 255'", 255),
@@ -101,6 +104,7 @@ async fn the_exit_code_is_that_of_a_shell() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_children_that_quorate_inherits_are_not_those_of_the_command() {
     search([false, true], async |mut trial, has_terminal| {
         let quorate = trial.quorate("60s");

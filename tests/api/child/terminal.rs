@@ -22,6 +22,7 @@ enum Session {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_terminal_controls_the_command_as_it_does_without_quorate() {
     use Session::*;
     let sessions = [

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate::testing::Cluster;
 
-use crate::{PROGRAM, cli::Cli, settled, skip::installed};
+use crate::{PROGRAM, cli::Cli, settled};
 
 /// The columns of the line that starts with `first`.
 fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
@@ -14,6 +14,7 @@ fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn keys() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -64,6 +65,7 @@ async fn keys() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_list_at_a_revision_reads_every_page_at_that_revision() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let cli = Cli::of(&cluster);
@@ -90,6 +92,7 @@ async fn a_list_at_a_revision_reads_every_page_at_that_revision() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn status_and_leadership() {
     let mut cluster = settled().await;
     let leader = cluster.wait_for_leader().await;
@@ -124,6 +127,7 @@ async fn status_and_leadership() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn services() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -208,6 +212,7 @@ async fn sessions() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn events() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -249,6 +254,7 @@ async fn events() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn benchmarks() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -279,14 +285,13 @@ async fn the_removed_soak_names_its_successor_whatever_its_flags() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn every_command_explains_itself() {
     let cli = Cli::at("127.0.0.1:1");
     let version = cli.ok(&["--version"]).await;
-    // A build without git, or from an archive, knows no commit.
-    let has_commit = std::path::Path::new(".git").exists() && installed("git");
-    let commit = if has_commit { " (commit " } else { "" };
-    let expected = format!("quorate {}{commit}", env!("CARGO_PKG_VERSION"));
-    assert!(version.starts_with(&expected), "{version}");
+    let commit = option_env!("QUORATE_COMMIT").map(|commit| format!(" (commit {commit})"));
+    let expected = format!("quorate {}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default());
+    assert_eq!(version.trim_end(), expected);
 
     let mut commands = VecDeque::from([Vec::new()]);
     let mut leaves = 0;

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use crate::{LIMIT, PROGRAM, cli::Cli, command_line::locks::described, grpcurl, settled};
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn observers_see_each_leader_and_a_killed_one_is_replaced_with_a_larger_token() {
     let mut cluster = settled().await;
     let cli = Cli::of(&cluster);

@@ -21,6 +21,7 @@ async fn content(cluster: &Cluster) -> Vec<RecordedEvent> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn exported_events_can_be_imported_and_both_continue_after_an_interruption() {
     let (from, to) = (settled().await, Cluster::start(1).await);
     let append = async |kind: &str, numbers: std::ops::Range<u32>| {
@@ -95,6 +96,7 @@ async fn session(settings: &str, steps: &[(&str, i32, &str)]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_append_is_atomic_up_to_the_limits_and_reports_where_it_stopped() {
     let steps = [
         (
@@ -148,6 +150,7 @@ async fn batches_shrink_for_a_node_with_a_lower_limit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_export_continues_after_any_deletion_or_names_what_it_lacks() {
     // Each file has the first two events of `s`. Then `s` gets events and loses some.
     let cases = [

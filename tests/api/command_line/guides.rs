@@ -145,6 +145,7 @@ struct Reader {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
     let (shell, base_port) = (Shell::new(&[]), free_base_port());
     symlink(Path::new(ROOT).join("examples"), shell.dir.path().join("examples")).unwrap();

@@ -27,6 +27,7 @@ async fn start() -> (Cluster, Shell) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_administrator_manages_issuers_and_their_callers_see_their_rights() {
     let ((_cluster, shell), issuer) = (start().await, TestIssuer::start());
     let mut claims = issuer.claims("ada", HOUR);
@@ -101,6 +102,7 @@ async fn prints(job: &Job, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/slow runs it"]
 async fn streams_locks_and_positions_in_a_queue_outlive_their_tokens_and_a_new_key() {
     let ((_cluster, shell), issuer) = (start().await, TestIssuer::start());
     let setup = format!(

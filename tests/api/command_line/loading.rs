@@ -7,6 +7,7 @@ use crate::{PROGRAM, eventually, shell::Shell};
 const LOAD: &str = "quorate events append n --type N --format csv";
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_load_has_each_row_once_after_a_kill_of_the_command_and_of_the_leader() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let shell = Shell::new(&cluster.endpoints());
@@ -116,6 +117,7 @@ const STEPS: &[(&str, i32, &str)] = &[
 ];
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn rows_are_loaded_around_errors_and_printed_for_programs() {
     let cluster = Cluster::start(1).await;
     let shell = Shell::new(&cluster.endpoints());

@@ -45,6 +45,7 @@ async fn a_writer_waits_for_the_permits_and_later_requests_wait_for_the_writer()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_broken_lock_fences_its_holder_and_every_node_logs_it() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -72,6 +73,7 @@ async fn a_lock_delay_ends_in_an_idle_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_killed_command_and_a_dropped_guard_get_their_lock_delay() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let cli = Cli::of(&cluster);

@@ -2,8 +2,10 @@
 
 pub(crate) mod archive;
 mod bootstrap;
+pub(crate) mod check;
 pub(crate) mod commands;
-pub(crate) mod elections;
+mod elections;
+mod experiments;
 pub(crate) mod files;
 pub(crate) mod guides;
 pub(crate) mod identity;

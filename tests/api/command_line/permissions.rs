@@ -19,6 +19,7 @@ async fn up(shell: &Shell, flags: &str) -> Job {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_guide_works_and_a_later_up_still_enforces_grants() {
     let (shell, port) = (Shell::new(&[]), free_base_port());
     let mut first = up(&shell, &format!("--auth --nodes 1 --base-port {port}")).await;
@@ -91,6 +92,7 @@ async fn a_holder_survives_a_rotation_and_ends_at_a_revocation(shell: &Shell) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_open_cluster_gets_users_and_each_object_can_be_changed_and_deleted() {
     let cluster = Cluster::start(1).await;
     let shell = Shell::new(&cluster.endpoints());

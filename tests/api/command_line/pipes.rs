@@ -153,6 +153,7 @@ fn walk(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn every_file_argument_takes_a_dash_or_refuses_it() {
     let (mut piped, mut named) = (BTreeSet::new(), Vec::new());
     walk(&Cli::command(), "", &mut piped, &mut named);
@@ -222,6 +223,7 @@ async fn only_a_successful_backup_deletes_the_oldest_ones_and_no_other_file() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_prefix_of_any_size_can_be_deleted_in_batches() {
     let cluster = Cluster::start(1).await;
     let puts = cluster.client().kv().put_stream();

@@ -57,11 +57,13 @@ async fn check_each(setup: &str, flags: &str) {
 
 /// Its node was frozen, so the state lags the log as after a crash.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_data_directory_of_each_release_starts_with_all_its_data() {
     check_each(r#"tar -xzf "$FIXTURE/data.tar.gz""#, "").await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_cleanly_stopped_directory_of_each_release_after_0_1_starts_with_all_its_data() {
     for fixture in fixtures().iter().filter(|fixture| !fixture.ends_with("0.1.0")) {
         check(fixture, r#"tar -xzf "$FIXTURE/stopped.tar.gz""#, "").await;
@@ -69,12 +71,14 @@ async fn the_cleanly_stopped_directory_of_each_release_after_0_1_starts_with_all
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_backup_of_each_release_is_restored_with_all_its_data() {
     let restore = "--initial-cluster 1=$PEER --restore backup.qrb";
     check_each(r#"cp "$FIXTURE/backup.qrb" ."#, restore).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_data_directory_of_each_release_gives_a_backup_with_all_its_data() {
     let save = r#"tar -xzf "$FIXTURE/data.tar.gz" && mv data stopped
         last=$({ quorate backup save /dev/null --data-dir stopped || true; } 2>&1 | sed -n 's/.*last index //p')
@@ -138,6 +142,7 @@ async fn a_data_directory_on_which_release_0_1_crashed_starts_with_all_its_data(
 
 /// `tenant.sh` beside the fixture shows what it has. The state machine's tests choose each order of the count and the deletions.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_namespace_of_release_0_1_is_recounted_while_its_rows_are_deleted_and_loses_nothing() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0/tenant.tar.gz");
     let base = free_base_port();

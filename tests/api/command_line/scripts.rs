@@ -206,6 +206,7 @@ is maintenance
 "#;
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_program_without_a_client_consumes_reloads_drains_and_runs_once_per_schedule() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let cases = [

@@ -5,6 +5,7 @@ use quorate::testing::Cluster;
 use crate::{PROGRAM, eventually, settle, shell::Shell};
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn each_verb_does_what_its_help_promises() {
     let cluster = settle(Cluster::processes(PROGRAM, 1).await).await;
     let shell = Shell::new(&cluster.endpoints());

@@ -24,6 +24,7 @@ async fn hold(cli: &Cli, name: &str, more: &[&str]) -> (Running, String) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_command_runs_under_its_lock() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -56,6 +57,7 @@ async fn a_command_runs_under_its_lock() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_lock_is_kept_for_as_long_as_its_command_runs_and_then_goes_to_the_next() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -81,6 +83,7 @@ async fn a_lock_is_kept_for_as_long_as_its_command_runs_and_then_goes_to_the_nex
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_command_whose_lock_is_lost_is_stopped() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
@@ -137,6 +140,7 @@ async fn streams_print_what_happens() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_reader_that_leaves_ends_a_command_quietly() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);

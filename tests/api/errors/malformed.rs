@@ -23,12 +23,6 @@ use crate::{
     settled,
 };
 
-async fn any_node() -> (Cluster, Node) {
-    let cluster = settled().await;
-    let node = Node::of(&cluster, 2).await;
-    (cluster, node)
-}
-
 fn malformed<T: Debug>(what: &str, answer: Result<T, Status>) {
     refused(what, answer, Code::InvalidArgument, "INVALID_ARGUMENT");
 }
@@ -38,8 +32,19 @@ fn too_large<T: Debug>(what: &str, answer: Result<T, Status>) {
 }
 
 #[tokio::test]
-async fn of_keys() {
-    let (_cluster, mut node) = any_node().await;
+async fn on_one_cluster() {
+    let cluster = settled().await;
+    cases! {
+        of_keys(&cluster);
+        of_locks_and_sessions(&cluster);
+        of_events(&cluster);
+        of_size(&cluster);
+        of_instances(&cluster);
+    }
+}
+
+async fn of_keys(cluster: &Cluster) {
+    let mut node = Node::of(cluster, 2).await;
     let before = node.footprint().await;
     malformed("an empty key", node.kv.put(put("", "1")).await);
     malformed("a long key", node.kv.put(put(&"k".repeat((2 << 20) + 1), "1")).await);
@@ -77,9 +82,8 @@ async fn of_keys() {
     assert_eq!(node.footprint().await, before, "refusals changed something");
 }
 
-#[tokio::test]
-async fn of_locks_and_sessions() {
-    let (_cluster, mut node) = any_node().await;
+async fn of_locks_and_sessions(cluster: &Cluster) {
+    let mut node = Node::of(cluster, 2).await;
     let before = node.footprint().await;
     let named = |name: &str| AcquireRequest { name: name.to_owned(), ..Default::default() };
     malformed("no name", node.lock.acquire(named("")).await);
@@ -108,9 +112,8 @@ async fn of_locks_and_sessions() {
     assert_eq!(node.footprint().await, before, "refusals changed something");
 }
 
-#[tokio::test]
-async fn of_instances() {
-    let (_cluster, mut node) = any_node().await;
+async fn of_instances(cluster: &Cluster) {
+    let mut node = Node::of(cluster, 2).await;
     let before = node.footprint().await;
     let good = || RegisterRequest {
         service: "web".to_owned(),
@@ -149,9 +152,8 @@ async fn of_instances() {
     node.discovery.register(good()).await.expect("what was varied is right");
 }
 
-#[tokio::test]
-async fn of_events() {
-    let (_cluster, mut node) = any_node().await;
+async fn of_events(cluster: &Cluster) {
+    let mut node = Node::of(cluster, 2).await;
     let before = node.footprint().await;
     let append = |stream: &str, events: Vec<Event>| AppendRequest {
         stream: stream.to_owned(),
@@ -177,9 +179,8 @@ async fn of_events() {
     assert_eq!(node.footprint().await, before, "refusals changed something");
 }
 
-#[tokio::test]
-async fn of_size() {
-    let (_cluster, mut node) = any_node().await;
+async fn of_size(cluster: &Cluster) {
+    let mut node = Node::of(cluster, 2).await;
     let before = node.footprint().await;
     let value = |bytes: usize| PutRequest { value: vec![7; bytes].into(), ..put("large", "") };
     too_large("a value over 1.5 MiB", node.kv.put(value((3 << 19) + 1)).await);

@@ -18,6 +18,7 @@ use quorate::pb::{
     lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest, RenewRequest},
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
+use quorate::testing::Cluster;
 use tonic::{Code, Request};
 use uuid::Uuid;
 
@@ -31,7 +32,7 @@ use crate::{
 const MISSING_ID: u64 = 9_999_999;
 
 /// The leader, then a follower.
-async fn both(cluster: &mut quorate::testing::Cluster) -> [Node; 2] {
+async fn both(cluster: &mut Cluster) -> [Node; 2] {
     let leader = cluster.wait_for_leader().await;
     let follower = cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes");
     [Node::of(cluster, leader).await, Node::of(cluster, follower).await]
@@ -47,9 +48,18 @@ fn append(stream: &str, ids: &[&str]) -> AppendRequest {
 }
 
 #[tokio::test]
-async fn a_lock_answers_only_to_its_token() {
+async fn on_one_cluster() {
     let mut cluster = settled().await;
-    for (number, mut node) in both(&mut cluster).await.into_iter().enumerate() {
+    cases! {
+        a_lock_answers_only_to_its_token(&mut cluster);
+        history_that_is_gone_or_to_come_is_out_of_range(&mut cluster);
+        an_append_that_does_not_fit_is_refused_whole(&mut cluster);
+        a_request_id_belongs_to_one_request(&mut cluster);
+    }
+}
+
+async fn a_lock_answers_only_to_its_token(cluster: &mut Cluster) {
+    for (number, mut node) in both(cluster).await.into_iter().enumerate() {
         let name = format!("lock-{number}");
         let grant = node.lock.acquire(acquire(&name)).await.expect("granted").into_inner();
         let before = node.footprint().await;
@@ -81,10 +91,8 @@ async fn a_lock_answers_only_to_its_token() {
     }
 }
 
-#[tokio::test]
-async fn history_that_is_gone_or_to_come_is_out_of_range() {
-    let mut cluster = settled().await;
-    let [mut leader, follower] = both(&mut cluster).await;
+async fn history_that_is_gone_or_to_come_is_out_of_range(cluster: &mut Cluster) {
+    let [mut leader, follower] = both(cluster).await;
     let old = leader.put("a", "1").await;
     for value in ["2", "3"] {
         leader.put("a", value).await;
@@ -179,12 +187,10 @@ async fn what_does_not_exist_is_not_found() {
     }
 }
 
-#[tokio::test]
-async fn an_append_that_does_not_fit_is_refused_whole() {
-    let mut cluster = settled().await;
+async fn an_append_that_does_not_fit_is_refused_whole(cluster: &mut Cluster) {
     let ids: Vec<String> = (0..4).map(|_| Uuid::new_v4().to_string()).collect();
     let [a, b, c, d] = [0, 1, 2, 3].map(|at: usize| ids[at].as_str());
-    for (number, mut node) in both(&mut cluster).await.into_iter().enumerate() {
+    for (number, mut node) in both(cluster).await.into_iter().enumerate() {
         let stream = format!("orders-{number}");
         node.event.append(append(&stream, &[a, b])).await.expect("appended");
         let before = node.footprint().await;
@@ -223,10 +229,8 @@ async fn an_append_that_does_not_fit_is_refused_whole() {
     }
 }
 
-#[tokio::test]
-async fn a_request_id_belongs_to_one_request() {
-    let mut cluster = settled().await;
-    for mut node in both(&mut cluster).await {
+async fn a_request_id_belongs_to_one_request(cluster: &mut Cluster) {
+    for mut node in both(cluster).await {
         let request_id = Uuid::new_v4().to_string();
         let identified = |value| PutRequest { request_id: request_id.clone(), ..put("k", value) };
         let done = node.kv.put(identified("1")).await.expect("written").into_inner();

@@ -62,6 +62,7 @@ async fn topics(kafka: &mut Kafka) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn records_that_fill_a_namespace_leave_space_for_its_groups_and_keys_and_are_reported() {
     let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
     admin(&cluster, "namespace create shop --bytes 100KiB").await;
@@ -112,6 +113,7 @@ async fn a_refusal_is_logged_once_with_its_topic_and_the_code_that_was_sent() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces() {
     let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
     admin(&cluster, "namespace create shop").await;
@@ -258,6 +260,7 @@ async fn bear(kafka: &mut Kafka, token: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_jwt_is_renewed_on_its_connection_only_by_its_subject_and_ends_it_at_its_expiry() {
     let (cluster, issuer) =
         (Cluster::builder(1).kafka().tls().auth().start().await, TestIssuer::start());

@@ -34,6 +34,7 @@ const SUBSTITUTES: [(&str, &str); 8] = [
 type Scrape = BTreeMap<String, f64>;
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_scrape_without_a_token_serves_every_alert_and_names_no_tenant() {
     let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
     let before = scrape(&cluster).await;

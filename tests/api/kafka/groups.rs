@@ -108,6 +108,7 @@ async fn a_replaced_member_is_fenced_and_a_silent_one_expires_after_a_restart() 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_coordinator_that_was_frozen_expires_no_member_of_its_successor() {
     const SESSION_MS: u32 = 8_000;
     let mut cluster = Cluster::builder(3).program(PROGRAM).kafka().start().await;

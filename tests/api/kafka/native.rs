@@ -60,6 +60,7 @@ const CASES: &[(&str, i32, &str)] = &[
 ];
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_command_misses_a_topic_or_some_of_its_partitions_silently() {
     let cluster = Cluster::builder(1).kafka().start().await;
     let (mut kafka, cli) = (Kafka::at(&cluster, 1).await, Cli::of(&cluster));
@@ -85,6 +86,7 @@ async fn no_command_misses_a_topic_or_some_of_its_partitions_silently() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_export_with_the_largest_parts_of_a_record_is_imported() {
     let cluster = Cluster::builder(1).start().await;
     let (events, cli) = (cluster.client().events(), Cli::of(&cluster));

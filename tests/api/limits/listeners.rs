@@ -86,6 +86,7 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_burst_of_handshakes_does_not_change_the_term() {
     let (_dir, program) = program_after("export TOKIO_WORKER_THREADS=1").await;
     let settings = format!("{ELECTIONS}\nhandshake_timeout = '1m'");
@@ -114,6 +115,7 @@ async fn a_burst_of_handshakes_does_not_change_the_term() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_burst_of_invalid_requests_does_not_change_the_term() {
     let (_dir, program) = program_after("export TOKIO_WORKER_THREADS=1").await;
     let cluster = Cluster::builder(3).program(program).settings(ELECTIONS);
@@ -163,6 +165,7 @@ async fn each_listener_closes_a_silent_connection_and_one_with_an_endless_head()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn connections_to_all_listeners_leave_descriptors_for_the_log_and_for_probes() {
     let (_dir, program) = program_after("ulimit -n 1024").await;
     let settings = "dns_listen = '127.0.0.1:0'\nhandshake_timeout = '1m'";

@@ -15,6 +15,7 @@ pub(crate) async fn readiness(address: SocketAddr) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_that_does_not_catch_up_is_not_ready_and_its_watchers_move() {
     let mut cluster = settle(Cluster::builder(3).program(PROGRAM).lab().start().await).await;
     let leader = cluster.wait_for_leader().await;
@@ -47,6 +48,7 @@ async fn a_member_that_does_not_catch_up_is_not_ready_and_its_watchers_move() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_voter_that_the_quorum_needs_is_not_replaced_at_its_address() {
     let mut cluster = settled().await;
     cluster.kill(2).await;
@@ -63,6 +65,7 @@ async fn a_voter_that_the_quorum_needs_is_not_replaced_at_its_address() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_that_only_receives_is_not_ready() {
     let mut cluster = settle(Cluster::builder(3).program(PROGRAM).lab().start().await).await;
     let leader = cluster.wait_for_leader().await;
@@ -81,6 +84,7 @@ async fn a_follower_that_only_receives_is_not_ready() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_whose_entries_are_lost_steps_down_although_its_heartbeats_arrive() {
     let mut cluster = settle(Cluster::builder(3).program(PROGRAM).lab().start().await).await;
     let leader = cluster.wait_for_leader().await;
@@ -93,6 +97,7 @@ async fn a_leader_whose_entries_are_lost_steps_down_although_its_heartbeats_arri
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn each_node_lists_the_same_problems_also_without_a_quorum() {
     let mut cluster = settled().await;
     let list = async |endpoint: String| {

@@ -19,6 +19,7 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn without_a_quorum_nothing_is_proposed_and_stale_reads_work() {
     let mut cluster = settled().await;
     let mut node = Node::of(&cluster, 1).await;

@@ -149,6 +149,7 @@ async fn many_users_and_connections_take_no_streams_or_queries_from_another_tena
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn unread_responses_and_connections_of_a_tenant_leave_another_its_share() {
     let cluster = start("buffer_memory = \"64MiB\"\nconnections_max = 128\n").await;
     cluster.client().kv().set("k", "x".repeat(1_000_000)).await.expect("written");
@@ -211,6 +212,7 @@ async fn status(client: &Client, name: &str, state: QueryState) -> QueryStatus {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_tenant_with_most_memory_is_paused_and_its_query_resumes_by_itself() {
     let cluster = start("sql_memory = \"16MiB\"\n").await;
     let mut clients = Vec::new();

@@ -100,6 +100,7 @@ async fn refused(cluster: &Cluster, codes: &mut JoinSet<Option<String>>, count: 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn unread_responses_take_a_share_of_the_memory_and_no_more() {
     let cluster = one().await;
     let mut node = Node::of(&cluster, 1).await;
@@ -161,6 +162,7 @@ async fn a_stream_counts_with_its_request_until_it_ends() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_closed() {
     use quorate::pb::event::v1::{AppendRequest, Event, SubscribeRequest};
 
@@ -193,6 +195,7 @@ async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_c
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_stream_behind_unread_streams_of_its_connection_ends_with_a_reason() {
     use quorate::pb::event::v1::{AppendRequest, Event, SubscribeRequest};
 

@@ -129,6 +129,7 @@ async fn clients_leave_and_return(cluster: &mut Cluster, victim: u64, fault: Fau
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn on_every_listener_clients_leave_a_leader_or_follower_that_is_cut_half_cut_or_frozen() {
     let faults = [
         Fault::Cut(&[Direction::ToPeer, Direction::FromPeer]),
@@ -154,6 +155,7 @@ async fn on_every_listener_clients_leave_a_leader_or_follower_that_is_cut_half_c
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_whose_state_is_behind_sends_clients_away_and_the_others_stop_naming_it() {
     let mut cluster = with_all_listeners().start().await;
     let leader = cluster.wait_for_leader().await;
@@ -178,6 +180,7 @@ async fn a_node_whose_state_is_behind_sends_clients_away_and_the_others_stop_nam
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_election_closes_no_connection() {
     // Only after three times the maximum is the lack of a leader an outage.
     let timeouts = "election_timeout_min = '1s'\nelection_timeout_max = '8s'";
@@ -208,6 +211,7 @@ async fn kafka_connections_that_have_had_no_response_are_reset_in_an_outage() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn without_a_quorum_stale_reads_continue_and_connections_end_without_a_line_in_the_log() {
     let mut cluster = with_all_listeners().start().await;
     let (node, client) = (addresses(&cluster, 1), cluster.client_at(1));

@@ -106,6 +106,7 @@ async fn create_group(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_running_client_continues_silently_after_a_restore() {
     let mut site = Site::start().await;
     let (client, cli) = (site.cluster.client(), Cli::of(&site.cluster));

@@ -99,6 +99,7 @@ async fn a_version_is_refused_if_its_stream_was_erased_and_filled_again_after_th
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn numbers_are_checked_across_several_restores_and_between_two_of_one_backup() {
     let mut site = Site::start().await;
     let first = site.cluster.client();

@@ -20,6 +20,7 @@ async fn shows(cli: &Cli, line: &str, text: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_set_is_defined_watched_pinned_and_deleted() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let cli = Cli::of(&cluster);

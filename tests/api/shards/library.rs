@@ -186,6 +186,7 @@ async fn add(router: Router, shard: u32, limit: Duration) -> Result<u64, Status>
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn members_restart_in_turn_under_load_without_a_failed_call_or_a_lost_increment() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -271,6 +272,7 @@ async fn the_router_waits_for_an_owner_follows_a_refusal_and_outlasts_the_cluste
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_joins_again_after_a_loss_but_not_in_place_of_its_successor() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

@@ -37,6 +37,7 @@ async fn ask(cluster: &Cluster, route: &str, headers: &str, body: &str) -> Respo
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_client_binds_values_reads_by_key_and_waits_for_its_timeout() {
     let cluster = settle(Cluster::builder(1).start().await).await;
     let client = cluster.client();
@@ -87,6 +88,7 @@ async fn the_client_binds_values_reads_by_key_and_waits_for_its_timeout() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_command_line_binds_values_to_the_last_statement_and_shows_the_position() {
     let cluster = settle(Cluster::builder(1).start().await).await;
     let (cli, position) = (Cli::of(&cluster), totals(&cluster.client()).await.to_string());
@@ -115,6 +117,7 @@ async fn the_command_line_binds_values_to_the_last_statement_and_shows_the_posit
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn http_answers_a_whole_result_or_an_error_and_changes_nothing() {
     // The smallest budget, so that the last query soon exceeds it.
     let cluster = Cluster::builder(1).http().flags(["--buffer-memory", "64MiB"]);

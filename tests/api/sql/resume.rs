@@ -74,6 +74,7 @@ async fn failure(client: &Client, request: ExecuteRequest) -> Option<Reason> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_query_continues_after_any_of_its_responses_with_exactly_the_rest() {
     let cluster = one("").await;
     let client = cluster.client();

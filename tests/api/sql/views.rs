@@ -152,6 +152,7 @@ impl Live {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn each_node_reads_its_callers_write_also_after_the_owner_is_killed() {
     let mut cluster = settled().await;
     let client = cluster.client().with_timeout(LIMIT);
@@ -238,6 +239,7 @@ async fn a_key_or_its_prefix_reads_only_its_rows() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_reader_sees_half_of_an_update_or_misses_a_change() {
     let (_cluster, client) = start("").await;
     // An append changes every row, and its commit needs several entries.
@@ -264,6 +266,7 @@ async fn no_reader_sees_half_of_an_update_or_misses_a_change() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_live_query_without_state_resumes_during_its_first_copy_and_afterwards() {
     let (_cluster, client) = start("").await;
     let change = async |keys: Vec<u32>| {
@@ -388,6 +391,7 @@ async fn a_view_is_listed_described_paused_and_dropped() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_wait_ends_at_the_deadline_with_the_lag_or_when_its_view_catches_up() {
     let (cluster, client) = start("").await;
     total(&client, "a", 0).await;
@@ -478,6 +482,7 @@ async fn a_view_without_a_key_or_with_an_order_is_refused_with_the_remedy() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_view_pauses_at_its_quota_and_resumes_without_a_loss_or_reports_the_gap() {
     let (_cluster, client) = start_with_auth().await;
     let set_quota = async |bytes| {

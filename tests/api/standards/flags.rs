@@ -58,6 +58,7 @@ async fn fetch(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_provider_gets_each_valid_version_and_never_empty_flags() {
     let mut cluster = Cluster::builder(3).flagd().start().await;
     let (configs, mut provider) = (cluster.client().configs(), provider(&cluster).await);

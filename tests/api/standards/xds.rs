@@ -306,6 +306,7 @@ async fn a_stream_needs_read_on_each_service_and_its_policy_for_as_long_as_it_is
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_stream_ends_at_its_limits_and_without_a_quorum_but_gets_no_empty_state() {
     let mut cluster = Cluster::builder(3).xds().settings("streams_max = 100").start().await;
     register(&cluster.client(), "web", "10.0.0.1:1", "", "").await;

@@ -53,6 +53,7 @@ async fn start_node(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn every_command_works_over_tls() {
     let cluster = settle(Cluster::builder(3).program(PROGRAM).tls().start().await).await;
     let cli = SecureCli::of(&cluster, cluster.ca_file().display().to_string());
@@ -155,6 +156,7 @@ async fn what_does_not_fit_is_reported_on_both_sides() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_expired_node_and_one_by_another_name_are_not_talked_to() {
     let pki = Pki::new();
     let server = pki.authority("server");
@@ -189,6 +191,7 @@ async fn an_expired_node_and_one_by_another_name_are_not_talked_to() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn new_files_are_shown_to_new_connections_and_old_ones_live_on() {
     let pki = Pki::new();
     let (first, second) = (pki.authority("first"), pki.authority("second"));

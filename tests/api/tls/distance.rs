@@ -66,6 +66,7 @@ async fn far_from(node: String) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn clients_with_tls_connect_over_a_round_trip_of_300_ms() {
     let cluster = Cluster::builder(1).program(crate::PROGRAM).tls().start().await;
     let far = far_from(cluster.endpoint(1)).await;

@@ -25,6 +25,7 @@ async fn get(admin: SocketAddr, ca: &str, path: &str, header: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn certificates_tokens_and_a_recovered_token_identify_users_on_one_port() {
     let (pki, first) = (Pki::new(), Token::generate());
     let (authority, path) =

@@ -172,6 +172,7 @@ async fn readiness(admin: SocketAddr) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_peer_ca_is_changed_while_the_cluster_runs() {
     let pki = Pki::new();
     let (old, new) = (pki.authority("old"), pki.authority("new"));

@@ -90,6 +90,7 @@ async fn with_tls(pair: &Pair, server: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn probes_verify_certificates_and_send_headers_that_no_reader_sees() {
     let pki = Pki::new();
     let (ours, theirs) = (pki.authority("ours"), pki.authority("theirs"));

@@ -20,6 +20,7 @@ fn kill(page: &Visit, node: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_click_kills_the_leader_and_the_page_shows_its_successor() {
     let Some(page) = laboratory() else { return };
     let old = page.attribute(LEADER, "data-node");
@@ -41,6 +42,7 @@ fn a_click_kills_the_leader_and_the_page_shows_its_successor() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn without_a_quorum_the_page_shows_stale_data_with_a_warning() {
     let Some(mut page) = laboratory() else { return };
     page.expected_errors.push("/Range - Failed to load resource");
@@ -62,6 +64,7 @@ fn without_a_quorum_the_page_shows_stale_data_with_a_warning() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_operators_page_offers_no_faults_and_follows_the_systems_theme() {
     let Some(mut page) = Visit::start(ONE_NODE, "cluster") else { return };
     let port = free_base_port();

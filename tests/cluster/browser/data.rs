@@ -9,6 +9,7 @@ const LIST: &str = "[data-part=list] tbody tr";
 const DETAIL: &str = "[data-part=detail] tbody tr";
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_page_shows_keys_locks_services_streams_and_sql() {
     let Some(mut page) = Visit::start(ONE_NODE, "data") else { return };
     // On an overloaded machine a read can time out. The page repeats it.

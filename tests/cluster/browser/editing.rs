@@ -6,6 +6,7 @@ const VALUE: &str = "dialog [name=value]";
 const CONFIRM: &str = "[data-action=confirm]";
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_key_is_changed_only_at_the_shown_revision_and_a_conflict_keeps_the_draft() {
     let line = "up --ephemeral --nodes 1 --lab";
     let Some(mut page) = Visit::start(line, "data/keys?prefix=app/") else { return };

@@ -20,6 +20,7 @@ fn step_to_verdict(page: &Visit, variant: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_keyboard_leads_through_an_experiment_from_the_prediction_to_both_verdicts() {
     let Some(page) = Visit::start(ONE_NODE, "experiments") else { return };
     let all = page.api("/api/experiments");

@@ -25,6 +25,7 @@ const LEFT: char = '\u{e012}';
 const MARKUP: &str = "<img/src=x>";
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_operator_sees_everything_and_changes_only_after_a_confirmation_under_the_own_name() {
     let Some(mut page) = Visit::start("up --nodes 1 --auth", "data/configuration") else { return };
     let statuses = ["status of 400", "status of 403", "status of 409"];

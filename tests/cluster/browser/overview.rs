@@ -22,6 +22,7 @@ fn problem(code: &str, part: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_page_opens_with_the_problems_and_mends_them_and_never_calls_the_unknown_healthy() {
     let Some(mut page) = Visit::start("up --nodes 1 --auth", "") else { return };
     page.expected_errors.extend(["status of 403", "status of 503", "status of 504"]);

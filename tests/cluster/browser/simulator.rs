@@ -22,6 +22,7 @@ fn plan(page: &Visit) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_changed_plan_runs_and_plays_in_both_directions() {
     let Some(mut page) = Visit::start(ONE_NODE, "simulator") else { return };
     let settings = SETTINGS.replace('\n', "");
@@ -74,6 +75,7 @@ fn a_changed_plan_runs_and_plays_in_both_directions() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_failure_of_the_exhaustive_exploration_is_played() {
     let Some(page) = Visit::start(ONE_NODE, "simulator") else { return };
     let bounds = quorate_explore::find("figure-8").unwrap();
@@ -91,6 +93,7 @@ fn a_failure_of_the_exhaustive_exploration_is_played() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_planted_bug_is_found_shrunk_and_replayed_from_its_files() {
     let Some(page) = Visit::start(ONE_NODE, "simulator") else { return };
     let bug = &page.api("/api/sim/bugs")[0];

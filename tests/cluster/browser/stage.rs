@@ -21,6 +21,7 @@ fn open(page: &Visit, name: &str, events: &Value) {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_saved_scene_opens_again_and_a_hostile_file_is_only_text() {
     let Some(page) = Visit::start(ONE_NODE, "cluster") else { return };
     page.sees("[data-role=leader]", "");
@@ -74,6 +75,7 @@ fn a_saved_scene_opens_again_and_a_hostile_file_is_only_text() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn after_hours_a_scene_is_bounded_and_keeps_what_still_holds() {
     let Some(page) = Visit::start(ONE_NODE, "cluster") else { return };
     let found = page.run(

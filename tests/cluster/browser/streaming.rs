@@ -13,6 +13,7 @@ use super::{
 const DETAIL: &str = "[data-part=detail] tbody tr";
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn events_are_searched_and_followed_at_addresses_and_topics_show_their_groups_lag() {
     let Some(mut page) = Visit::start(ONE_NODE, "data/streams") else { return };
     page.expected_errors.extend(["status of 503", "status of 504"]);

@@ -49,6 +49,7 @@ pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String
             Ok(value) => return value,
             Err(last) => assert!(began.elapsed() < LIMIT, "waited {LIMIT:?} for {what}: {last}"),
         }
+        // The pause between two polls.
         thread::sleep(Duration::from_millis(100));
     }
 }

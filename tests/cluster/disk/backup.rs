@@ -122,6 +122,7 @@ fn flags(file: &Path) -> [&str; 3] {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_backup_taken_under_load_founds_a_new_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup");
@@ -192,6 +193,7 @@ async fn a_backup_taken_under_load_founds_a_new_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_restored_cluster_lives_on_through_crashes_and_catches_up() {
     let (_dir, _files, mut new) = restored().await;
     let leader = new.wait_for_leader().await;
@@ -212,6 +214,7 @@ async fn a_restored_cluster_lives_on_through_crashes_and_catches_up() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn founding_nodes_with_different_files_refuse_each_other() {
     let (dir, [first, second], mut old) = restored().await;
     // Only its addresses are needed.
@@ -245,6 +248,7 @@ async fn founding_nodes_with_different_files_refuse_each_other() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_used_directory_is_not_restored_over_and_a_restored_one_continues() {
     let (_dir, [first, second], mut new) = restored().await;
     let plain = Cluster::processes(PROGRAM, 1).await;
@@ -279,6 +283,7 @@ async fn a_used_directory_is_not_restored_over_and_a_restored_one_continues() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn what_cannot_be_restored_is_refused_in_one_line() {
     let (dir, [first, _], mut new) = restored().await;
     new.stop_all().await;
@@ -300,6 +305,7 @@ async fn what_cannot_be_restored_is_refused_in_one_line() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_file_that_exists_is_left_alone_unless_it_is_meant() {
     let (dir, [first, _], new) = restored().await;
     let (file, endpoint) = (first.to_str().expect("text"), new.endpoint(1));
@@ -323,6 +329,7 @@ async fn a_file_that_exists_is_left_alone_unless_it_is_meant() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_that_is_cut_off_can_still_be_saved() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("last");
@@ -348,6 +355,7 @@ async fn a_node_that_is_cut_off_can_still_be_saved() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn neither_a_subscription_nor_an_export_continues_after_a_restore() {
     let dir = tempfile::tempdir().expect("a directory");
     let (backup, file) = (dir.path().join("backup"), dir.path().join("events.jsonl"));

@@ -277,11 +277,13 @@ async fn classify_recovery(cluster: &mut Cluster, damaged: u64, case: &str) -> &
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_damaged_file_loses_no_write_and_stops_no_intact_node() {
     run_matrix(false).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_damaged_file_after_a_purge_loses_no_event_or_offset_and_the_erasure_ends() {
     run_matrix(true).await;
 }
@@ -325,6 +327,7 @@ async fn run_matrix(purges: bool) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_cannot_read_its_state_for_a_snapshot_repairs_it_and_blocks_no_replacement() {
     let settings = "retained_log_bytes = 1048576";
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;

@@ -47,8 +47,10 @@ fn namespace(test: &str) -> Option<PathBuf> {
     }
     let mut again = unshare();
     again.arg(env::current_exe().expect("it has a path"));
-    let output =
-        again.args(["--exact", &format!("disk::disk_full::{test}")]).output().expect("it runs");
+    let output = again
+        .args(["--include-ignored", "--exact", &format!("disk::disk_full::{test}")])
+        .output()
+        .expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
     let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
     assert!(output.status.success() && text.contains("1 passed"), "{text}\n{log}");
@@ -191,6 +193,7 @@ async fn write_until_refused(dir: &Path, mut write: impl AsyncFnMut(usize) -> bo
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn deleting_long_keys_as_the_refusals_advise_ends_a_shortage() {
     let test = "deleting_long_keys_as_the_refusals_advise_ends_a_shortage";
     let Some(root) = namespace(test) else { return };
@@ -204,6 +207,7 @@ async fn deleting_long_keys_as_the_refusals_advise_ends_a_shortage() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
     let Some(root) = namespace("deleting_a_stream_that_is_mostly_index_ends_a_shortage") else {
         return;
@@ -236,6 +240,7 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_flood_of_events_leaves_the_disk_of_a_follower_the_space_for_coordination() {
     use std::io::Read as _;
 
@@ -293,6 +298,7 @@ async fn a_flood_of_events_leaves_the_disk_of_a_follower_the_space_for_coordinat
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn changes_of_health_stop_before_their_history_fills_the_disk() {
     use quorate::pb::discovery::v1::{Health, RegisterRequest, SetInstanceHealthRequest};
 
@@ -333,6 +339,7 @@ async fn changes_of_health_stop_before_their_history_fills_the_disk() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_starts_on_a_disk_without_a_free_byte_and_frees_it() {
     let Some(root) = namespace("a_node_starts_on_a_disk_without_a_free_byte_and_frees_it") else {
         return;
@@ -358,6 +365,7 @@ async fn a_node_starts_on_a_disk_without_a_free_byte_and_frees_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn status_warns_while_a_successor_with_the_same_disk_can_still_join() {
     let test = "status_warns_while_a_successor_with_the_same_disk_can_still_join";
     let Some(root) = namespace(test) else { return };

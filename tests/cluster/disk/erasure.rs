@@ -71,6 +71,7 @@ async fn fill(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_erasure_waits_for_every_member_and_leaves_nothing_in_their_files() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).start().await;
     // From here on, the audit log names the stream too.

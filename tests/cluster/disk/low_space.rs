@@ -76,6 +76,7 @@ async fn alarms(client: &Client) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_cluster_that_never_has_disk_space_starts_and_answers_and_takes_nothing() {
     let cluster = Cluster::builder(3)
         .program(PROGRAM)
@@ -107,6 +108,7 @@ async fn a_cluster_that_never_has_disk_space_starts_and_answers_and_takes_nothin
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_disk_that_fills_refuses_what_grows_until_there_is_space_again() {
     let free = statvfs(std::env::temp_dir()).expect("a file system");
     let free = free.f_bavail * free.f_frsize;
@@ -172,6 +174,7 @@ async fn a_disk_that_fills_refuses_what_grows_until_there_is_space_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_full_index_refuses_only_new_keys_until_some_are_deleted() {
     let cluster =
         Cluster::builder(1).program(PROGRAM).settings("index_memory = '1MiB'").start().await;

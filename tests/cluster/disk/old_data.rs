@@ -50,6 +50,7 @@ fn is_refused_with(dir: &Path, text: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_data_directory_of_an_earlier_draft_of_the_level_is_refused_and_left_untouched() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     cluster.client().kv().set("key", "value").await.expect("it is written");
@@ -67,6 +68,7 @@ async fn a_data_directory_of_an_earlier_draft_of_the_level_is_refused_and_left_u
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
     for (format, last_line) in [(1, ""), (2, ""), (3, "raised = true\n"), (4, "")] {
         let dir = tempfile::tempdir().expect("a directory");

@@ -218,6 +218,7 @@ async fn prepare() -> (Cluster, Caller) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_read_that_meets_damage_is_answered_through_every_protocol_although_all_members_are_damaged()
  {
     let (cluster, caller) = prepare().await;
@@ -289,6 +290,7 @@ async fn a_read_that_meets_damage_is_answered_through_every_protocol_although_al
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn damaged_permissions_deny_no_user_and_only_lost_rows_are_data_loss_without_names() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).auth().start().await;
     let secret = std::fs::read_to_string(cluster.token_file()).expect("it exists");
@@ -331,6 +333,7 @@ async fn damaged_permissions_deny_no_user_and_only_lost_rows_are_data_loss_witho
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_backup_that_is_the_first_to_meet_damage_verifies_and_lost_records_are_corrupt_for_kafka()
 {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).kafka().start().await;
@@ -347,6 +350,7 @@ async fn a_backup_that_is_the_first_to_meet_damage_verifies_and_lost_records_are
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_read_waits_for_absent_members_and_does_not_call_their_rows_lost() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).start().await;
     write_keys_and_events(&cluster).await;

@@ -113,6 +113,7 @@ async fn logged(cluster: &Cluster, id: u64, text: &str) {
 const DAMAGED: &str = "fails its checksum";
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn ten_flipped_bits_and_an_unreadable_sector_on_each_member_stop_nothing_and_lose_nothing() {
     let (mut cluster, revisions) = prepare().await;
     let mut load = Load::start(&cluster, 2);
@@ -145,6 +146,7 @@ async fn ten_flipped_bits_and_an_unreadable_sector_on_each_member_stop_nothing_a
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_compaction_stops_neither_of_two_members_with_a_flipped_bit() {
     let (mut cluster, revisions) = prepare().await;
     cluster.stop_all().await;
@@ -169,6 +171,7 @@ async fn a_compaction_stops_neither_of_two_members_with_a_flipped_bit() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn automatic_compaction_stops_no_member_with_an_unreadable_sector() {
     let (cluster, _) = prepare().await;
     MEMBERS.into_iter().for_each(|id| make_unreadable(&cluster, id, &mark("old", id)));
@@ -184,6 +187,7 @@ async fn automatic_compaction_stops_no_member_with_an_unreadable_sector() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn members_that_restart_while_stopped_at_three_different_indexes_repair_each_other() {
     let (mut cluster, revisions) = prepare().await;
     // Each compaction sweeps one more value. They are only in the logs when the members die.
@@ -214,6 +218,7 @@ async fn members_that_restart_while_stopped_at_three_different_indexes_repair_ea
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn members_start_although_their_roster_sessions_and_remembered_requests_are_unreadable() {
     let (mut cluster, _) = prepare().await;
     let client = cluster.client().with_timeout(LIMIT);
@@ -242,6 +247,7 @@ async fn members_start_although_their_roster_sessions_and_remembered_requests_ar
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_is_replaced_while_all_are_damaged() {
     let (mut cluster, _) = prepare().await;
     // The log no longer reaches back, so the successor needs a snapshot.
@@ -258,6 +264,7 @@ async fn a_member_is_replaced_while_all_are_damaged() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_row_that_is_damaged_on_all_members_is_named_and_never_invented() {
     let (mut cluster, _) = prepare().await;
     // A replay would compute the row again while the log reaches back to it.

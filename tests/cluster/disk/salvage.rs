@@ -46,6 +46,7 @@ fn outcome(dir: &Path, flags: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_salvage_applies_the_log_as_far_as_it_can_and_names_the_other_entries() {
     let dir = member(5, 8, (1..=10).map(put));
     assert_eq!(outcome(dir.path(), &[]), json!([79, 8, ["the entries 9 to 10 of the log"]]));
@@ -68,6 +69,7 @@ fn a_salvage_applies_the_log_as_far_as_it_can_and_names_the_other_entries() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_salvage_skips_unreadable_keys_and_events_and_a_new_cluster_imports_the_rest() {
     let run = |cluster: &Cluster, words: &[&str]| {
         let mut command = Command::new(PROGRAM);

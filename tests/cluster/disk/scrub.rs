@@ -86,6 +86,7 @@ fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_outvoted_member_saves_the_rows_that_differ_repairs_itself_and_keeps_an_alarm() {
     let mut cluster =
         Cluster::builder(3).program(PROGRAM).settings("scrub_interval = \"1s\"").start().await;
@@ -128,6 +129,7 @@ async fn an_outvoted_member_saves_the_rows_that_differ_repairs_itself_and_keeps_
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_altered_event_is_blamed_on_its_node_only_by_a_majority() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     for (number, stream) in ["first", "orders"].into_iter().enumerate() {
@@ -165,6 +167,7 @@ async fn an_altered_event_is_blamed_on_its_node_only_by_a_majority() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn writes_compaction_and_a_member_that_needs_a_snapshot_raise_no_alarm() {
     let settings = format!("{CALM}retained_log_bytes = 1048576\nsnapshot_rate = 1048576\n");
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
@@ -195,6 +198,7 @@ async fn writes_compaction_and_a_member_that_needs_a_snapshot_raise_no_alarm() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_flipped_bit_that_the_start_does_not_read_is_never_served_and_the_scrub_reports_it() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     // Larger than a segment that is read as a whole.
@@ -215,6 +219,7 @@ async fn a_flipped_bit_that_the_start_does_not_read_is_never_served_and_the_scru
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_scrub_repairs_the_state_and_the_log_of_other_members_before_a_reader_meets_their_damage()
 {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).start().await;

@@ -153,6 +153,7 @@ pub(super) fn damage(dir: &Path, index: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn after_a_kill_of_all_members_the_best_of_a_majority_has_every_acknowledged_write() {
     let mut old = Cluster::processes(PROGRAM, 3).await;
     let leader = old.wait_for_leader().await;
@@ -195,6 +196,7 @@ async fn after_a_kill_of_all_members_the_best_of_a_majority_has_every_acknowledg
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn entries_that_are_not_known_to_be_committed_are_named_and_need_until() {
     let dir = member(5, 9, (1..=12).map(put));
     let named =
@@ -213,6 +215,7 @@ fn entries_that_are_not_known_to_be_committed_are_named_and_need_until() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_torn_tail_is_left_out_and_stays_but_damage_before_it_is_an_error() {
     let dir = member(5, 12, (1..=12).map(put));
     damage(dir.path(), 12);
@@ -225,6 +228,7 @@ fn a_torn_tail_is_left_out_and_stays_but_damage_before_it_is_an_error() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_incremental_snapshot_that_was_not_merged_is_part_of_the_backup() {
     let dir = member(5, 5, (1..=8).map(put));
     let [old, new] = [5, 20].map(|last| apply_puts(Arc::new(MemoryStore::new()), last));
@@ -239,6 +243,7 @@ fn an_incremental_snapshot_that_was_not_merged_is_part_of_the_backup() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_directory_that_cannot_be_written_is_enough() {
     let dir = member(5, 12, (1..=12).map(put));
     let chmod = |mode| Command::new("chmod").args(["-R", mode]).arg(dir.path()).status().unwrap();
@@ -261,6 +266,7 @@ fn a_directory_that_cannot_be_written_is_enough() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_directory_in_use_is_refused_and_only_the_flag_selects_one() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     attempt(Command::new(PROGRAM), cluster.data_dir(1), None).fails_with(&["in use", "stop its"]);
@@ -289,6 +295,7 @@ async fn a_directory_in_use_is_refused_and_only_the_flag_selects_one() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_absent_empty_foreign_or_newer_directory_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     save(&dir.path().join("absent"), None).fails_with(&["absent has no data of a member"]);
@@ -304,6 +311,7 @@ fn an_absent_empty_foreign_or_newer_directory_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_entry_that_panics_names_the_until_that_works() {
     let dir = member(5, 11, (1..=12).map(put));
     let faulty = |until| {
@@ -318,6 +326,7 @@ fn an_entry_that_panics_names_the_until_that_works() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_entry_of_a_newer_program_names_the_until_that_works() {
     let newer = command::Command { version: COMMAND_VERSION, ..Default::default() };
     // Field 2047, with an empty message.
@@ -331,6 +340,7 @@ fn an_entry_of_a_newer_program_names_the_until_that_works() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn memory_does_not_grow_with_the_log() {
     use std::process::Stdio;
 
@@ -355,6 +365,7 @@ async fn memory_does_not_grow_with_the_log() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_index_of_zero_is_refused_as_a_bad_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let saved = save(dir.path(), Some(0));

@@ -79,6 +79,7 @@ async fn await_successor(cluster: &Cluster, id: u64, successor: u64, state: Memb
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_with_a_damaged_log_becomes_its_own_successor_with_a_quorum_and_at_a_limited_rate()
 {
     let mut cluster = Cluster::builder(3).program(PROGRAM).tls().auth().start().await;
@@ -119,6 +120,7 @@ async fn a_member_with_a_damaged_log_becomes_its_own_successor_with_a_quorum_and
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_learner_becomes_its_own_successor_but_no_caller_evicts_a_member_that_runs() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     let learner = cluster.add_learner().await;
@@ -150,6 +152,7 @@ async fn a_learner_becomes_its_own_successor_but_no_caller_evicts_a_member_that_
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn all_members_start_although_each_has_damage_in_entries_that_its_state_contains() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     for id in cluster.ids() {
@@ -179,6 +182,7 @@ async fn all_members_start_although_each_has_damage_in_entries_that_its_state_co
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_that_has_lost_its_state_keeps_its_id_and_needs_no_quorum_of_the_others() {
     // The first member's settings name no other member.
     let mut cluster = Cluster::processes(PROGRAM, 1).await;

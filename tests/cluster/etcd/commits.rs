@@ -42,6 +42,7 @@ async fn is_announced(follower: &Client, entries: u64, write: impl AsyncFn()) ->
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_learns_of_a_commit_at_once_only_if_something_needs_it() {
     let builder = Cluster::builder(3).program(PROGRAM).etcd().lab().auth();
     let mut cluster = builder.settings(CALM).start().await;

@@ -78,6 +78,7 @@ pub(super) async fn streams_end_without_a_leader_and_only_hasleader_gets_that_te
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_that_cannot_apply_an_entry_ends_its_calls_and_serves_only_serializable_reads() {
     let (_dir, faulty) = program_with("QUORATE_TEST_PANIC=put:fatal");
     let cluster = Cluster::builder(1).program(faulty).etcd().start().await;

@@ -18,6 +18,7 @@ use super::client::{Etcd, assert_error, kv_of, next, prefix, put, put_op, watch}
 use crate::{PROGRAM, eventually};
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn what_etcd_accepts_is_accepted_and_other_sizes_are_logged() {
     let cluster = Cluster::builder(1).program(PROGRAM).etcd().start().await;
     let etcd = Etcd::at(&cluster, 1);

@@ -55,6 +55,7 @@ async fn three_nodes_serve_etcds_clients() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn watches_with_default_settings() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).etcd().lab().start().await;
     let leader = cluster.wait_for_leader().await;
@@ -66,6 +67,7 @@ async fn watches_with_default_settings() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn permissions_and_limits_apply_to_etcds_clients() {
     let secured = Secured::start().await;
     // Quotas apply to each connection.

@@ -37,6 +37,7 @@ fn reports(cluster: &Cluster, id: u64, line: &str) -> Option<()> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_member_list_and_the_metrics_show_an_outage_and_a_snapshot_restores() {
     // The nodes register at a level that cannot store their URLs, as during an upgrade.
     let builder = Cluster::builder(3).program(PROGRAM).etcd();

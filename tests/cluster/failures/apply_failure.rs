@@ -160,6 +160,7 @@ fn acquire(wait: Duration) -> AcquireRequest {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn all_nodes_stop_at_one_entry_and_a_corrected_program_continues_there() {
     let (_dir, faulty) = program_with(PANIC);
     let mut cluster = Cluster::processes(&faulty, 3).await;
@@ -193,6 +194,7 @@ async fn all_nodes_stop_at_one_entry_and_a_corrected_program_continues_there() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_stale_backup_of_a_stopped_node_needs_its_grant_and_has_all_acknowledged_writes() {
     let (dir, faulty) = program_with(PANIC);
     let mut cluster = Cluster::builder(3).program(&faulty).auth().start().await;
@@ -225,11 +227,13 @@ async fn a_stale_backup_of_a_stopped_node_needs_its_grant_and_has_all_acknowledg
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_stops_in_a_timer_hands_over_and_is_replaced() {
     leader_stops_among(PROGRAM).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_stops_hands_over_to_the_previous_release() {
     let Some(old) = previous() else { return };
     leader_stops_among(&old).await;
@@ -268,6 +272,7 @@ async fn leader_stops_among(others: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_that_has_stopped_continues_after_a_snapshot_that_covers_the_entry() {
     let (_dir, faulty) = program_with(PANIC);
     let settings = "retained_log_bytes = 1048576\n";
@@ -298,6 +303,7 @@ async fn a_node_that_has_stopped_continues_after_a_snapshot_that_covers_the_entr
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_learner_that_cannot_apply_the_log_gets_no_vote_until_it_is_corrected() {
     let (_dir, faulty) = program_with(PANIC);
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
@@ -324,6 +330,7 @@ async fn a_learner_that_cannot_apply_the_log_gets_no_vote_until_it_is_corrected(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_level_does_not_rise_while_a_member_cannot_apply() {
     let (_dir, faulty) = program_with(PANIC);
     let held = "feature_level_max = 1\n";

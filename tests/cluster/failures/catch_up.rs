@@ -38,6 +38,7 @@ const VALUES_PAUSED: usize = 64;
 const VALUE_BYTES: usize = 256 << 10;
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_behind_the_log_installs_a_snapshot_while_writes_continue() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
     let away = a_follower(&mut cluster).await;
@@ -66,6 +67,7 @@ async fn a_follower_behind_the_log_installs_a_snapshot_while_writes_continue() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_killed_again_and_again_while_it_catches_up_gets_there() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
     let away = a_follower(&mut cluster).await;
@@ -99,6 +101,7 @@ async fn a_follower_killed_again_and_again_while_it_catches_up_gets_there() {
 /// The state of a running follower is replaced while clients read and wait there: they must lose
 /// nothing.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_paused_follower_that_installs_a_snapshot_keeps_its_readers_and_waiters() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
     let away = a_follower(&mut cluster).await;
@@ -152,6 +155,7 @@ async fn a_paused_follower_that_installs_a_snapshot_keeps_its_readers_and_waiter
 
 /// The stream of a slow snapshot breaks while its receiver is paused, and resumes where it was.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_snapshot_continues_after_its_receiver_was_paused() {
     let settings = format!("{SETTINGS}snapshot_rate = 1048576\n");
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
@@ -187,6 +191,7 @@ async fn a_snapshot_continues_after_its_receiver_was_paused() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_new_leader_completes_the_snapshot_that_its_quorum_waits_for() {
     let (mut cluster, away) =
         with_a_follower_behind(&format!("{SETTINGS}snapshot_rate = 1048576\n")).await;
@@ -218,6 +223,7 @@ async fn a_new_leader_completes_the_snapshot_that_its_quorum_waits_for() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_that_no_peer_can_dial_catches_up_serves_and_is_named_in_the_status() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).tls().settings(SETTINGS).start().await;
     let away = a_follower(&mut cluster).await;
@@ -248,6 +254,7 @@ async fn a_member_that_no_peer_can_dial_catches_up_serves_and_is_named_in_the_st
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_snapshot_contains_only_what_the_follower_lacks() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
     let away = a_follower(&mut cluster).await;
@@ -267,6 +274,7 @@ async fn a_snapshot_contains_only_what_the_follower_lacks() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_without_space_for_a_snapshot_waits_and_stops_no_write() {
     let (cluster, away) = with_a_follower_behind(SETTINGS).await;
     let needs = catch_up_with_a_short_disk(&cluster, away, 3 * VALUES * VALUE_BYTES).await;
@@ -274,12 +282,14 @@ async fn a_follower_without_space_for_a_snapshot_waits_and_stops_no_write() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_without_space_for_the_log_waits_and_stops_no_write() {
     let (cluster, away) = with_a_follower_behind("").await;
     catch_up_with_a_short_disk(&cluster, away, 1).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_learner_without_space_stops_no_write_even_if_it_lacks_nothing() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     let learner = cluster.add_learner().await;

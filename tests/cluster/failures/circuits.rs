@@ -29,6 +29,7 @@ fn picks(client: &Client, address: &str) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_stopped_node_is_asked_no_more_and_again_once_it_continues() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;
@@ -79,6 +80,7 @@ async fn a_stopped_node_is_asked_no_more_and_again_once_it_continues() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_election_opens_no_circuit() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;

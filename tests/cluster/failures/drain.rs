@@ -19,6 +19,7 @@ use crate::{CALM, LIMIT, PROGRAM, eventually, page};
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_hands_over_before_it_goes() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(CALM).start().await;
     let leader = cluster.wait_for_leader().await;
@@ -76,6 +77,7 @@ async fn a_node_that_stopped_is_no_longer_found() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_stop_without_a_quorum_is_bounded_as_well() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.kill(1).await;
@@ -86,6 +88,7 @@ async fn a_stop_without_a_quorum_is_bounded_as_well() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_serves_new_connections_during_its_shutdown_delay_until_a_second_signal() {
     let settings = format!("{CALM}shutdown_delay = '10m'");
     let builder = Cluster::builder(3).program(PROGRAM).settings(settings);

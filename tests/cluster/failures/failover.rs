@@ -114,11 +114,13 @@ async fn a_killed_leader_under_16_writers_loses_nothing_and_doubles_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn every_node_is_killed_in_turn_under_load() {
     every_node_in_turn(async |cluster, id| cluster.kill(id).await).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn every_node_is_stopped_in_turn_under_load() {
     every_node_in_turn(async |cluster, id| cluster.stop(id).await).await;
 }
@@ -142,6 +144,7 @@ async fn every_node_in_turn(end: impl AsyncFn(&mut Cluster, u64)) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn all_nodes_killed_at_once_come_back_with_everything() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let mut load = Load::start(&cluster, WRITERS);
@@ -162,6 +165,7 @@ async fn all_nodes_killed_at_once_come_back_with_everything() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn kills_at_random_moments_heal() {
     const SEED: u64 = 20_261_122;
     let mut rng = Rng::new(SEED);
@@ -187,6 +191,7 @@ async fn kills_at_random_moments_heal() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn pauses_at_random_moments_heal() {
     const SEED: u64 = 31_415_926;
     let mut rng = Rng::new(SEED);

@@ -88,6 +88,7 @@ async fn leader_and_others(cluster: &mut Cluster) -> (u64, u64, u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_follower_that_is_cut_off_from_the_leader_reads_through_the_third_node() {
     let mut cluster = Cluster::builder(3).settings(CALM).lab().start().await;
     let (leader, follower, third) = leader_and_others(&mut cluster).await;
@@ -124,6 +125,7 @@ async fn a_follower_that_is_cut_off_from_the_leader_reads_through_the_third_node
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn every_unary_read_finds_its_way_around_a_broken_link() {
     let mut cluster = Cluster::builder(3).settings(CALM).lab().start().await;
     let (leader, follower, third) = leader_and_others(&mut cluster).await;
@@ -162,6 +164,7 @@ async fn every_unary_read_finds_its_way_around_a_broken_link() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn reads_are_forwarded_by_the_certificates_for_peers() {
     let mut cluster = Cluster::builder(3).settings(CALM).tls().lab().start().await;
     let (leader, follower, third) = leader_and_others(&mut cluster).await;

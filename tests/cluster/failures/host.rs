@@ -34,6 +34,7 @@ async fn nodes(cluster: &Cluster) -> Vec<NodeStatus> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn tokens_outlive_one_wrong_clock_and_a_jump_of_all_until_it_is_accepted() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).auth().lab().start().await;
     let (_, created) = cli(&cluster, None, "token create admin --expires 1h").await;
@@ -86,6 +87,7 @@ async fn tokens_outlive_one_wrong_clock_and_a_jump_of_all_until_it_is_accepted()
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_says_that_it_cannot_store_and_stops_once_its_log_is_gone() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let id = cluster.wait_for_leader().await;
@@ -113,6 +115,7 @@ async fn a_node_says_that_it_cannot_store_and_stops_once_its_log_is_gone() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_blocked_standard_error_drops_lines_and_stops_nothing() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     cluster.stop(1).await;

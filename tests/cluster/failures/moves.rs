@@ -75,6 +75,7 @@ async fn all_registered(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_says_that_it_drains_before_it_goes_and_deregisters_last() {
     for of_leader in [false, true] {
         let mut cluster = Cluster::processes(PROGRAM, 3).await;
@@ -168,6 +169,7 @@ async fn read(client: Client, stop: CancellationToken) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn under_load_nodes_drain_and_come_back_elsewhere_and_nothing_is_lost() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let mut load = Load::start(&cluster, 4);

@@ -33,6 +33,7 @@ const IN_VAIN: Duration = Duration::from_secs(1);
 const HEARTBEAT: Duration = Duration::from_millis(50);
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_wakes_serves_no_stale_read() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let old = cluster.wait_for_leader().await;
@@ -72,6 +73,7 @@ async fn a_leader_that_wakes_serves_no_stale_read() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_wakes_prolongs_no_session() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let old = cluster.wait_for_leader().await;
@@ -125,6 +127,7 @@ async fn a_leader_that_wakes_prolongs_no_session() {
 
 /// The reverse: a session that is renewed in time, with any leader, stays alive.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_session_that_is_kept_alive_outlives_its_leader() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let old = cluster.wait_for_leader().await;
@@ -159,6 +162,7 @@ async fn a_session_that_is_kept_alive_outlives_its_leader() {
 
 /// An isolated leader, before and after it notices that it is alone.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn without_a_majority_nothing_is_confirmed() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;

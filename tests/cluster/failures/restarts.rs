@@ -16,6 +16,7 @@ async fn knows_registrations(client: &Client, nodes: usize) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_client_comes_back_after_all_its_nodes_were_stopped_and_started() {
     for nodes in [1, 3] {
         let settings = format!("{ZONE}{CALM}");
@@ -36,6 +37,7 @@ async fn a_client_comes_back_after_all_its_nodes_were_stopped_and_started() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_client_finds_nodes_that_come_back_at_another_address() {
     let settings = format!("{ZONE}{CALM}");
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;

@@ -50,6 +50,7 @@ async fn spill(cluster: &Cluster, id: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_catches_up_from_the_disk_of_a_restarted_leader_which_then_frees_it() {
     let (mut cluster, leader, away) = missing(BEYOND_MEMORY, "").await;
     spill(&cluster, leader).await;
@@ -70,6 +71,7 @@ async fn a_member_catches_up_from_the_disk_of_a_restarted_leader_which_then_free
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_gets_a_snapshot_if_the_log_on_disk_is_damaged() {
     let (mut cluster, leader, away) = missing(BEYOND_MEMORY, "").await;
     spill(&cluster, leader).await;
@@ -99,6 +101,7 @@ async fn a_member_gets_a_snapshot_if_the_log_on_disk_is_damaged() {
 /// More is written during the snapshot than the log retains, so that without the log on disk each
 /// snapshot would be followed by another one.
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_snapshot_is_enough_under_writes_that_are_faster_than_it() {
     let settings = "retained_log_bytes = 1048576\nsnapshot_rate = 1048576\n";
     let (mut cluster, leader, away) = missing(32, settings).await;
@@ -123,6 +126,7 @@ async fn one_snapshot_is_enough_under_writes_that_are_faster_than_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_snapshot_outlasts_its_leader_while_the_member_sends_writers_away() {
     let settings = "retained_log_bytes = 1048576\nsnapshot_rate = 1048576\n";
     let (mut cluster, leader, away) = missing(48, settings).await;

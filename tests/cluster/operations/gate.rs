@@ -36,6 +36,7 @@ async fn connect(address: SocketAddr) -> Option<TcpStream> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_without_a_quorum_closes_xds_and_flagd_connections_until_it_has_one() {
     let mut cluster = Cluster::builder(2).xds().flagd().http().start().await;
     let gated = [cluster.xds_address(1), cluster.flagd_address(1)];

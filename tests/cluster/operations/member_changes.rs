@@ -50,6 +50,7 @@ async fn ready(dir: &Path) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_that_was_away_elects_a_leader_that_joined_meanwhile() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).tls().start().await;
     cluster.kill(3).await;
@@ -68,6 +69,7 @@ async fn a_member_that_was_away_elects_a_leader_that_joined_meanwhile() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_client_outlives_all_its_endpoints() {
     let mut cluster = Cluster::start(1).await;
     let kv = cluster.client().with_timeout(LIMIT).kv();
@@ -81,6 +83,7 @@ async fn a_client_outlives_all_its_endpoints() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_removal_needs_a_majority_of_the_rest_and_ends_the_node_at_every_start() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let again = [3, 2].map(|id| node(&cluster, id, id, cluster.data_dir(id), &[]));
@@ -101,6 +104,7 @@ async fn a_removal_needs_a_majority_of_the_rest_and_ends_the_node_at_every_start
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_wiped_disk_joins_only_as_a_successor() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.kill(3).await;
@@ -134,6 +138,7 @@ async fn a_wiped_disk_joins_only_as_a_successor() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_join_waits_for_the_cluster_and_survives_crashes_and_moves() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     let dir = tempfile::tempdir().expect("a directory");
@@ -163,6 +168,7 @@ async fn a_join_waits_for_the_cluster_and_survives_crashes_and_moves() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_learner_with_the_highest_priority_leads_once_it_is_promoted() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     let node_id = cluster.add_learner().await;

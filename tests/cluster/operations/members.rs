@@ -21,6 +21,7 @@ async fn refusal(cluster: &Cluster, id: u64, listed: &[u64], flags: &[&str]) -> 
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_of_three_is_no_majority_on_a_list_of_one() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.client().kv().set("a", "1").await.expect("written");
@@ -54,6 +55,7 @@ async fn a_cluster_of_one_needs_no_list_to_start_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_founder_with_another_list_is_refused_by_the_others() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.stop_all().await;
@@ -71,6 +73,7 @@ async fn a_founder_with_another_list_is_refused_by_the_others() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_node_whose_committed_log_is_not_the_leaders_stops() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.client().kv().set("a", "1").await.expect("written");

@@ -5,6 +5,7 @@ use quorate::{pb::command::v1::Reason, testing::Cluster};
 use crate::{PROGRAM, eventually, failures::failover::same_state, page};
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_member_with_a_small_limit_refuses_its_own_clients_and_applies_what_others_accept() {
     let mut cluster =
         Cluster::builder(3).program(PROGRAM).settings("memory_limit = '17GiB'").start().await;

@@ -65,6 +65,7 @@ fn each_alert_has_a_runbook_entry_and_a_case_in_which_it_fires() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn promtool_accepts_the_configuration_and_each_alert_fires_only_in_its_cases() {
     if installed("promtool") {
         let script = "promtool check config prometheus.yml; promtool test rules *.test.yml";
@@ -73,6 +74,7 @@ async fn promtool_accepts_the_configuration_and_each_alert_fires_only_in_its_cas
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down() {
     if !installed("prometheus") {
         return;

@@ -100,6 +100,7 @@ async fn run(script: &str, base: u16) -> [String; 2] {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_node_grows_to_five_loses_its_leader_and_a_disk_and_shrinks_under_load() {
     let (session, _) = PAGE.split_once("\n## On real machines").expect("the session ends there");
     let blocks = session.split("```sh\n").skip(1);
@@ -124,6 +125,7 @@ async fn one_node_grows_to_five_loses_its_leader_and_a_disk_and_shrinks_under_lo
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_settings_file_serves_the_first_start_restarts_replacements_and_a_restore() {
     if !installed("openssl") {
         return;

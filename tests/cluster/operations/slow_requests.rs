@@ -58,6 +58,7 @@ async fn a_slow_request_is_logged_with_its_stages_and_its_trace() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_write_without_a_majority_says_what_it_waits_for() {
     let settings = "slow_request = \"100ms\"\nlog_format = \"json\"\n";
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;

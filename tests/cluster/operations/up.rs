@@ -136,6 +136,7 @@ pub(crate) async fn are_gone(nodes: &[Pid]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn other_ports_over_existing_data_are_fine() {
     let up = Up::start().await;
     let client = |base_port: u16, node: u16| {
@@ -169,6 +170,7 @@ async fn ctrl_c_stops_every_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn up_makes_certificates_that_the_command_line_finds() {
     let run = async |dir: &Path, args: &[&str]| {
         let mut command = Command::new(PROGRAM);
@@ -227,6 +229,7 @@ async fn a_closed_terminal_stops_every_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn kill_9_leaves_nothing_behind() {
     let up = Up::start().await;
     let (nodes, _dir) = up.end(Signal::KILL).await;
@@ -277,6 +280,7 @@ async fn a_dead_node_is_announced_with_the_command_that_restarts_it() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn what_stands_in_the_way_is_named_and_nothing_starts() {
     let up = Up::start().await;
     let (dir, base) = (up.dir.path(), up.base_port);

@@ -100,12 +100,14 @@ async fn logged(cluster: &Cluster, id: u64, from: usize, text: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let Some(old) = previous() else { return };
     upgrade_under_load(&old, PROGRAM, FEATURE_LEVEL).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_cluster_is_upgraded_to_the_next_release_under_load() {
     let (_dir, new) = next_release();
     upgrade_under_load(PROGRAM, &new, TEST_LEVEL).await;
@@ -168,6 +170,7 @@ async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_old_program_has_the_same_state_before_the_raise_and_stops_after_it() {
     let (_dir, new) = next_release();
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
@@ -210,6 +213,7 @@ async fn stops_as_too_old(cluster: &mut Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_new_cluster_has_the_newest_level_although_a_founder_stops() {
     let (_dir, new) = next_release();
     let mut cluster = Cluster::processes(&new, 3).await;
@@ -220,6 +224,7 @@ async fn a_new_cluster_has_the_newest_level_although_a_founder_stops() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_held_level_is_released_without_a_restart() {
     let settings = format!("{CALM}feature_level_max = {FEATURE_LEVEL}\n");
     let (_dir, new) = next_release();

@@ -14,6 +14,7 @@ use super::{
 use crate::{eventually, operations::up::Up};
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn administrators_stay_in_control() {
     let settings = "log_level = 'debug'\nslow_request = '1ns'";
     let mut tenants = Tenants::start(Cluster::builder(1).settings(settings)).await;
@@ -237,6 +238,7 @@ async fn the_page_lends_no_credential_and_no_process_shows_a_token() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_tenant_cannot_fill_a_limit_of_the_cluster() {
     const GROUPS_MAX: usize = 1_000;
     let Tenants { cluster: _cluster, shop, vault, .. } = Tenants::start(Cluster::builder(1)).await;

@@ -24,6 +24,7 @@ struct World {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_jwt_is_accepted_exactly_while_it_is_valid_and_bound() {
     let mut tenants = Tenants::start(Cluster::builder(3).etcd().settings(CALM)).await;
     let leader = tenants.cluster.wait_for_leader().await;

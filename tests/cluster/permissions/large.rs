@@ -65,6 +65,7 @@ async fn stall(address: SocketAddr, caller: Caller, begun: Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn stalled_large_reads_and_a_flood_of_large_deletions_stall_no_other_tenant() {
     let Tenants { cluster, mut shop, mut vault, .. } =
         Tenants::start(Cluster::builder(1).etcd()).await;

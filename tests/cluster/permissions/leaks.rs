@@ -18,6 +18,7 @@ use super::{
 use crate::{LIMIT, eventually};
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_leaks_of_other_systems_are_closed() {
     let tenants = Tenants::start(Cluster::builder(1)).await;
     let Tenants { admin, vault, .. } = &tenants;

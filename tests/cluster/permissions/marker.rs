@@ -247,6 +247,7 @@ async fn plant(vault: &Caller, script: &[Line]) -> Pass {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_attack_on_any_field_reads_or_changes_what_another_tenant_has() {
     let builder = Cluster::builder(1).etcd().settings(SETTINGS);
     let mut tenants = Tenants::start(builder).await;

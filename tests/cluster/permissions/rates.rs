@@ -11,6 +11,7 @@ use super::{
 const FLOOD: u64 = 200;
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn each_command_has_a_rate_and_none_refuses_what_frees_something() {
     let tenants = Tenants::start(Cluster::builder(1)).await;
     cases! {

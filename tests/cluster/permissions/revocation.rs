@@ -37,6 +37,7 @@ const OPEN: [(&str, &str); 13] = [
 const STREAMS: usize = 10;
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_revocation_holds_on_every_node_and_path() {
     let settings = format!("{CALM}retained_log_bytes = 1048576\n");
     let mut tenants = Tenants::start(Cluster::builder(3).settings(settings)).await;

@@ -85,6 +85,7 @@ const ROWS: &[Row] = rows! {
 };
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn each_problem_appears_in_all_three_places_and_its_runbook_entry_mends_it() {
     let covered = BTreeSet::from_iter(WITH_BROWSER.iter().chain(ROWS).flat_map(|row| row.codes));
     let missing = Vec::from_iter(ProblemCode::all().filter(|code| !covered.contains(code)));
@@ -118,6 +119,7 @@ fn failure(row: &Row) -> Option<&'static str> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_thaws_does_not_report_its_old_state_as_fine() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).start().await;
     let leader = cluster.wait_for_leader().await;

@@ -49,6 +49,7 @@ async fn send_unread(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_stranger_with_a_closed_window_takes_little_memory() {
     let target = Target::start(Cluster::builder(1).auth()).await;
     let (growth, _) = send_unread(&target, &[REFLECTION], None).await;
@@ -56,6 +57,7 @@ async fn a_stranger_with_a_closed_window_takes_little_memory() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn requests_that_no_handler_reads_are_counted_and_bounded_also_for_users() {
     let cases: [(bool, &[&str]); 3] =
         [(true, &[KEEP_ALIVE]), (false, &[KEEP_ALIVE]), (false, &[REFLECTION])];
@@ -81,6 +83,7 @@ async fn release_a_little(clients: &mut [(Http2, Vec<u32>)]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn unfinished_messages_of_a_stranger_stall_no_watch() {
     let target = Target::start(Cluster::builder(1).auth().settings(SMALL_MEMORY)).await;
     let mut tenant = must("the watch", target.tenant()).await;
@@ -122,6 +125,7 @@ async fn idle_streams_of_a_stranger_leave_those_of_tenants() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn unread_batches_of_a_user_take_bounded_memory_and_stall_no_other_tenant() {
     let target = Target::start(Cluster::builder(1).auth().settings(SMALL_MEMORY)).await;
     let token = target.user("reader", &["shop/reader"]).await;

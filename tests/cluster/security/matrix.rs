@@ -19,7 +19,7 @@ const GROWTH_MAX: usize = 64 * MIB;
 /// The connections of the guarantee.
 const FULL_SIZE: usize = 4_000;
 
-/// The connections of each combination in `cargo test`, and a limit that they exceed.
+/// The connections of each combination in the gate, and a limit that they exceed.
 const SHORT_SIZE: usize = 320;
 const SHORT_LIMIT: &str = "connections_max = 256";
 
@@ -120,6 +120,7 @@ async fn run_matrix(builder: ClusterBuilder) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn under_each_attack_on_each_listener_a_node_stays_small_and_serves_its_users() {
     run_matrix(Cluster::builder(1)).await;
 }
@@ -131,6 +132,7 @@ async fn so_it_does_with_tls() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn so_it_does_under_all_attacks_on_all_listeners_at_once() {
     let sizes =
         [(false, FULL_SIZE), (true, if is_full_size() { FULL_SIZE } else { 2 * SHORT_SIZE })];

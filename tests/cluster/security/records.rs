@@ -30,6 +30,7 @@ async fn logged(target: &Target, words: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_audit_event_has_the_callers_address_through_each_protocol_and_a_follower() {
     let mut target = Target::start(Cluster::builder(2).auth().settings(CALM)).await;
     let follower = 3 - target.cluster.wait_for_leader().await;
@@ -86,6 +87,7 @@ async fn an_audit_event_has_the_callers_address_through_each_protocol_and_a_foll
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn each_listener_logs_a_wrong_credential_with_its_address_also_during_a_flood() {
     let target = Target::start(Cluster::builder(1).auth()).await;
     let (wrong, etcd) = (Token::generate(), &target.listener("etcd, HTTP/2").port);

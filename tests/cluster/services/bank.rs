@@ -11,6 +11,7 @@ use tokio::time::timeout;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_money_appears_or_disappears_while_ten_leaders_are_killed() {
     let mut cluster = Cluster::processes(env!("CARGO_BIN_EXE_quorate"), 3).await;
     let bank = example::Bank::open(&cluster.client()).await.expect("the accounts are opened");

@@ -26,6 +26,7 @@ const WRITERS: usize = 4;
 const STREAM: &str = "load-0";
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn subscribers_see_every_event_once_and_in_order_across_two_failovers() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let mut load = Load::start(&cluster, WRITERS);

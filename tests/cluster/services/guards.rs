@@ -24,6 +24,7 @@ const TTL: Duration = Duration::from_secs(6);
 const LONG_TTL: Duration = Duration::from_secs(600);
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_guard_keeps_its_lock_when_the_leader_is_killed() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let client = cluster.client();
@@ -44,11 +45,13 @@ async fn a_guard_keeps_its_lock_when_the_leader_is_killed() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_guard_keeps_its_lock_when_its_node_is_frozen() {
     keeps_its_lock(async |cluster, leader| cluster.pause(leader)).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_guard_keeps_its_lock_when_its_node_is_cut_off() {
     keeps_its_lock(async |cluster, leader| {
         for other in cluster.ids().into_iter().filter(|other| *other != leader) {
@@ -77,6 +80,7 @@ async fn keeps_its_lock(inject: impl AsyncFnOnce(&mut Cluster, u64)) {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn handles_outlive_a_stalled_node() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;
@@ -117,8 +121,16 @@ async fn a_lock_is_lost_when_its_session_is_closed_by_another_client() {
 }
 
 #[tokio::test]
-async fn a_dropped_guard_lets_the_next_waiter_in_at_once() {
+async fn on_one_cluster() {
     let cluster = Cluster::start(3).await;
+    cases! {
+        a_dropped_guard_lets_the_next_waiter_in_at_once(&cluster);
+        what_is_bound_to_a_guarded_session_goes_with_its_guard(&cluster);
+        an_instance_comes_back_when_a_client_deregisters_it_and_goes_with_its_handle(&cluster);
+    }
+}
+
+async fn a_dropped_guard_lets_the_next_waiter_in_at_once(cluster: &Cluster) {
     let client = cluster.client();
     let guard = client.locks().lock("lock").ttl(LONG_TTL).await.expect("it is free");
     let token = guard.fencing_token();
@@ -155,6 +167,7 @@ async fn work_ends_when_another_client_releases_its_lock() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_grant_that_came_after_a_long_wait_is_claimed_once_it_is_renewed() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
@@ -182,9 +195,7 @@ async fn describe(client: &Client) -> Lock {
     client.locks().describe(request).await.expect("read").lock.expect("the lock is described")
 }
 
-#[tokio::test]
-async fn what_is_bound_to_a_guarded_session_goes_with_its_guard() {
-    let cluster = Cluster::start(3).await;
+async fn what_is_bound_to_a_guarded_session_goes_with_its_guard(cluster: &Cluster) {
     let client = cluster.client();
     let session = client.sessions().start().ttl(LONG_TTL).owner("a test").await.expect("open");
     let lock = client.locks().lock("lock").session(session.id()).await.expect("it is free");
@@ -201,6 +212,7 @@ async fn what_is_bound_to_a_guarded_session_goes_with_its_guard() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_session_lives_on_while_it_is_kept_and_is_lost_when_a_client_closes_it() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let client = cluster.client();
@@ -219,9 +231,9 @@ async fn a_session_lives_on_while_it_is_kept_and_is_lost_when_a_client_closes_it
     assert_eq!(session.close().await.expect_err("gone").code(), tonic::Code::NotFound);
 }
 
-#[tokio::test]
-async fn an_instance_comes_back_when_a_client_deregisters_it_and_goes_with_its_handle() {
-    let cluster = Cluster::start(3).await;
+async fn an_instance_comes_back_when_a_client_deregisters_it_and_goes_with_its_handle(
+    cluster: &Cluster,
+) {
     let client = cluster.client();
     let discovery = client.discovery();
     let mut registration = discovery
@@ -263,6 +275,7 @@ async fn an_instance_comes_back_when_a_client_deregisters_it_and_goes_with_its_h
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_instance_stays_registered_when_nodes_die_and_ends_with_its_session() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let client = cluster.client();

@@ -33,6 +33,7 @@ async fn next(result: &mut SqlResult) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_live_query_continues_if_its_node_is_killed_drained_frozen_or_cut_off() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).lab().start().await;
     let client = cluster.client().with_timeout(LIMIT);
@@ -69,6 +70,7 @@ async fn a_live_query_continues_if_its_node_is_killed_drained_frozen_or_cut_off(
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_command_line_prints_each_row_once_across_kills() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let client = cluster.client().with_timeout(LIMIT);

@@ -60,6 +60,7 @@ async fn the_lock_of_a_killed_holder_is_handed_over_with_a_larger_token() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_lock_of_a_killed_holder_is_handed_over_when_the_leader_dies_as_well() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let (holder, token) = hold(&cluster, &cluster.endpoints()).await;
@@ -104,9 +105,16 @@ async fn a_holder_that_renews_keeps_the_lock_when_the_leader_dies() {
 }
 
 #[tokio::test]
-async fn a_holder_paused_past_its_ttl_stops_its_command_when_it_continues() {
+async fn on_one_cluster() {
     let cluster = Cluster::processes(PROGRAM, 3).await;
-    let (mut holder, token) = hold(&cluster, &cluster.endpoints()).await;
+    cases! {
+        a_holder_paused_past_its_ttl_stops_its_command_when_it_continues(&cluster);
+        a_waiter_that_disconnects_leaves_the_line_at_once(&cluster);
+    }
+}
+
+async fn a_holder_paused_past_its_ttl_stops_its_command_when_it_continues(cluster: &Cluster) {
+    let (mut holder, token) = hold(cluster, &cluster.endpoints()).await;
     let holder_id = Pid::from_raw(holder.child.id().expect("it runs").cast_signed());
     let holder_id = holder_id.expect("a process has an id");
     // The process that renews is paused; the command that it runs is not.
@@ -120,9 +128,7 @@ async fn a_holder_paused_past_its_ttl_stops_its_command_when_it_continues() {
     assert!(next.is_held(), "{next:?}");
 }
 
-#[tokio::test]
-async fn a_waiter_that_disconnects_leaves_the_line_at_once() {
-    let cluster = Cluster::processes(PROGRAM, 3).await;
+async fn a_waiter_that_disconnects_leaves_the_line_at_once(cluster: &Cluster) {
     let client = cluster.client();
     let request =
         AcquireRequest { name: "lock".into(), ttl: Some(proto(LONG_TTL)), ..Default::default() };
@@ -147,6 +153,7 @@ async fn a_waiter_that_disconnects_leaves_the_line_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn waiters_of_a_killed_node_do_not_stay_in_the_queue() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;

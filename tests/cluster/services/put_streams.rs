@@ -60,8 +60,15 @@ impl Stream {
 }
 
 #[tokio::test]
-async fn puts_take_effect_in_order_each_with_a_revision_of_its_own() {
+async fn on_one_cluster() {
     let mut cluster = Cluster::start(3).await;
+    cases! {
+        puts_take_effect_in_order_each_with_a_revision_of_its_own(&mut cluster);
+        a_stream_continues_elsewhere_and_what_comes_twice_is_done_once(&mut cluster);
+    }
+}
+
+async fn puts_take_effect_in_order_each_with_a_revision_of_its_own(cluster: &mut Cluster) {
     cluster.wait_for_leader().await;
     for id in cluster.ids() {
         let client = cluster.client_at(id);
@@ -80,7 +87,7 @@ async fn puts_take_effect_in_order_each_with_a_revision_of_its_own() {
             seen = ack.sequence;
         }
         assert_eq!(seen, 2_000);
-        let changes = history(&cluster, id, &prefix, 2_000).await;
+        let changes = history(cluster, id, &prefix, 2_000).await;
         for (number, event) in changes.iter().enumerate() {
             let kv = event.kv.as_ref().expect("a put");
             assert_eq!(kv.value, number.to_string(), "in the order in which they were sent");
@@ -90,7 +97,7 @@ async fn puts_take_effect_in_order_each_with_a_revision_of_its_own() {
         assert!(revisions.is_sorted_by(|one, next| one < next), "one revision each");
         assert_eq!(revisions.last(), Some(&last.revision.value()));
     }
-    same_state(&cluster).await;
+    same_state(cluster).await;
 }
 
 /// This many changes of keys with a prefix, from the first revision.
@@ -209,25 +216,23 @@ async fn misnumbered_and_misnamed_messages_are_refused() {
     assert!(!gap.outcome_unknown());
 }
 
-#[tokio::test]
-async fn a_stream_continues_elsewhere_and_what_comes_twice_is_done_once() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_stream_continues_elsewhere_and_what_comes_twice_is_done_once(cluster: &mut Cluster) {
     cluster.wait_for_leader().await;
     let id = Uuid::new_v4().to_string();
     let puts = |range: std::ops::RangeInclusive<u64>| -> Vec<StreamedPut> {
         range.map(|number| put(format!("twice/{number:03}"), "v")).collect()
     };
-    let mut first = Stream::open(channel(&cluster, 1).await).await;
+    let mut first = Stream::open(channel(cluster, 1).await).await;
     first.send(&id, 1, puts(1..=10)).await;
     let reported = first.until(10).await;
     assert!(reported.stream_id.is_empty(), "the client chose it");
     drop(first);
-    let mut second = Stream::open(channel(&cluster, 2).await).await;
+    let mut second = Stream::open(channel(cluster, 2).await).await;
     second.send(&id, 6, puts(6..=20)).await;
     let response = second.until(20).await;
     assert_eq!((response.first_sequence, response.last_sequence), (11, 20));
     drop(second);
-    let mut third = Stream::open(channel(&cluster, 3).await).await;
+    let mut third = Stream::open(channel(cluster, 3).await).await;
     third.send(&id, 1, puts(1..=20)).await;
     let again = third.until(20).await;
     assert_eq!((again.first_sequence, again.first_revision), (21, 0), "nothing took effect");
@@ -238,6 +243,7 @@ async fn a_stream_continues_elsewhere_and_what_comes_twice_is_done_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn streams_survive_killed_leaders_in_order_and_once() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let mut tasks = tokio::task::JoinSet::new();

@@ -65,6 +65,7 @@ pub(crate) async fn numbers(client: &Client) -> Vec<u64> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_query_survives_ten_kills_of_its_owner_under_load_with_each_result_once() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let sums = "INSERT INTO STREAM 'out' SELECT SUM(n) AS n FROM t GROUP BY MOD(n, 97)";
@@ -137,6 +138,7 @@ async fn queries_spread_over_the_nodes_and_a_stopping_node_passes_its_own_on() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_window_of_many_entries_and_a_late_event_arrive_once_across_a_kill() {
     const KEYS: u64 = 10_000;
     let mut cluster = Cluster::processes(PROGRAM, 1).await;

@@ -31,6 +31,7 @@ async fn every_node_gives_the_same_linearizable_answer() {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn what_was_written_at_one_node_is_read_at_every_other() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let clients: Vec<_> = cluster.ids().into_iter().map(|id| cluster.client_at(id)).collect();

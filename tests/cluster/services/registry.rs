@@ -154,7 +154,7 @@ async fn an_instance_that_registers_again_is_called_without_its_old_back_off() {
     let cluster = Cluster::start(1).await;
     // The port refuses connections until the socket listens.
     let socket = TcpSocket::new_v4().expect("there are sockets");
-    socket.bind(([127, 0, 0, 1], 0).into()).expect("loopback has ports");
+    socket.bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).expect("loopback has ports");
     let address = socket.local_addr().expect("it is bound").to_string();
     let discovery = cluster.client().discovery();
     let register = || discovery.register(SERVICE, address.clone()).instance_id("a").ttl(TTL);

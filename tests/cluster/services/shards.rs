@@ -20,6 +20,7 @@ const MEMBER: &str = "COUNTER_MEMBER";
 const ENDPOINTS: &str = "COUNTER_ENDPOINTS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn members_restart_under_load_and_a_frozen_one_is_fenced() {
     if let (Ok(endpoints), Ok(id)) = (env::var(ENDPOINTS), env::var(MEMBER)) {
         return member::run(&endpoints, &id).await.unwrap();
@@ -27,7 +28,7 @@ async fn members_restart_under_load_and_a_frozen_one_is_fenced() {
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let command = |id: &str| {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", TEST, "--nocapture"]).stdout(Stdio::null());
+        command.args(["--include-ignored", "--exact", TEST, "--nocapture"]).stdout(Stdio::null());
         command.env(MEMBER, id).env(ENDPOINTS, cluster.endpoint(1));
         command
     };

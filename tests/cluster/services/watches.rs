@@ -19,6 +19,7 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_watcher_sees_every_change_once_and_in_order_across_two_failovers() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let watchers =

@@ -59,6 +59,7 @@ fn children(parent: Pid) -> Vec<(Pid, bool)> {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn faults_end_by_themselves_even_if_all_nodes_are_killed_and_use_tls() {
     let (page, mut up) = lab(&["--tls"]).await;
     let before = up.nodes();
@@ -114,6 +115,7 @@ async fn the_page_follows_new_members_and_does_not_kill_what_a_user_started() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn simulations_are_bounded_and_kill_9_leaves_neither_them_nor_a_paused_node() {
     let (page, up) = lab(&["--nodes=1"]).await;
     inject(page, "pause", 1, LONG).await;

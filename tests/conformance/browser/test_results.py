@@ -6,9 +6,9 @@ import unittest
 
 from visit import Visit
 
-# Later seeds add features (crates/lab/sim/src/plan/seeds.rs), so some follow each of these. The last ones exceed 32 bits.
-FIRST_SEEDS = [0, 1_200, 4_500, 15_000, 100_000, 200_000, 300_000, 400_000, 500_000, 600_000, 2**32, 2**64 - 1_000]
-SEEDS_EACH = int(os.environ.get("BROWSER_SEEDS", 3))
+# The last ones exceed 32 bits.
+FIRST_SEEDS = [0, 2**32, 2**64 - 1_000]
+SEEDS_EACH = int(os.environ.get("BROWSER_SEEDS", 12))
 
 
 class Results(Visit):

@@ -1,7 +1,7 @@
 //! Views in SQLite and PostgreSQL. The second needs a server: `QUORATE_TEST_POSTGRES` is its URL.
 #![cfg(test)]
 
-#[path = "../../../crates/libs/eventsourcing/tests/bank/mod.rs"]
+#[path = "../../../crates/libs/eventsourcing/tests/with_cluster/bank/mod.rs"]
 mod bank;
 mod health;
 

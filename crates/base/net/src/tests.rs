@@ -67,7 +67,8 @@ impl Place {
 
 /// A listener that sends one byte to each connection, like a node that sends its settings.
 async fn listen(tls: Option<Arc<Tls>>) -> SocketAddr {
-    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.expect("a port");
+    let listener =
+        TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a port");
     let address = listener.local_addr().expect("bound");
     let options = ListenOptions {
         listener: "peer",

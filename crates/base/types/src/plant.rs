@@ -20,10 +20,20 @@
 #[macro_export]
 macro_rules! plant {
     ($bug:ident $(if $guard:expr)? => let $name:ident = $wrong:expr) => {
-        let $name = if $crate::planted($crate::Planted::$bug) $(&& $guard)? { $wrong } else { $name };
+        let $name = if const { $crate::Planted::$bug.is_compiled() }
+            && $crate::planted($crate::Planted::$bug)
+            $(&& $guard)?
+        {
+            $wrong
+        } else {
+            $name
+        };
     };
     ($bug:ident $(if $guard:expr)? => $wrong:expr) => {
-        if $crate::planted($crate::Planted::$bug) $(&& $guard)? {
+        if const { $crate::Planted::$bug.is_compiled() }
+            && $crate::planted($crate::Planted::$bug)
+            $(&& $guard)?
+        {
             $wrong;
         }
     };

@@ -434,17 +434,21 @@ const SHIPPED: &[(&str, Planted)] = &[
     ("vote-not-persisted", Planted::VoteNotPersisted),
 ];
 
-/// The same as a table, so that the compiler removes the code of all other bugs.
-const IS_SHIPPED: &[bool; 256] = &{
-    let (mut table, mut at) = ([false; 256], 0);
-    while at < SHIPPED.len() {
-        table[SHIPPED[at].1 as usize] = true;
-        at += 1;
-    }
-    table
-};
-
 impl Planted {
+    /// Whether this build contains the bug. [`plant!`](crate::plant) evaluates this while it is
+    /// compiled, so even a build without optimisation has no code of the other bugs.
+    #[must_use]
+    pub const fn is_compiled(self) -> bool {
+        let mut at = 0;
+        while at < SHIPPED.len() {
+            if SHIPPED[at].1 as usize == self as usize {
+                return true;
+            }
+            at += 1;
+        }
+        cfg!(feature = "simulated")
+    }
+
     /// The bug of this name, such as `no-pre-vote`, among those that the program contains.
     ///
     /// # Errors
@@ -466,8 +470,7 @@ std::thread_local! {
 /// Whether a bug is injected into this thread.
 #[inline]
 pub fn planted(bug: Planted) -> bool {
-    let compiled = cfg!(feature = "simulated") || IS_SHIPPED[bug as usize];
-    compiled && BUG.get() == Some(bug)
+    BUG.get() == Some(bug)
 }
 
 /// Injects a bug into this thread until it is dropped. It is not `Send`, so a spawned task cannot
@@ -479,9 +482,10 @@ impl Planting {
     /// Injects this bug.
     ///
     /// # Panics
-    /// If the thread already has one.
+    /// If the thread already has one, or this build does not contain the bug.
     #[must_use]
     pub fn of(bug: Planted) -> Self {
+        assert!(bug.is_compiled(), "{bug:?} needs the feature `simulated`");
         assert_eq!(BUG.replace(Some(bug)), None, "one bug at a time");
         Self(PhantomData)
     }

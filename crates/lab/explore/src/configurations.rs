@@ -1,4 +1,4 @@
-//! The configurations: small ones for `cargo test`, and large ones for `.ci/conformance explore`.
+//! The configurations: small ones for `.ci/slow`, and large ones for `.ci/conformance explore`.
 //!
 //! Each spends its states on one danger. `docs/internals/exploration.md` lists them.
 
@@ -199,7 +199,7 @@ const TRANSFER: Configuration = Configuration {
     ..BASE
 };
 
-/// The configurations of `cargo test`.
+/// The configurations of `.ci/slow`.
 pub const SMALL: &[Configuration] = &[
     ELECTION,
     THREE_TERMS,

@@ -14,8 +14,6 @@ pub mod notation;
 mod scene;
 mod search;
 mod table;
-#[cfg(test)]
-mod tests;
 mod world;
 
 pub use bounds::Configuration;

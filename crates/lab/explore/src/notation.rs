@@ -1,4 +1,4 @@
-//! Messages, writes and entries as text, for failures and for the golden scenarios of `tests/raft`.
+//! Messages, writes and entries as text, for failures and for the golden scenarios of `crates/server/raft/tests/raft`.
 
 use std::collections::BTreeSet;
 

@@ -23,7 +23,8 @@ pub struct Failure {
     pub rule: &'static str,
     /// The number of steps after the script.
     pub steps: usize,
-    pub(crate) events: Vec<timeline::Event>,
+    /// The events of its recording.
+    pub events: Vec<timeline::Event>,
 }
 
 impl Failure {

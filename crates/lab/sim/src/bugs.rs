@@ -22,20 +22,20 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "old-term-committed-by-count",
         text: "An entry of an old term is committed by counting",
-        seed: 2,
+        seed: 1,
     },
-    Bug { name: "read-without-quorum", text: "A leader confirms reads alone", seed: 0 },
+    Bug { name: "read-without-quorum", text: "A leader confirms reads alone", seed: 260_003 },
     Bug {
         name: "read-joins-earlier-round",
         text: "A read relies on heartbeats that were sent before it",
-        seed: 4,
+        seed: 0,
     },
-    Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 4 },
-    Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 4_003 },
+    Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 3 },
+    Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 3 },
     Bug {
         name: "delta-keeps-deleted-rows",
         text: "An incremental snapshot skips deletions",
-        seed: 4_007,
+        seed: 2,
     },
 ];
 

@@ -12,6 +12,8 @@ mod counts;
 mod describe;
 #[cfg(test)]
 mod fuzz;
+#[cfg(test)]
+mod group_tests;
 pub mod history;
 mod invariants;
 pub mod plan;
@@ -19,8 +21,6 @@ mod run;
 mod scene;
 pub mod shrink;
 mod store;
-#[cfg(test)]
-mod tests;
 pub mod workload;
 mod world;
 

@@ -32,6 +32,7 @@ pub fn shrink(
 ) -> Plan {
     let mut search =
         Search { best: plan.clone(), rule, runs: 0, runs_max, on_progress, stopped: false };
+    search.cut_after_failure();
     loop {
         let before = search.best.clone();
         search.lists();
@@ -77,6 +78,21 @@ impl Search<'_> {
         };
         self.stopped |= !(self.on_progress)(progress);
         same
+    }
+
+    /// Removes what is planned for later than the failure, which makes all further runs short.
+    fn cut_after_failure(&mut self) {
+        let end_ms = run(&self.best, false).simulated.as_millis() as u64 + 1;
+        let mut plan = self.best.clone();
+        plan.settings.faults_until_ms = plan.settings.faults_until_ms.min(end_ms);
+        plan.faults.retain(|timed| timed.at_ms <= end_ms);
+        let mut paused_ms: BTreeMap<u64, u64> = BTreeMap::new();
+        plan.intents.retain(|planned| {
+            let earliest_ms = paused_ms.entry(planned.client).or_default();
+            *earliest_ms += planned.think_ms;
+            *earliest_ms <= end_ms
+        });
+        self.try_plan(plan);
     }
 
     fn lists(&mut self) {

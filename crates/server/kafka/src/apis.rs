@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_reference_lists_exactly_the_apis_and_their_versions() {
-        let page = include_str!("../../../../docs/reference/kafka.md");
+        let page = std::fs::read_to_string("../../../docs/reference/kafka.md").unwrap();
         let section = page.split("\n## ").find(|section| section.starts_with("APIs\n")).unwrap();
         let rows = section.lines().filter(|line| line.starts_with('|')).skip(2);
         let cells: Vec<&str> = rows.flat_map(|row| row.split('|')).map(str::trim).collect();

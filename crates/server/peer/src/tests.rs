@@ -9,6 +9,7 @@ mod faults;
 mod identity;
 mod repairs;
 mod resumed;
+#[cfg(feature = "simulated")]
 mod simulated;
 mod snapshots;
 

@@ -191,6 +191,7 @@ fn a_window_larger_than_an_entry_is_emitted_once_wherever_its_owner_crashes() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn checkpoints_stay_proportional_to_a_state_that_is_larger_than_an_entry() {
     let select = "SELECT n FROM t GROUP BY n, REPEAT('x', 100000 + n) HAVING COUNT(*) = 10";
     let mut node = Node::new("", select);

@@ -230,6 +230,7 @@ fn an_event_without_a_change_is_included_at_once() {
 
 /// Views that are created at any time, over one another, with owners that run in any order and crash.
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn chains_and_diamonds_have_the_result_of_their_position_after_every_entry() {
     type Model = fn(Rows) -> Rows;
     let views: [(&str, &str, Model); 5] = [

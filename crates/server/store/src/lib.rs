@@ -4,7 +4,6 @@
 //! [`MemoryStore`] in memory. This crate knows nothing of what the rows mean.
 
 pub mod changes;
-#[cfg(any(test, feature = "simulated"))]
 pub mod conformance;
 mod damage;
 mod engine;

@@ -181,6 +181,7 @@ pub fn eventually<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
             return found;
         }
         assert!(Instant::now() < deadline, "waited in vain for {what}");
+        // The pause between two polls.
         sleep(Duration::from_millis(100));
     }
 }

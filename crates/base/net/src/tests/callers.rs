@@ -36,7 +36,8 @@ fn uri(name: &str) -> SanType {
 
 /// The caller as the listener sees it; `None` if the listener rejects it.
 async fn connect(place: &Place, tls: &Arc<Tls>, own: Option<&(String, String)>) -> Option<Caller> {
-    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let listener =
+        TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let address = listener.local_addr().unwrap();
     let options = ListenOptions {
         listener: "client",

@@ -168,7 +168,8 @@ async fn connect(address: SocketAddr, accepted: &mut Incoming) -> (TcpStream, Co
 #[tokio::test]
 async fn a_stranger_gives_its_socket_to_a_new_connection_whatever_its_protocol_is() {
     let (pool, memory) = clients(3, true);
-    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let listener =
+        TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let address = listener.local_addr().unwrap();
     let meter = Arc::new(());
     let options =

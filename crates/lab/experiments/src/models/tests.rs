@@ -110,6 +110,7 @@ fn numbers<'a>(key: &'a str, value: &'a mut Value) -> Vec<(&'a str, &'a mut i64)
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_number_is_refused_in_one_line_or_leads_to_a_verdict() {
     for (model, parameters) in scenarios() {
         let mut original = Value::Table(parameters);
@@ -138,7 +139,7 @@ fn a_number_is_refused_in_one_line_or_leads_to_a_verdict() {
 
 #[test]
 fn every_parameter_is_documented_and_others_are_refused() {
-    let page = include_str!("../../../../../docs/laboratory/models.md");
+    let page = std::fs::read_to_string("../../../docs/laboratory/models.md").unwrap();
     for (model, mut parameters) in scenarios() {
         let mut sections = page.split("\n## ");
         let section = sections.find(|text| text.starts_with(&format!("`{model}`"))).unwrap();
@@ -151,7 +152,7 @@ fn every_parameter_is_documented_and_others_are_refused() {
 
 #[test]
 fn the_course_leads_through_all_experiments_in_order() {
-    let page = include_str!("../../../../../docs/laboratory/README.md");
+    let page = std::fs::read_to_string("../../../docs/laboratory/README.md").unwrap();
     let links = page.split("(../../crates/lab/experiments/files/").skip(1);
     let linked: Vec<&str> = links.map(|link| link.split_once(".toml)").unwrap().0).collect();
     assert_eq!(linked, crate::FILES.iter().map(|(stem, _)| *stem).collect::<Vec<_>>());

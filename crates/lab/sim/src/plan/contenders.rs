@@ -7,18 +7,13 @@ use crate::{
 };
 use quorate_types::Rng;
 
-/// From this seed on, every fourth plan has contenders.
-pub(crate) const CONTENDERS_FROM: u64 = 2_000;
 const CLIENTS: u64 = 5;
 /// How often each client asks for the lock.
 const ROUNDS: u64 = 15;
 
 /// The intents of additional clients, which all use one lock.
 pub(super) fn draw(others: &[Planned], settings: &Settings, rng: &mut Rng) -> Vec<Planned> {
-    if settings.seed < CONTENDERS_FROM || !settings.seed.is_multiple_of(4) {
-        return Vec::new();
-    }
-    let (lock, shared, permits) = match settings.seed / 4 % 3 {
+    let (lock, shared, permits) = match rng.below(3) {
         0 => ("semaphore", false, 2),
         1 => ("election/e", false, 0),
         _ => ("shared", true, 0),

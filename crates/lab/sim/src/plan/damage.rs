@@ -12,16 +12,6 @@ const BEHIND_MS: u64 = 2_500;
 /// The times at which a plan damages a file.
 const DAMAGE_AT_MS: [u64; 3] = [5_000, 14_000, 23_000];
 
-/// Whether a seed has such a plan. The first seeds of each thousand stay as they are, because tests
-/// expect certain bugs to be found with them.
-pub(crate) const fn has_damage(settings: &Settings) -> bool {
-    let restarts_by_itself = settings.founders > 0 || settings.upgrades || settings.queries;
-    settings.seed % 1_000 >= 200
-        && settings.seed % 4 == 2
-        && settings.nodes >= 3
-        && !restarts_by_itself
-}
-
 /// The faults of such a plan. At its end, the leader may meet a wrong checksum.
 pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
     let mut faults = Vec::new();
@@ -44,7 +34,7 @@ pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
 
 /// A minority stops. Later a file of the leader or of another member is damaged, and usually all
 /// others stop too. All return within two election timeouts, in any order.
-pub(crate) fn episode(
+pub fn episode(
     settings: &Settings,
     at_ms: u64,
     (file, how): (DataFile, Damage),

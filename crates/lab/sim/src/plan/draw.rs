@@ -3,13 +3,10 @@
 
 use crate::{
     plan::{
-        DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, damage,
-        seeds::{
-            DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, DELTAS_FROM, DOCUMENTS_FROM,
-            FAILING_LOADS_FROM, GROUPS_FROM, HOVERING_FROM, LEASES_FROM, MEMBERS_FROM, PROBES_FROM,
-            QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM,
-            TOPICS_FROM, TRANSACTIONS_FROM, UPGRADES_FROM,
-        },
+        DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, contenders, damage,
+        features::{Features, Workload},
+        file::NODES_MAX,
+        panics, rot,
     },
     workload::{Expect, Family, Intent, Planned, RENEWED_TTL_MS, Shape, generate},
 };
@@ -26,7 +23,6 @@ const CONSUMPTIONS: u64 = 60;
 const PUBLICATIONS: u64 = 40;
 /// The number of other intents in a plan with transactions, shards or topics.
 const INTENTS_BESIDE_APPLICATIONS: usize = 40;
-const OF_OLDER_TESTS: core::ops::Range<u64> = 2_000..16_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -36,30 +32,24 @@ const INTENTS_OF_SLOW_DISKS: usize = 120;
 #[must_use]
 pub fn draw(seed: u64) -> Plan {
     let root = Rng::new(seed);
-    let mut settings = settings(seed, &mut root.stream("settings"));
-    if seed >= MEMBERS_FROM && matches!(seed % 5, 0 | 3) {
-        (settings.founders, settings.nodes) = (settings.nodes, super::file::NODES_MAX);
+    let nodes = [3, 3, 3, 3, 5, 5, 1, 2, 4][pick(&mut root.stream("nodes"), 9)];
+    let features = Features::draw(nodes, &mut root.stream("features"));
+    let mut settings = settings(seed, nodes, &features, &mut root.stream("settings"));
+    let has_slow_disks = slow_disks(&mut settings, &mut root.stream("slow disks"));
+    let faults = faults(&mut settings, &features, &root);
+
+    // After a repair of log time, requests with ids from the wrong clocks may be applied again.
+    let is_repaired = faults.iter().any(|timed| matches!(timed.fault, Fault::RepairTime { .. }));
+    let forgets = &mut root.stream("forgets");
+    if forgets.below(4) == 0 && !is_repaired && !settings.tenants && !settings.leases {
+        settings.remembered_requests = [3, 5, 10][pick(forgets, 3)];
     }
-    let is_modelled = settings.tenants || settings.leases;
-    // A saga ends with a deletion, which a nearly full disk may refuse until an operator compacts.
-    settings.transactions = seed >= TRANSACTIONS_FROM
-        && seed % 9 == TRANSACTIONS_FROM % 9
-        && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
-        && !is_modelled;
-    settings.shards = seed >= SHARDS_FROM && seed % 9 == SHARDS_FROM % 9 && !is_modelled;
-    settings.failing_loads =
-        settings.shards && seed >= FAILING_LOADS_FROM && !(seed / 9).is_multiple_of(3);
-    settings.topics = seed >= TOPICS_FROM && seed % 9 == TOPICS_FROM % 9 && !is_modelled;
-    if is_modelled || settings.has_application() {
-        (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
-        // Both kinds of snapshot are frequent.
-        (settings.deltas, settings.retained_log_bytes) = (!seed.is_multiple_of(3), 1_000);
-    }
-    if settings.stored_log_bytes > Some(0) {
-        settings.retained_log_bytes = settings.retained_log_bytes.min(1_000);
-    }
-    super::rot::adjust(&mut settings);
-    let slow = slow_disks(&mut settings, &mut root.stream("slow disks"));
+    let intents = intents(&settings, &features, has_slow_disks, &root);
+    Plan { settings, faults, intents }
+}
+
+/// Draws the faults in the order of time, and sets the clocks that they need.
+fn faults(settings: &mut Settings, features: &Features, root: &Rng) -> Vec<Timed> {
     let families = families(&mut root.stream("families"));
     let mut faults = Vec::new();
     for &family in &families {
@@ -68,15 +58,15 @@ pub fn draw(seed: u64) -> Plan {
         for _ in 0..1 + rng.below(if heavy { 8 } else { 4 }) {
             let span = settings.faults_until_ms.saturating_sub(FAULTS_FROM_MS).max(1);
             let at_ms = FAULTS_FROM_MS + rng.below(span);
-            let fault = fault(family, &settings, &mut rng);
+            let fault = fault(family, settings, &mut rng);
             faults.extend(fault.map(|fault| Timed { at_ms, fault }));
         }
     }
-    let company = in_company(&faults, &families, &settings, &mut root.stream("company"));
+    let company = in_company(&faults, &families, settings, &mut root.stream("company"));
     faults.extend(company);
-    faults.extend(misled(&settings, &mut root.stream("misled")));
-    spare_a_majority(&settings, &mut faults);
-    faults.extend(wrong_clocks(&mut settings, &mut root.stream("wrong clocks")));
+    faults.extend(misled(settings, &mut root.stream("misled")));
+    spare_a_majority(settings, &mut faults);
+    faults.extend(wrong_clocks(settings, &mut root.stream("wrong clocks")));
     if settings.founders > 0 {
         // Any node may come to be a majority. The operator destroys disks when one can be spared.
         (settings.skew_ms, settings.drift_ppm) = (Vec::new(), Vec::new());
@@ -84,16 +74,8 @@ pub fn draw(seed: u64) -> Plan {
             !planned.fault.loses_disk() && !matches!(planned.fault, Fault::Jump { .. })
         });
     }
-    // After a repair of log time, requests with ids from the wrong clocks may be applied again.
-    let is_repaired = faults.iter().any(|timed| matches!(timed.fault, Fault::RepairTime { .. }));
-    let forgets = &mut root.stream("forgets");
-    if forgets.below(4) == 0 && !is_repaired && !settings.tenants && !settings.leases {
-        settings.remembered_requests = [3, 5, 10][pick(forgets, 3)];
-    }
-    if seed >= HOVERING_FROM {
-        hover(&mut faults, &mut root.stream("hover"));
-    }
-    if damage::has_damage(&settings) {
+    hover(&mut faults, &mut root.stream("hover"));
+    if features.file_damage {
         faults.retain(|timed| {
             use Fault::{Duplicate, Jump, Reorder, RepairTime};
             matches!(
@@ -101,41 +83,51 @@ pub fn draw(seed: u64) -> Plan {
                 Duplicate { .. } | Reorder { .. } | Jump { .. } | RepairTime { .. }
             )
         });
-        faults.extend(damage::draw(&settings, &mut root.stream("damage")));
+        faults.extend(damage::draw(settings, &mut root.stream("damage")));
     }
-    faults.extend(super::panics::draw(&settings, &mut root.stream("panics")));
-    faults.extend(super::rot::draw(&settings, &mut root.stream("rot")));
+    if features.panics {
+        faults.extend(panics::draw(settings, &mut root.stream("panics")));
+    }
+    if features.rot {
+        faults.extend(rot::draw(settings, &mut root.stream("rot")));
+    }
     faults.sort_by_key(|timed| timed.at_ms);
-    let mut intents =
-        generate(&shape(&settings, &mut root.stream("shape")), &mut root.stream("intents"));
-    intents.truncate(if slow { INTENTS_OF_SLOW_DISKS } else { usize::MAX });
+    faults
+}
+
+fn intents(
+    settings: &Settings,
+    features: &Features,
+    has_slow_disks: bool,
+    root: &Rng,
+) -> Vec<Planned> {
+    let shape = shape(settings, &mut root.stream("shape"));
+    let mut intents = generate(&shape, &mut root.stream("intents"));
+    if has_slow_disks {
+        intents.truncate(INTENTS_OF_SLOW_DISKS);
+    }
     in_bursts(&mut intents, &mut root.stream("bursts"));
     at_the_edge(&mut intents, &mut root.stream("edge"));
-    intents.extend(keeper(&intents, &settings, &mut root.stream("keeper")));
-    intents.extend(hoarder(&intents, &mut settings, &mut root.stream("hoarder")));
-    if settings.leases {
-        // The model counts no work. Its large leases exceed what an entry releases of a session.
-        (settings.command_keys, settings.released) = (Limits::default().keys, 8);
+    intents.extend(keeper(&intents, settings, &mut root.stream("keeper")));
+    if features.small_limits {
+        intents.extend(hoarder(&intents, settings, &mut root.stream("hoarder")));
     }
-    if seed >= SMALL_LIMITS_FROM && seed % 4 == 1 {
+    if features.append_conditions {
         append_once(&mut intents);
     }
-    if seed >= SMALL_LIMITS_FROM && seed % 4 == 3 {
-        intents.extend(consumers(&intents, &settings, &mut root.stream("consumers")));
+    if features.consumers {
+        intents.extend(consumers(&intents, settings, &mut root.stream("consumers")));
     }
-    intents.extend(super::contenders::draw(&intents, &settings, &mut root.stream("contenders")));
-    if seed >= DOCUMENTS_FROM && seed.is_multiple_of(4) {
-        intents.extend(publishers(&intents, &settings, &mut root.stream("publishers")));
+    if features.contenders {
+        intents.extend(contenders::draw(&intents, settings, &mut root.stream("contenders")));
     }
-    if settings.queries {
-        settings.owner_kills = seed % 3;
+    if features.documents {
+        intents.extend(publishers(&intents, settings, &mut root.stream("publishers")));
     }
     if settings.has_application() {
         intents.truncate(INTENTS_BESIDE_APPLICATIONS);
     }
-    settings.groups = seed >= GROUPS_FROM && seed % 8 == 6 && settings.records_events();
     if !settings.records_events() {
-        settings.readers = 0;
         intents.retain(|Planned { intent, .. }| {
             !matches!(
                 intent,
@@ -143,7 +135,7 @@ pub fn draw(seed: u64) -> Plan {
             )
         });
     }
-    Plan { settings, faults, intents }
+    intents
 }
 
 /// Precedes half of the shortages of disk space with brief ones, whose reports share a batch.
@@ -168,8 +160,7 @@ fn append_once(intents: &mut [Planned]) {
     appends.step_by(2).for_each(|expect| *expect = Expect::Once);
 }
 
-fn settings(seed: u64, rng: &mut Rng) -> Settings {
-    let nodes = [3, 3, 3, 3, 5, 5, 1, 2, 4][pick(rng, 9)];
+fn settings(seed: u64, nodes: u64, features: &Features, rng: &mut Rng) -> Settings {
     let one_of = |rng: &mut Rng, of: &[u64]| of[pick(rng, of.len())];
     let latency = one_of(rng, &[50, 200, 1_000, 5_000]);
     let sync = one_of(rng, &[50, 500, 2_000, 10_000]);
@@ -181,7 +172,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         (0..nodes).map(|_| if clocks { one(rng) } else { 0 }).collect()
     };
     let (drift_ppm, skew_ms) = (each(20_000), each(10_000));
-    Settings {
+    let mut settings = Settings {
         quorate_plan: VERSION,
         seed,
         nodes,
@@ -191,8 +182,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         heartbeat_ms,
         election_ms: (heartbeat_ms * 6, heartbeat_ms * 12),
         retained_log_bytes: one_of(rng, &[10, 10, 1_000, 64_000, 1 << 20]),
-        stored_log_bytes: (seed >= STORED_LOG_FROM && seed % 5 != 2)
-            .then(|| one_of(&mut Rng::new(seed).stream("stored log"), &[0, 0, 100_000, 1 << 30])),
+        stored_log_bytes: [None, Some(0), Some(0), Some(100_000), Some(1 << 30)][pick(rng, 5)],
         segment_bytes: one_of(rng, &[4_096, 8_192, 32_768, 262_144]),
         retained_revisions: one_of(rng, &[10, 50, 100_000]),
         command_keys: Limits::default().keys,
@@ -202,26 +192,55 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         apply_us: (apply, apply * 4),
         drift_ppm,
         skew_ms,
-        deltas: seed >= DELTAS_FROM && seed % 4 != 2,
-        upgrades: seed >= UPGRADES_FROM && seed % 5 == 1,
-        probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
-        queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
-        groups: false,
-        tenants: seed >= TENANTS_FROM && seed.is_multiple_of(11) && !OF_OLDER_TESTS.contains(&seed),
-        leases: seed >= LEASES_FROM
-            && seed.is_multiple_of(13)
-            && !seed.is_multiple_of(11)
-            && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
-            && !OF_OLDER_TESTS.contains(&seed),
-        transactions: false,
-        shards: false,
-        failing_loads: false,
-        topics: false,
-        successors: false,
-        owner_kills: 0,
+        deletion_limits: features.deletion_limits,
+        event_limits: features.event_limits,
+        deltas: features.deltas,
+        upgrades: features.upgrades,
+        probes: features.probes,
+        queries: features.queries,
+        groups: features.groups,
+        tenants: features.workload == Workload::Tenants,
+        leases: features.workload == Workload::Leases,
+        transactions: features.workload == Workload::Transactions,
+        shards: features.workload == Workload::Shards,
+        topics: features.workload == Workload::Topics,
+        failing_loads: features.failing_loads,
+        successors: features.successors,
+        owner_kills: if features.queries { rng.below(3) } else { 0 },
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,
         bug: None,
+    };
+    adjust_sizes(&mut settings, features);
+    settings
+}
+
+/// Replaces drawn sizes by those that the features need.
+fn adjust_sizes(settings: &mut Settings, features: &Features) {
+    if features.member_changes || features.successors {
+        settings.founders = settings.nodes;
+        settings.nodes = NODES_MAX;
+    }
+    if features.workload != Workload::Clients {
+        // A short log makes snapshots frequent.
+        settings.retained_log_bytes = 1_000;
+    }
+    if settings.stored_log_bytes > Some(0) {
+        settings.retained_log_bytes = settings.retained_log_bytes.min(1_000);
+    }
+    if features.rot {
+        // As on a real node, the log on disk reaches back to the retained checkpoint.
+        settings.stored_log_bytes = Some(1 << 30);
+    }
+    if settings.leases {
+        // The model counts no work. Its large leases exceed what an entry releases of a session.
+        settings.released = 8;
+    } else if features.small_limits {
+        settings.command_keys = 32;
+        settings.released = 8;
+    }
+    if !settings.records_events() {
+        settings.readers = 0;
     }
 }
 
@@ -346,13 +365,9 @@ fn keeper(intents: &[Planned], settings: &Settings, rng: &mut Rng) -> Vec<Planne
     (0..RENEWALS).map(renewal).collect()
 }
 
-/// In every third later plan, entries have small limits, and an additional client binds more keys
-/// to its sessions than an entry can release, and deletes more than an entry can.
-fn hoarder(intents: &[Planned], settings: &mut Settings, rng: &mut Rng) -> Vec<Planned> {
-    if settings.seed < SMALL_LIMITS_FROM || rng.below(3) > 0 {
-        return Vec::new();
-    }
-    (settings.command_keys, settings.released) = (32, 8);
+/// A client that binds more keys to its sessions than an entry with small limits can release, and
+/// deletes more than such an entry can.
+fn hoarder(intents: &[Planned], settings: &Settings, rng: &mut Rng) -> Vec<Planned> {
     let client = 1 + intents.iter().map(|planned| planned.client).max().unwrap_or(0);
     let think_ms_max = 2 * settings.faults_until_ms / HOARDINGS;
     let draw = |_| {

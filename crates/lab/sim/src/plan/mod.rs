@@ -5,33 +5,23 @@
 //! that a crash tears) depend on its seed.
 
 mod contenders;
-pub(crate) mod damage;
+mod damage;
 mod draw;
 mod fault;
+mod features;
 mod file;
-pub(crate) mod panics;
-pub(crate) mod rot;
-mod seeds;
+mod panics;
+mod rot;
 #[cfg(test)]
 mod tests;
 
 use serde::{Deserialize, Serialize};
 
-#[cfg(test)]
-pub(crate) use contenders::CONTENDERS_FROM;
+pub use damage::episode as damage_episode;
 pub use draw::draw;
 pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER, Rot};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
-pub(crate) use seeds::{
-    DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, EVENT_LIMITS_FROM, LEASES_FROM, TRANSACTIONS_FROM,
-};
-#[cfg(test)]
-pub(crate) use seeds::{
-    DELTAS_FROM, DOCUMENTS_FROM, FAILING_LOADS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM,
-    PROBES_FROM, QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM,
-    TOPICS_FROM, UPGRADES_FROM,
-};
 
 use crate::workload::Planned;
 use quorate_replica::repair::RepairLimits;
@@ -130,6 +120,13 @@ pub struct Settings {
     /// Whether clients prefer the leader that their node knows.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub near_leader: bool,
+    /// Whether deletions of keys stay limited after a shortage of disk space. Such a plan has no
+    /// `leases` or `transactions`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub deletion_limits: bool,
+    /// Whether a shortage of disk space stops only events.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub event_limits: bool,
     /// Whether nodes run programs of different feature levels, and change them.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub upgrades: bool,
@@ -203,16 +200,6 @@ impl Settings {
     /// Whether transactions, shards or topics are the main workload.
     pub(crate) const fn has_application(&self) -> bool {
         self.transactions || self.shards || self.topics
-    }
-
-    /// Whether tenants also use leases, nest transactions and skip revisions.
-    pub(crate) const fn tenants_have_leases(&self) -> bool {
-        self.tenants && self.seed >= LEASES_FROM
-    }
-
-    /// Whether tenants also have resources and transactions.
-    pub(crate) const fn tenants_have_resources(&self) -> bool {
-        self.tenants && self.seed >= TRANSACTIONS_FROM
     }
 
     /// The configuration of the nodes' state machines.

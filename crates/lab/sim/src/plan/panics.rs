@@ -1,18 +1,13 @@
 //! Plans in which the state machine panics in an entry: on one member, or on all.
 
-use crate::plan::{Fault, LEADER, Settings, Timed, damage::has_damage};
+use crate::plan::{Fault, LEADER, Settings, Timed};
 use quorate_types::Rng;
 
-/// From this seed on, every seventh plan has panics. Tests expect certain bugs with earlier seeds.
-pub(crate) const PANICS_FROM: u64 = 400_000;
 /// The earliest times of the two episodes.
 const EPISODES_FROM_MS: [u64; 2] = [2_000, 16_000];
 
 /// The panics of a plan. Each member is corrected at a time of its own.
 pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
-    if settings.seed < PANICS_FROM || settings.seed % 7 != 3 || has_damage(settings) {
-        return Vec::new();
-    }
     let mut faults = Vec::new();
     for from_ms in EPISODES_FROM_MS {
         let at_ms = from_ms + rng.below(5_000);

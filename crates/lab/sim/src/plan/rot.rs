@@ -1,43 +1,16 @@
 //! Plans in which the states of several members are damaged at once, among all other faults. In some
 //! of them, members also lose their logs and become their own successors.
 
-use core::ops::Range;
-
-use crate::plan::{
-    Damage, DataFile, Fault, Rot, Settings, Timed, damage::has_damage, file::NODES_MAX,
-};
+use crate::plan::{Damage, DataFile, Fault, Rot, Settings, Timed};
 use quorate_types::Rng;
 
-/// Nearly all plans of these seeds have such damage.
-pub(crate) const ROT_SEEDS: Range<u64> = 500_000..600_000;
-/// So has every second one of the last seeds of each thousand; tests expect certain bugs with the first.
-const ROT_FROM: u64 = 700;
 /// The earliest times of the episodes.
 const EPISODES_FROM_MS: [u64; 3] = [4_000, 13_000, 22_000];
-
-fn has_rot(settings: &Settings) -> bool {
-    let seed = settings.seed;
-    let is_chosen = ROT_SEEDS.contains(&seed) || (seed % 1_000 >= ROT_FROM && seed % 2 == 1);
-    is_chosen && !has_damage(settings)
-}
-
-/// Completes the settings of such a plan.
-pub(super) fn adjust(settings: &mut Settings) {
-    if !has_rot(settings) {
-        return;
-    }
-    // As on a real node, the log on disk reaches back to the retained checkpoint.
-    settings.stored_log_bytes = Some(1 << 30);
-    if settings.seed % 10 == 7 && settings.nodes >= 3 {
-        (settings.successors, settings.founders) = (true, settings.nodes);
-        settings.nodes = NODES_MAX;
-    }
-}
 
 /// The damage of a plan.
 pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
     let mut faults = Vec::new();
-    for from_ms in EPISODES_FROM_MS.into_iter().filter(|_| has_rot(settings)) {
+    for from_ms in EPISODES_FROM_MS {
         faults.extend(episode(settings, from_ms + rng.below(5_000), rng));
         if settings.successors && from_ms < EPISODES_FROM_MS[2] {
             faults.extend(lost_logs(settings, from_ms + rng.below(5_000), rng));

@@ -17,7 +17,7 @@ fn a_plan_is_read_back_as_it_was_written() {
         let plan = draw(seed);
         assert_eq!(plan, draw(seed));
         assert_eq!(Plan::read(text(&plan).as_bytes()).expect("it was written so"), plan);
-        assert!(plan.intents.len() >= 100);
+        assert!(plan.intents.len() >= 100 || !plan.settings.records_events());
         assert!(plan.settings.faults_until_ms >= 29_500);
     }
 }
@@ -25,7 +25,7 @@ fn a_plan_is_read_back_as_it_was_written() {
 #[test]
 fn every_fault_is_drawn_and_a_majority_of_disks_spared() {
     let mut seen = BTreeSet::new();
-    for seed in (0..400).chain(700..704).chain(panics::PANICS_FROM..panics::PANICS_FROM + 14) {
+    for seed in 0..400 {
         let plan = draw(seed);
         let mut lost = BTreeSet::new();
         for timed in &plan.faults {
@@ -41,6 +41,21 @@ fn every_fault_is_drawn_and_a_majority_of_disks_spared() {
 }
 
 #[test]
+fn low_and_high_seeds_each_have_plans_with_and_without_every_feature() {
+    // A plan omits these settings unless it has the feature.
+    let features = "deletion_limits deltas event_limits failing_loads founders groups leases probes \
+        queries shards stored_log_bytes successors tenants topics transactions upgrades";
+    for first in [0, 20_000_000] {
+        let settings = |seed| serde_json::to_value(draw(seed).settings).expect("they are JSON");
+        let drawn: Vec<_> = (first..first + 300).map(settings).collect();
+        for feature in features.split(' ') {
+            let count = drawn.iter().filter(|settings| settings.get(feature).is_some()).count();
+            assert!(0 < count && count < drawn.len(), "{count} plans from {first} have {feature}");
+        }
+    }
+}
+
+#[test]
 fn a_wrong_line_is_named() {
     let whole = text(&draw(3));
     let settings = whole.lines().next().expect("it has settings");
@@ -48,10 +63,10 @@ fn a_wrong_line_is_named() {
     assert!(refused("").contains("starts with its settings"));
     assert!(refused("{\"quorate_plan\":2}").contains("version 2"));
     let stranger =
-        format!("{settings}\n\n{{\"at_ms\":1,\"fault\":\"pause\",\"node\":9,\"for_ms\":1}}");
+        format!("{settings}\n\n{{\"at_ms\":1,\"fault\":\"pause\",\"node\":10,\"for_ms\":1}}");
     assert_eq!(
         refused(&stranger),
-        format!("line 3: node 9 is not one of the {} nodes", draw(3).settings.nodes)
+        format!("line 3: node 10 is not one of the {} nodes", draw(3).settings.nodes)
     );
     assert!(refused(&format!("{settings}\n{{}}")).starts_with("line 2: a line needs"));
     assert!(refused(&format!("{settings}\n{{\"at_ms\":1,\"fault\":\"flood\"}}")).contains("flood"));

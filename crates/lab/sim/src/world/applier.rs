@@ -340,7 +340,7 @@ impl World {
 
     /// Whether this node would refuse a command because of too little disk space.
     pub(super) fn refuses_for_space(&self, node: usize, op: &command::Op) -> bool {
-        let is_short = self.now < self.nodes[node].short_until && !self.stops_only_events();
+        let is_short = self.now < self.nodes[node].short_until && !self.plan.settings.event_limits;
         is_short && quorate_state_machine::policy(op).needs_space()
     }
 }

@@ -1,10 +1,7 @@
 //! Simulates the driver: it wakes up for events and timers, runs a turn of the replica, and
 //! executes its jobs. The invariants are checked after each turn.
 
-use crate::{
-    invariants::Broken,
-    plan::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, EVENT_LIMITS_FROM},
-};
+use crate::invariants::Broken;
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, forward_response::answer};
 use quorate_raft::{Append, AppendResult, Message, RoleKind};
 use quorate_replica::{
@@ -198,27 +195,22 @@ impl World {
         }
     }
 
-    /// Whether the plan's shortages of disk space leave the space for coordination.
-    pub(super) fn stops_only_events(&self) -> bool {
-        self.plan.settings.seed >= EVENT_LIMITS_FROM && self.plan.settings.seed % 2 == 1
-    }
-
     /// Checks a node's free disk space, every second as long as there is too little.
     pub(super) fn check_disk_space(&mut self, node: usize) {
         if let Some(until) = self.nodes[node].paused_until {
             return self.at(until, WorldEvent::DiskCheck { node });
         }
         let short = self.now < self.nodes[node].short_until;
-        if self.stops_only_events() {
+        if self.plan.settings.event_limits {
             self.give(node, Event::EventLimit(short.then_some(EventLimit { needed: 2, spare: 0 })));
         }
-        let shortage = (short && !self.stops_only_events()).then(|| Shortage {
+        let shortage = (short && !self.plan.settings.event_limits).then(|| Shortage {
             node: NodeId::new(node as u64 + 1),
             free: 1,
             reusable: 0,
             needed: 2,
         });
-        if self.plan.settings.seed % DELETION_LIMITS_PERIOD >= DELETION_LIMITS_FROM {
+        if self.plan.settings.deletion_limits {
             // Disks stay nearly full after a shortage, so that clients have keys to delete.
             let is_limited = self.nodes.iter().any(|node| node.short_until > Instant::ZERO);
             for node in 0..self.nodes.len() {

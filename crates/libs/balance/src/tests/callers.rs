@@ -97,6 +97,7 @@ fn cases() -> impl Iterator<Item = (BalancerBuilder, bool)> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_caller_with_a_short_deadline_costs_the_others_nothing() {
     use Waits::{Cancels, Deadline};
     let callers =
@@ -152,6 +153,7 @@ async fn a_method_that_no_endpoint_has_ejects_none() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn one_that_hangs_is_ejected_and_returns_although_no_caller_waits() {
     for waits in [Waits::Deadline(15), Waits::Cancels(15)] {
         for (builder, layers) in cases() {

@@ -212,6 +212,7 @@ async fn with_any_policy_a_kill_fails_only_what_was_in_flight_there() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn with_any_policy_one_that_comes_back_gets_its_share_again() {
     for row in rows() {
         let (fleet, balance) = row.up(|builder| builder).await;
@@ -231,6 +232,7 @@ async fn with_any_policy_one_that_comes_back_gets_its_share_again() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn with_any_policy_a_slow_one_gets_the_share_that_is_said_of_it() {
     for row in rows() {
         let (fleet, balance) = row.up(|builder| builder).await;
@@ -248,6 +250,7 @@ async fn with_any_policy_a_slow_one_gets_the_share_that_is_said_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn with_any_policy_failing_fast_attracts_nothing_even_without_ejection() {
     for row in rows() {
         let (fleet, balance) = row.up(never_ejects).await;
@@ -277,6 +280,7 @@ async fn with_any_policy_one_that_fails_is_ejected_before_it_costs_more_than_a_f
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn with_any_policy_an_ejected_one_returns() {
     for row in rows() {
         let (fleet, balance) = row.up(|builder| builder).await;
@@ -394,6 +398,7 @@ async fn with_any_policy_those_that_do_not_serve_are_called_only_if_none_does() 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn with_any_policy_one_that_came_up_is_spared_at_first() {
     let window = Duration::from_secs(100);
     for row in rows().into_iter().filter(|row| (row.policy)().warms_up()) {

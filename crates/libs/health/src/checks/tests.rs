@@ -94,7 +94,7 @@ async fn a_dropped_run_closes_its_connection() {
 #[tokio::test]
 async fn tcp_passes_only_if_the_port_listens() {
     let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket.bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let check = Tcp::new(Target::new(&socket.local_addr().unwrap().to_string()).unwrap());
     assert!(check.run_within(LIMIT).await.detail.starts_with("cannot connect to 127.0.0.1:"));
     let _listener = socket.listen(1).unwrap();

@@ -138,7 +138,7 @@ fn a_plain_create_replaces_no_definition() {
 
 #[test]
 fn the_examples_of_the_reference_are_valid() {
-    let reference = include_str!("../../../../../docs/reference/sql.md");
+    let reference = std::fs::read_to_string("../../../docs/reference/sql.md").unwrap();
     let blocks = reference.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());
     let pieces: Vec<_> = blocks.flat_map(split).collect();
     assert!(pieces.len() > 10);

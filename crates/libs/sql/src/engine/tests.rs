@@ -351,6 +351,7 @@ fn a_condition_on_the_window_keeps_the_allowed_lateness() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn merging_panes_counts_as_work() {
     let sql = "SELECT COUNT(DISTINCT REPEAT(s, 200))
         FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE)

@@ -14,7 +14,9 @@ use super::*;
 use crate::value::{Column, Type, Value};
 use crate::{Catalog, Engine, Event, Limits, RunError, SqlError};
 
-const GUIDE: &str = include_str!("../../../../../docs/reference/sql-functions.md");
+static GUIDE: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+    std::fs::read_to_string("../../../docs/reference/sql-functions.md").expect("the page exists")
+});
 
 /// Has the column `n INT`.
 struct OneColumn;
@@ -78,7 +80,7 @@ fn check(text: &str) {
 
 #[test]
 fn the_examples_of_the_guide_give_the_printed_results() {
-    check(GUIDE);
+    check(&GUIDE);
 }
 
 /// An outcome as a cell of the guide's table.
@@ -97,7 +99,7 @@ fn the_guide_lists_the_differences_from_the_recorded_outcomes_of_flink() {
         examples(include_str!("../../tests/engines/flink/expressions.recorded")).collect();
     let known = include_str!("../../tests/engines/flink/expressions.differing").lines().skip(1);
     let mut table = String::new();
-    for (sql, printed) in known.map(|sql| (sql, "")).chain(examples(GUIDE)) {
+    for (sql, printed) in known.map(|sql| (sql, "")).chain(examples(&GUIDE)) {
         let sql = sql.trim();
         let theirs =
             *recorded.get(sql).unwrap_or_else(|| panic!("run record-expressions for {sql}"));
@@ -128,7 +130,7 @@ fn edge_cases_give_their_values_or_errors() {
 
 #[test]
 fn every_function_has_an_example_in_the_guide() {
-    let words = || examples(GUIDE).flat_map(|(sql, _)| sql.split([' ', '(', '[']));
+    let words = || examples(&GUIDE).flat_map(|(sql, _)| sql.split([' ', '(', '[']));
     for name in function_names() {
         assert!(words().any(|word| word == name), "{name}");
     }
@@ -164,6 +166,7 @@ fn depth_is_bounded_and_rewrites_do_not_multiply_an_expression() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_work_of_expressions_counts_against_the_limits() {
     let heavy =
         |n: &str| format!("GREATEST({}'')", format!("REPEAT('a', 999000 + {n}), ").repeat(700));
@@ -318,6 +321,7 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn extreme_arguments_give_a_valid_value_or_an_error() {
     // Calls with more arguments take only the first of these.
     let extremes = "9223372036854775807; -9223372036854775808; 1; 'é%'; ''; NULL; 'MONTH'; \

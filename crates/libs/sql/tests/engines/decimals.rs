@@ -102,6 +102,7 @@ fn expressions(a: &Ratio, b: &Ratio, target: &str) -> Vec<(String, Ratio, bool)>
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn arithmetic_is_exact_or_an_overflow() {
     let (mut values, mut overflows) = (0, 0);
     for seed in 0..150 {

@@ -14,6 +14,7 @@ const SEEDS: u64 = 600;
 const QUERIES_PER_LOG: u64 = 25;
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn generated_queries_give_the_results_of_duckdb() {
     let Some(mut duckdb) = DuckDb::start() else { return };
     let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));

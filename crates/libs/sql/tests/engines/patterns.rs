@@ -375,6 +375,7 @@ fn check(case: &Case, dice: &Dice) -> Checked<usize> {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn generated_patterns_match_the_rows_that_backtracking_finds() {
     let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));
     let (first, count) = (setting("QUORATE_SQL_FIRST", 0), setting("QUORATE_SQL_SEEDS", 500));

@@ -31,6 +31,7 @@ const WINDOWS: [(&str, &str, &str); 4] = [
 ];
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn local_times_and_their_windows_equal_those_of_duckdb() -> Checked<()> {
     let Some(mut duckdb) = DuckDb::start() else { return Ok(()) };
     for (seed, (zone, change)) in (0..).zip(CHANGES) {

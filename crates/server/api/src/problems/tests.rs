@@ -184,6 +184,7 @@ fn a_flood_hides_no_other_tenant_and_shows_in_none_of_its_counts() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_tenant_sees_only_its_own_problems_of_sagas_and_its_own_overflow() {
     let mut node = Node::new();
     node.enforce();

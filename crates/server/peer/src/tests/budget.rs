@@ -11,7 +11,8 @@ use quorate_runtime::tcp;
 #[tokio::test]
 async fn few_connections_leave_the_budget_by_naming_a_member_and_none_by_naming_another_node() {
     let (one, _two) = pair().await;
-    let listener = tcp::TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let listener =
+        tcp::TcpListener::bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let options = ListenOptions {
         listener: "peer",

@@ -36,6 +36,7 @@ const SEEDS: u64 = 40;
 const CHECKED: [usize; 3] = [25, 50, 70];
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn generated_views_have_the_rows_of_duckdb_across_kills_and_restores() {
     let Some(mut duckdb) = DuckDb::start() else { return };
     let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));

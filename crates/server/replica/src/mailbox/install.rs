@@ -103,6 +103,3 @@ fn load(shared: &NodeShared, chunks: &ChunkFile) -> Result<(Head, NewState), Fai
     reached(Step::Durable);
     Ok((head, NewState::Whole(store, pending)))
 }
-
-#[cfg(test)]
-mod tests;

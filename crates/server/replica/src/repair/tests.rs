@@ -170,6 +170,7 @@ fn a_range_comes_in_pieces_from_the_members_that_can_read_them() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_rows_of_a_pending_deletion_of_long_keys_are_repaired() {
     let mut group = Group::of(2);
     let mark = |index: u64| format!("LONG-{index}");

@@ -80,7 +80,7 @@ pub struct Running {
     /// Dropping it stops the disk guard.
     guard: Option<mpsc::Sender<()>>,
     /// Replaces the threads in a simulation.
-    #[cfg(any(test, feature = "simulated"))]
+    #[cfg(feature = "simulated")]
     stepped: Option<crate::threads::stepped::Task>,
 }
 
@@ -113,7 +113,7 @@ impl Running {
         let mut threads = core::mem::take(&mut self.threads);
         drop(self.guard.take());
         shared.faults.clear(&[]);
-        #[cfg(any(test, feature = "simulated"))]
+        #[cfg(feature = "simulated")]
         if let Some(task) = self.stepped.take() {
             task.stop(&shared).await;
         }
@@ -267,7 +267,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         persisting: Vec::new(),
     };
 
-    #[cfg(any(test, feature = "simulated"))]
+    #[cfg(feature = "simulated")]
     if quorate_runtime::simulated::is_on() {
         let fatal = shared.fatal.subscribe();
         let parts = crate::threads::stepped::Parts {
@@ -313,7 +313,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         threads,
         tasks,
         guard: Some(guard),
-        #[cfg(any(test, feature = "simulated"))]
+        #[cfg(feature = "simulated")]
         stepped: None,
     })
 }

@@ -375,7 +375,7 @@ impl Driver {
     /// Makes the state durable on a separate thread, so that ticks never wait for it. The applier
     /// does this itself when the store's buffer is full, so the thread has normal priority.
     fn persist_state(&mut self) {
-        #[cfg(any(test, feature = "simulated"))]
+        #[cfg(feature = "simulated")]
         if quorate_runtime::simulated::is_on() {
             return persist_at_once(&self.shared);
         }
@@ -398,7 +398,7 @@ impl Driver {
 
     /// Does work on the store on a thread of its own.
     fn in_background(&mut self, name: &str, work: impl FnOnce(&NodeShared) + Send + 'static) {
-        #[cfg(any(test, feature = "simulated"))]
+        #[cfg(feature = "simulated")]
         if quorate_runtime::simulated::is_on() {
             return work(&self.shared);
         }
@@ -495,7 +495,7 @@ fn divergence_message(diverged: Diverged) -> String {
 }
 
 /// Makes the state durable at once.
-#[cfg(any(test, feature = "simulated"))]
+#[cfg(feature = "simulated")]
 fn persist_at_once(shared: &NodeShared) {
     let index = shared.feed.head().index;
     match shared.store.load().persist() {

@@ -11,7 +11,7 @@ pub(crate) mod log_reader;
 pub(crate) mod repairer;
 pub(crate) mod scrub_state;
 pub(crate) mod shared;
-#[cfg(any(test, feature = "simulated"))]
+#[cfg(feature = "simulated")]
 pub(crate) mod stepped;
 mod storage_monitor;
 pub mod wal_writer;

@@ -369,6 +369,7 @@ async fn start() -> Node {
 
 /// It is the only test of this program, because the allocator counts all threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() {
     let (protos, cases) = (Protos::read(), cases());
     let mut node = start().await;

@@ -1,5 +1,5 @@
 //! An event of a group is settled or parked in the end, never lost, and never with two consumers at
-//! once. `crates/lab/sim/src/tests/groups.rs` has the search with a model.
+//! once. `crates/lab/sim/src/group_tests.rs` has the search with a model.
 
 mod change;
 mod consumers;

@@ -268,6 +268,7 @@ fn a_restore_keeps_shared_holders_and_grants_nothing_to_old_waiters() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn l1_holds_for_random_commands_and_no_row_outlives_its_lock() {
     for seed in 0..100 {
         let mut rng = Rng::new(seed);

@@ -64,10 +64,7 @@ impl World {
         };
         let TenantCalls { rng, sent } = &mut *calls;
         let number = sent.len() as u64 + 1;
-        let has_leases = self.plan.settings.tenants_have_leases();
-        let (actor, has_resources) =
-            (Actor::default(), self.plan.settings.tenants_have_resources());
-        let mut draw = Draw { model, rng, number, actor, home: "a", has_leases, has_resources };
+        let mut draw = Draw { model, rng, number, actor: Actor::default(), home: "a" };
         let (actor, op) = draw.command(sent, &self.checks.groups.deliveries());
         sent.push((actor, op.clone()));
         self.propose_as(rng.below(self.plan.settings.nodes) as usize, actor, op);
@@ -84,10 +81,6 @@ struct Draw<'a> {
     actor: Actor,
     /// The namespace of most of its names.
     home: &'static str,
-    /// Whether leases, nested transactions and changes of the history are drawn.
-    has_leases: bool,
-    /// Whether resources, transactions and atomic writes are drawn.
-    has_resources: bool,
 }
 
 impl Draw<'_> {
@@ -134,7 +127,7 @@ impl Draw<'_> {
             }
             2 | 3 => (administrator.or(Some(self.actor)), self.administration()),
             4 => (Some(self.actor), self.administration()),
-            _ if self.has_resources && self.one_in(3) => (Some(self.actor), self.transactions()),
+            _ if self.one_in(3) => (Some(self.actor), self.transactions()),
             5..10 => (Some(self.actor), self.keys()),
             10..14 => (Some(self.actor), self.coordination()),
             14..18 => (Some(self.actor), self.events(given)),
@@ -221,7 +214,6 @@ impl Draw<'_> {
 
     fn grant(&mut self) -> Grant {
         let mut kinds = Kind::ALL.to_vec();
-        kinds.retain(|kind| self.has_resources || *kind != Kind::Resource);
         // Tenants have no shard sets.
         kinds.retain(|kind| *kind != Kind::Shards);
         let (access, kind) = (self.pick(&Access::ALL), self.pick(&kinds));

@@ -171,7 +171,10 @@ impl World {
             return Ok(());
         }
         let query = pending.query.expect("only a read gets a read index");
-        if matches!(query, Query::Resolve(_)) && planted(Planted::StaleResolve) {
+        if matches!(query, Query::Resolve(_))
+            && const { Planted::StaleResolve.is_compiled() }
+            && planted(Planted::StaleResolve)
+        {
             let running = self.nodes.iter().filter_map(|node| node.process.as_deref());
             process = running.min_by_key(|process| process.feed.head().index).unwrap_or(process);
         }

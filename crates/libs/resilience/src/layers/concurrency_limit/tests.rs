@@ -296,6 +296,7 @@ where
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn an_adaptive_limit_finds_what_the_server_bears_and_follows_it() {
     for algorithm in [
         Algorithm::Aimd(Aimd { latency_max: ms(25), ..Aimd::default() }),

@@ -184,6 +184,7 @@ fn with_deadlines(default: Option<Duration>, inner: Stack) -> Stack {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_caller_opens_the_breaker_of_a_healthy_backend() {
     for caller in troublemakers() {
         for code in [Code::DeadlineExceeded, Code::Cancelled, Code::Unknown] {
@@ -228,6 +229,7 @@ async fn no_call_is_extended_while_others_are_answered() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_hang_is_found_and_its_end_too_although_no_caller_waits() {
     for caller in [within(15), leaving(15), within(1_000)] {
         for code in [Code::DeadlineExceeded, Code::Cancelled] {
@@ -305,6 +307,7 @@ fn limits(backend: &Backend) -> Vec<(GrpcConcurrencyLimitLayer, Stack)> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: .ci/slow runs it"]
 async fn no_caller_lowers_the_limit_of_a_healthy_backend() {
     for caller in troublemakers() {
         for (limit, stack) in limits(&Backend::new(Code::DeadlineExceeded)) {

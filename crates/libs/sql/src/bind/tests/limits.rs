@@ -34,6 +34,7 @@ fn chain(step: &str, count: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn no_expression_overflows_the_stack_even_in_the_deepest_view() {
     for (open, close) in [
         ("(", ")"),
@@ -131,6 +132,7 @@ fn long_chains_of_operators_are_planned_without_exponential_growth() {
 
 /// Each part is costly, and each form repeats it. Allocated bytes stand for work, which a test cannot time.
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn planning_is_bounded_and_stops_on_request_however_a_costly_part_is_repeated() {
     let fields: Vec<_> = (0..700).map(|n| format!("f{n} INT")).collect();
     let parts = [

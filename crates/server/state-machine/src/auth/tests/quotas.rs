@@ -57,6 +57,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn no_feature_stores_much_more_than_its_usage_or_its_quota_and_a_tenant_frees_it_alone() {
     const OBJECTS: u64 = 100;
     // The other tables have limits of their own.

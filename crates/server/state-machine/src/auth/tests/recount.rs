@@ -42,6 +42,7 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_recount_ends_with_the_exact_usage_whatever_changes_meanwhile() {
     let old = filled_at_level_1();
     for seed in 0..12 {

@@ -242,6 +242,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    #[ignore = "slow: .ci/slow runs it"]
     fn a_compacted_stream_keeps_the_latest_event_of_each_key_and_its_young_tombstones(seed: u64) {
         follow_the_model(seed);
     }

@@ -497,6 +497,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: .ci/slow runs it"]
     fn streams_follow_the_model(steps in prop::collection::vec(step(), 1..60)) {
         let mut h = Harness::new();
         let mut models = [Model::default(), Model::default()];

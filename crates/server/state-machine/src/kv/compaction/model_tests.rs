@@ -240,6 +240,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
+    #[ignore = "slow: .ci/slow runs it"]
     fn reads_watches_and_sweeps_follow_the_model(seed: u64) {
         run(&mut Rng::new(seed));
     }

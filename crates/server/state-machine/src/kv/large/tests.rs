@@ -117,6 +117,7 @@ pub(super) fn finish(h: &mut Harness) {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn clients_cannot_distinguish_a_logical_deletion_and_it_leaves_the_same_rows() {
     let (mut waits, mut set_aside) = (0, 0);
     for seed in 0..12 {
@@ -180,6 +181,7 @@ fn draw_reading(rng: &mut Rng, revision: u64, depth: u32) -> TxnRequest {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_outline_and_the_history_give_the_result_that_the_entry_would_have_returned() {
     let mut outlines = 0;
     for seed in 0..12 {
@@ -222,6 +224,7 @@ fn an_entry_writes_few_rows_of_a_large_deletion_and_an_idle_cluster_completes_it
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn a_namespace_that_fills_the_queue_of_deletions_leaves_others_their_share() {
     let mut h = slow();
     for name in ["shop", "vault"] {

@@ -148,6 +148,7 @@ fn remembered(h: &Harness) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_streams_used_last_are_remembered() {
     let mut h = Harness::new();
     for stream in 0..STREAMS_MAX {

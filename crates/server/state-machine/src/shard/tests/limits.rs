@@ -4,6 +4,7 @@ use super::*;
 use quorate_proto::shard::v1::DeleteRequest;
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn an_entry_runs_one_bounded_pass_and_a_burst_of_changes_needs_only_one() {
     let mut f = Fleet::new(settings(4_096), &[]);
     let ids: Vec<_> = (0..1_024).map(|n| n.to_string()).collect();

@@ -204,6 +204,7 @@ fn a_load_that_hangs_times_out_and_its_shard_moves_only_after_its_lock_is_broken
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn the_work_of_an_entry_is_bounded_if_all_loads_of_the_largest_set_fail() {
     let mut f = Fleet::new(ShardSet { load_timeout: seconds(5), ..settings(4_096) }, &[]);
     f.start_reporting(instance("a", 0));

@@ -79,6 +79,7 @@ fn states(rng: &mut Rng) -> [MapStore; 2] {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn after_random_commands_the_result_equals_the_senders_state() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
@@ -135,6 +136,7 @@ fn snapshots_of_several_senders_that_break_off_anywhere_add_up_to_the_last_state
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn unknown_tables_with_many_pages_and_large_rows_are_covered() {
     let mut rng = Rng::new(1);
     let [old, new] = states(&mut rng);

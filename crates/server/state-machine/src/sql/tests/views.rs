@@ -133,6 +133,7 @@ fn fill(h: &mut Harness, id: u64, count: usize) {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn readers_see_exactly_the_finished_commits_whatever_parts_owners_and_restores_there_are() {
     for seed in 0..12 {
         let (mut h, mut rng) = (cluster(3), Rng::new(seed));

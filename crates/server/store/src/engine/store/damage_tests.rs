@@ -492,6 +492,7 @@ impl Trial {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn under_random_damage_and_crashes_every_row_is_right_or_reported_and_all_is_repaired() {
     let mut met = 0;
     for seed in 0..8 {

@@ -72,6 +72,7 @@ fn it_keeps_the_contract_of_a_store() {
 }
 
 #[test]
+#[ignore = "slow: .ci/slow runs it"]
 fn it_agrees_with_a_map_through_unfinished_merges_and_crashes() {
     let mut unfinished = 0;
     for seed in 0..6 {

@@ -31,10 +31,10 @@ impl Draw<'_> {
             require_lock: self.fence(),
             ..Default::default()
         };
-        match self.has_leases.then(|| self.rng.below(6)) {
-            Some(0) => kv::PutRequest { value: Bytes::new(), keep_value: true, ..put },
-            Some(1) => kv::PutRequest { session_id: 0, keep_session: true, ..put },
-            Some(2 | 3) => kv::PutRequest { session_id: 0, lease_id: self.pick(&LEASE_IDS), ..put },
+        match self.rng.below(6) {
+            0 => kv::PutRequest { value: Bytes::new(), keep_value: true, ..put },
+            1 => kv::PutRequest { session_id: 0, keep_session: true, ..put },
+            2 | 3 => kv::PutRequest { session_id: 0, lease_id: self.pick(&LEASE_IDS), ..put },
             _ => put,
         }
     }
@@ -47,7 +47,7 @@ impl Draw<'_> {
     fn branch(&mut self) -> Vec<kv::RequestOp> {
         let (key, range_end) = self.range();
         let request = match self.rng.below(3) {
-            _ if self.has_leases && self.one_in(5) => Request::Txn(self.txn()),
+            _ if self.one_in(5) => Request::Txn(self.txn()),
             0 => Request::Range(with!(kv::RangeRequest { key, range_end })),
             1 => Request::Put(kv::PutRequest { require_lock: None, ..self.put() }),
             _ => Request::DeleteRange(self.delete()),
@@ -56,7 +56,7 @@ impl Draw<'_> {
     }
 
     pub(super) fn keys(&mut self) -> Op {
-        if self.has_leases && self.one_in(3) {
+        if self.one_in(3) {
             return self.lease_or_history();
         }
         match self.rng.below(10) {
