@@ -55,4 +55,5 @@ jobs:
         if: ${{ !cancelled() }}
         run: |
           ulimit -n 10240
-          cargo test --locked --no-fail-fast --lib --test raft --test storage
+          cargo test --locked --no-fail-fast --lib --test raft --test storage -- --include-ignored
+          cargo test --locked --no-fail-fast --test simulation

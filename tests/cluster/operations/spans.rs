@@ -97,6 +97,7 @@ impl Service<http::Request<tonic::body::Body>> for Collector {
 }
 
 #[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
 async fn a_request_is_exported_as_a_span_of_its_callers_trace() {
     let collector = Collector::default();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
