@@ -75,6 +75,7 @@ struct Member {
 }
 
 #[derive(Debug)]
+#[cfg_attr(not(feature = "server"), expect(clippy::large_enum_variant, reason = "a few nodes"))]
 enum State {
     Down,
     #[cfg(feature = "server")]
