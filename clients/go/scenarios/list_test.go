@@ -20,8 +20,9 @@ var scenarios = []string{
 
 // definitions has the pattern of a test's definition in each language.
 // A test that is ignored or has a decorator, such as one that skips it, does not match.
+// A slow Rust test does, because the gate runs it.
 var definitions = map[string]string{
-	"Rust":   `(?m)(^|///.*)\n#\[(tokio::)?test(\(.*\))?\]\n(async )?fn %s\(\)`,
+	"Rust":   `(?m)(^|///.*)\n#\[(tokio::)?test(\(.*\))?\]\n(#\[ignore = "slow: \.ci/slow runs it"\]\n)?(async )?fn %s\(\)`,
 	"Python": `\n\ndef %s\(`,
 	"Go":     `\nfunc %s\(t \*testing\.T\)`,
 }
