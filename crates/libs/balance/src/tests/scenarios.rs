@@ -250,7 +250,6 @@ async fn with_any_policy_a_slow_one_gets_the_share_that_is_said_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: .ci/slow runs it"]
 async fn with_any_policy_failing_fast_attracts_nothing_even_without_ejection() {
     for row in rows() {
         let (fleet, balance) = row.up(never_ejects).await;
