@@ -25,7 +25,7 @@ use crate::codec::buffer_settings;
 pub struct AnyRequest(Bytes);
 
 /// A response of any type. It is encoded directly into tonic's buffer.
-pub struct AnyResponse(Box<dyn Encode>);
+pub struct EncodableResponse(Box<dyn Encode>);
 
 trait Encode: Send {
     fn encode_into(&self, buffer: &mut EncodeBuf<'_>);
@@ -38,7 +38,7 @@ impl<M: Message> Encode for M {
     }
 }
 
-type Answer = BoxFuture<Response<AnyResponse>, Status>;
+type Answer = BoxFuture<Response<EncodableResponse>, Status>;
 
 /// The handler of any unary method.
 pub struct Handler(Box<dyn FnMut(Request<AnyRequest>) -> Answer + Send>);
@@ -56,13 +56,15 @@ impl Handler {
                 Ok(message) => method.call(Request::from_parts(metadata, extensions, message)),
                 Err(error) => return Box::pin(ready(Err(Status::internal(error.to_string())))),
             };
-            Box::pin(async { Ok(answer.await?.map(|message| AnyResponse(Box::new(message)))) })
+            Box::pin(async {
+                Ok(answer.await?.map(|message| EncodableResponse(Box::new(message))))
+            })
         }))
     }
 }
 
 impl UnaryService<AnyRequest> for Handler {
-    type Response = AnyResponse;
+    type Response = EncodableResponse;
     type Future = Answer;
 
     fn call(&mut self, request: Request<AnyRequest>) -> Answer {
@@ -74,7 +76,7 @@ impl UnaryService<AnyRequest> for Handler {
 pub struct AnyCodec;
 
 impl codec::Codec for AnyCodec {
-    type Encode = AnyResponse;
+    type Encode = EncodableResponse;
     type Decode = AnyRequest;
     type Encoder = Self;
     type Decoder = Self;
@@ -89,10 +91,14 @@ impl codec::Codec for AnyCodec {
 }
 
 impl Encoder for AnyCodec {
-    type Item = AnyResponse;
+    type Item = EncodableResponse;
     type Error = Status;
 
-    fn encode(&mut self, response: AnyResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    fn encode(
+        &mut self,
+        response: EncodableResponse,
+        buffer: &mut EncodeBuf<'_>,
+    ) -> Result<(), Status> {
         response.0.encode_into(buffer);
         Ok(())
     }

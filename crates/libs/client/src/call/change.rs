@@ -58,12 +58,12 @@ impl<Q: Unary> AnyRequest for TypedRequest<'_, Q> {
     }
 }
 
-/// The response of any method.
-trait AnyResponse: Any + Send {
+/// Receives the decoded response of any method.
+trait ResponseSlot: Any + Send {
     fn replace(&mut self, encoded: Bytes) -> Result<(), Status>;
 }
 
-impl<R: prost::Message + Default + 'static> AnyResponse for R {
+impl<R: prost::Message + Default + 'static> ResponseSlot for R {
     fn replace(&mut self, encoded: Bytes) -> Result<(), Status> {
         *self = decode(encoded)?;
         Ok(())
@@ -96,7 +96,7 @@ impl Client {
         method: Method,
         limit: Limit,
         request: &mut dyn AnyRequest,
-        response: &mut dyn AnyResponse,
+        response: &mut dyn ResponseSlot,
     ) -> Result<(), Error> {
         if request.id().is_none_or(|id| !id.is_empty()) {
             return self.call_waiting(method, limit, request, response).await;
@@ -108,7 +108,10 @@ impl Client {
             *request.id().expect("it was checked above") = self.ids.generate();
             drawn += 1;
             let left = limit.after(began.elapsed());
-            if let (Some(wait), Some(whole), true) = (request.wait(), whole, drawn > 1) {
+            if drawn > 1
+                && let Some(whole) = whole
+                && let Some(wait) = request.wait()
+            {
                 *wait = whole.saturating_sub(began.elapsed()).try_into().expect("it has not grown");
             }
             match self.call_waiting(method, left, request, response).await {
@@ -125,7 +128,7 @@ impl Client {
         method: Method,
         limit: Limit,
         request: &mut dyn AnyRequest,
-        response: &mut dyn AnyResponse,
+        response: &mut dyn ResponseSlot,
     ) -> Result<(), Error> {
         let naming = self.origins(request.message()).map(|origins| Box::new(self.naming(&origins)));
         let is_small = method.is_small && !needs_stream(request.message());
