@@ -120,7 +120,7 @@ async fn run_matrix(builder: ClusterBuilder) {
 }
 
 #[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
+#[ignore = "a matrix; the part `strangers` of .ci/conformance runs it"]
 async fn under_each_attack_on_each_listener_a_node_stays_small_and_serves_its_users() {
     run_matrix(Cluster::builder(1)).await;
 }

@@ -17,7 +17,8 @@ fn a_plan_is_read_back_as_it_was_written() {
         let plan = draw(seed);
         assert_eq!(plan, draw(seed));
         assert_eq!(Plan::read(text(&plan).as_bytes()).expect("it was written so"), plan);
-        assert!(plan.intents.len() >= 100 || !plan.settings.records_events());
+        let intents_min = if plan.settings.has_application() { 10 } else { 100 };
+        assert!(plan.intents.len() >= intents_min, "seed {seed}: {}", plan.intents.len());
         assert!(plan.settings.faults_until_ms >= 29_500);
     }
 }

@@ -19,7 +19,8 @@ fn a_few_seeds_break_no_rule() {
 #[test]
 #[ignore = "slow: .ci/slow runs it"]
 fn a_short_sweep_breaks_no_rule() {
-    const SEEDS: u64 = 30;
+    // `.ci/conformance sweeps` runs the first 1,000.
+    const SEEDS: u64 = 12;
     let mut counts = Counts::default();
     for seed in 0..SEEDS {
         let plan = draw(seed);
