@@ -17,8 +17,10 @@ fn a_plan_is_read_back_as_it_was_written() {
         let plan = draw(seed);
         assert_eq!(plan, draw(seed));
         assert_eq!(Plan::read(text(&plan).as_bytes()).expect("it was written so"), plan);
-        let intents_min = if plan.settings.has_application() { 10 } else { 100 };
-        assert!(plan.intents.len() >= intents_min, "seed {seed}: {}", plan.intents.len());
+        // The other plans drop their intents for events, which may be all.
+        if plan.settings.records_events() {
+            assert!(plan.intents.len() >= 100, "seed {seed}");
+        }
         assert!(plan.settings.faults_until_ms >= 29_500);
     }
 }
