@@ -45,8 +45,7 @@ def rules():
     yield "without `lab` there must be no planted bug", with_feature(f"{RELEASE} --no-default-features", "lab")
 
     tested = {unit["identity"] for unit in units("test")}
-    # Tests give the root package the feature `protos`.
-    rebuilt = {unit["name"] for unit in units(RUN) if unit["identity"] not in tested} - {"quorate"}
+    rebuilt = {unit["name"] for unit in units(RUN) if unit["identity"] not in tested}
     yield "`cargo test` must reuse `cargo run`; add the new feature to crates/base/workspace-hack", rebuilt
 
     for program in ["tidy", "raft", "storage"]:

@@ -22,7 +22,7 @@ from quorate import ShardGrant, pb, shard_of
 from quorate.testing import Cluster, eventually
 
 ROOT = Path(__file__).parents[3]
-EXAMPLE = str(ROOT / "examples/counter/counter.py")
+EXAMPLE = str(ROOT / "clients/python/examples/counter.py")
 
 
 class Recorder(quorate.ShardHandler):

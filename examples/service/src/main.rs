@@ -89,6 +89,11 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let pages = Router::new().route("/", get(greet)).with_state(shop.clone());
     let pages = pages.merge(health.router()).merge(health.metrics_router());
 
+    // From here on, each request to stop leads to the deregistration below.
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+
     // The nodes probe /readyz, so clients find this instance only while it is ready.
     let probe = Probe::http("/readyz").every(SECOND);
     let request = shop.client.discovery().register(NAME, &shop.address).ttl(TTL).probe(probe);
@@ -96,12 +101,12 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let registration = request.ready_timeout(Duration::ZERO).await?;
     println!("serving http://{}", shop.address);
 
-    let mut terminate = signal(SignalKind::terminate())?;
     let work = async move {
         tokio::select! {
             () = shop.campaign() => {}
             () = shop.log_changes() => {}
-            _ = tokio::signal::ctrl_c() => {}
+            _ = interrupt.recv() => {}
+            _ = hangup.recv() => {}
             _ = terminate.recv() => {}
         }
         health.drain();

@@ -1,7 +1,6 @@
-//! The example `bank` with real processes, whose leader is killed.
+//! An event-sourced bank on real processes, whose leader is killed.
 
-#[path = "../../../examples/bank/bank/mod.rs"]
-mod example;
+mod application;
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 #[ignore = "slow: .ci/slow runs it"]
 async fn no_money_appears_or_disappears_while_ten_leaders_are_killed() {
     let mut cluster = Cluster::processes(env!("CARGO_BIN_EXE_quorate"), 3).await;
-    let bank = example::Bank::open(&cluster.client()).await.expect("the accounts are opened");
+    let bank = application::Bank::open(&cluster.client()).await.expect("the accounts are opened");
     let mut running = bank.start();
     let last = bank.survive(&mut cluster, 10).await.expect("all transfers are requested");
     let totals =

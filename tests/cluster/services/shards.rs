@@ -1,8 +1,6 @@
-//! The example `counter`, whose members are real processes.
+//! Sharded counters, whose members are real processes.
 
-#[path = "../../../examples/counter/fleet.rs"]
 mod fleet;
-#[path = "../../../examples/counter/member.rs"]
 mod member;
 
 use std::{env, process::Stdio};

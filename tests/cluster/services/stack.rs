@@ -1,15 +1,13 @@
-//! The ready-made channel and server with a registry, and the example `services`.
+//! The ready-made channel and server with a registry.
 
-#[expect(dead_code, reason = "the test starts the services in place of `main`")]
-#[path = "../../../examples/services.rs"]
-mod example;
+mod greeters;
 
 use std::{cell::Cell, time::Duration};
 
-use example::pb::{GreetRequest, greeter_service_client::GreeterServiceClient};
 use futures_util::future::join_all;
 use quorate::testing::Cluster;
 use quorate_client::Client;
+use quorate_examples::greeter::{GreetRequest, greeter_service_client::GreeterServiceClient};
 use quorate_health::{Health, Options, Outcome, Thresholds};
 use quorate_proto::{
     config::v1::{Format, PublishRequest},
@@ -37,16 +35,11 @@ async fn serve(layer: ServerLayer) -> Server {
     Server::start(listener, layer, Routes::default()).expect("it is bound")
 }
 
-#[test]
-fn two_services_take_at_most_120_lines() {
-    assert!(include_str!("../../../examples/services.rs").lines().count() <= 120);
-}
-
 #[tokio::test]
-async fn no_call_of_the_example_fails_while_it_is_reconfigured_and_its_instances_are_replaced() {
+async fn no_call_of_a_service_fails_while_it_is_reconfigured_and_its_instances_are_replaced() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
-    let start = async |service| example::start(&client, service).await.expect("it starts");
+    let start = async |service| greeters::start(&client, service).await.expect("it starts");
     let old = [start("greeter").await, start("gateway").await];
     let gateways = GreeterServiceClient::new(Channel::discover(&client, "gateway"));
     let greet = async || {

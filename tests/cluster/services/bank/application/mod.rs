@@ -29,10 +29,6 @@ const TELLERS: u64 = 8;
 /// How many transfers are requested in a run, at least.
 const TRANSFERS: u64 = 200;
 
-async fn pause(span: Duration) {
-    sleep(span).await;
-}
-
 /// A bank on a cluster.
 #[derive(Clone)]
 pub(crate) struct Bank {
@@ -75,7 +71,8 @@ impl Bank {
             let leader = cluster.wait_for_leader().await;
             cluster.kill(leader).await;
             println!("killed leader {kill}, node {leader}");
-            pause(Duration::from_millis(500)).await;
+            // Transfers continue for a while without this node.
+            sleep(Duration::from_millis(500)).await;
             cluster.restart(leader).await;
             if requested.is_finished() && kill < kills {
                 requested.await??;
@@ -110,7 +107,8 @@ impl Bank {
                             Ok(done) => break done.position,
                             Err(CommandError::Failed(error)) => {
                                 eprintln!("requested again: {error}");
-                                pause(Duration::from_millis(100)).await;
+                                // A teller backs off during an election.
+                                sleep(Duration::from_millis(100)).await;
                             }
                             Err(rejected) => return Err(BoxError::from(rejected)),
                         }
@@ -135,7 +133,8 @@ impl Bank {
             if totals.requested == totals.completed + totals.failed {
                 return Ok(totals);
             }
-            pause(Duration::from_millis(50)).await;
+            // The caller limits this polling.
+            sleep(Duration::from_millis(50)).await;
         }
     }
 

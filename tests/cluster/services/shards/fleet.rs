@@ -28,10 +28,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use super::member::{
-    SET, key,
-    pb::{Counter, counter_service_client::CounterServiceClient},
-};
+use super::member::{FREEZE, SET, key};
+use quorate_examples::counter::{Counter, counter_service_client::CounterServiceClient};
 
 pub(crate) const MEMBERS: [&str; 5] = ["anna", "bert", "cleo", "dora", "emil"];
 
@@ -142,8 +140,10 @@ impl Fleet {
         let mut names = (0_u32..).map(|n| format!("frozen-{n}"));
         let name = names.find(|name| owners[shard_of(name, SHARDS) as usize] == id);
         let name = name.expect("the names have no end");
-        let (mut stub, frozen) = (self.stub.clone(), request(&name));
-        let frozen = tokio::spawn(async move { stub.freeze_and_increment(frozen).await });
+        let mut stub = self.stub.clone();
+        let mut frozen = request(&name);
+        frozen.metadata_mut().insert(FREEZE, 1.into());
+        let frozen = tokio::spawn(async move { stub.increment(frozen).await });
 
         let others: Vec<_> = MEMBERS.into_iter().filter(|other| *other != id).collect();
         self.balanced(&others).await?;

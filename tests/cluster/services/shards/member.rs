@@ -10,13 +10,13 @@ use std::{
 };
 
 use nix::sys::signal::{Signal, raise};
-use pb::{
-    Count, Counter,
-    counter_service_server::{CounterService, CounterServiceServer},
-};
 use quorate::{
     client::{Client, Error, Put, Reason},
     shard::{BoxError, Grant, Handler, Member, NotOwner, ShardGuard},
+};
+use quorate_examples::counter::{
+    Count, Counter,
+    counter_service_server::{CounterService, CounterServiceServer},
 };
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, stdin},
@@ -28,11 +28,9 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-/// The messages and stubs that `build.rs` generates from `counter.proto`.
-#[allow(missing_docs, unreachable_pub, clippy::all)]
-pub(crate) mod pb {
-    tonic::include_proto!("counter.v1");
-}
+/// With this metadata, the member stops itself at the worst moment: after it has checked that it owns
+/// the counter, and before it writes.
+pub(crate) const FREEZE: &str = "freeze";
 
 /// The name of the shard set, and of its service.
 pub(crate) const SET: &str = "counter";
@@ -101,8 +99,12 @@ struct Service {
 #[tonic::async_trait]
 impl CounterService for Service {
     async fn increment(&self, request: Request<Counter>) -> Result<Response<Count>, Status> {
-        let name = request.into_inner().name;
+        let name = request.get_ref().name.clone();
         let guard = self.member.enter(&name).await?;
+        if request.metadata().contains_key(FREEZE) {
+            raise(Signal::SIGSTOP).expect("the signal exists");
+            return Ok(Response::new(Arc::clone(&self.counters).increment(guard, name).await?));
+        }
         let not_owner = NotOwner { shard: guard.shard(), token: guard.fencing_token() };
         // In a task, so that a caller that gives up cannot leave the memory behind the stored value.
         let work = tokio::spawn(Arc::clone(&self.counters).increment(guard, name));
@@ -113,16 +115,6 @@ impl CounterService for Service {
             }
             count => Ok(Response::new(count?)),
         }
-    }
-
-    async fn freeze_and_increment(
-        &self,
-        request: Request<Counter>,
-    ) -> Result<Response<Count>, Status> {
-        let name = request.into_inner().name;
-        let guard = self.member.enter(&name).await?;
-        raise(Signal::SIGSTOP).expect("the signal exists");
-        Ok(Response::new(Arc::clone(&self.counters).increment(guard, name).await?))
     }
 }
 

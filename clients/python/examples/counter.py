@@ -1,4 +1,4 @@
-"""A member of the sharded counter, and a caller. Both can be mixed with those in Rust.
+"""A member of a sharded counter, and a caller.
 
 `python3 counter.py serve ID` serves until `leave` or `suspend` is typed.
 `python3 counter.py increment NAME` prints the new value of a counter.
@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 
-# These are encoded like the messages of counter.proto, so the example needs no generated code.
+# These are encoded like the messages of examples/proto/counter.proto, so this needs no generated code.
 from google.protobuf.wrappers_pb2 import StringValue as Counter
 from google.protobuf.wrappers_pb2 import UInt64Value as Count
 
@@ -75,6 +75,8 @@ def serve(instance_id: str) -> None:
     handlers = {name: grpc.unary_unary_rpc_method_handler(method, *codec) for name, method in methods.items()}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(SERVICE, handlers)])
     server.start()
+    for stop in signal.SIGTERM, signal.SIGHUP:  # They act like Ctrl-C, so the member deregisters.
+        signal.signal(stop, signal.default_int_handler)
     with member:
         if sys.stdin.readline().strip() != "leave":
             member.suspend()

@@ -1,27 +1,19 @@
 //! Two gRPC services with discovery, the ready-made channel and server, health and configuration.
-//!
-//! With a cluster from `quorate up`, run `cargo run --example services -- greeter` and the same with
-//! `gateway`, each as often as you like. Ctrl-C drains an instance, and no call to it fails.
 
-use std::{env, error::Error, time::Duration};
+use std::{error::Error, time::Duration};
 
-use pb::{
+use quorate_client::Client;
+use quorate_config::Config;
+use quorate_examples::greeter::{
     GreetRequest, GreetResponse,
     greeter_service_client::GreeterServiceClient,
     greeter_service_server::{GreeterService, GreeterServiceServer},
 };
-use quorate_client::Client;
-use quorate_config::Config;
 use quorate_health::{Health, Options, checks::ConfigLoaded};
 use quorate_service::{Channel, Routes, Server, ServerLayer};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
-
-#[allow(missing_docs, unreachable_pub, clippy::all)]
-pub(crate) mod pb {
-    tonic::include_proto!("greeter.v1");
-}
 
 type Answer = Result<Response<GreetResponse>, Status>;
 
@@ -81,14 +73,4 @@ pub(crate) async fn start(client: &Client, service: &str) -> Result<Server, Box<
     let server = Server::start(listener, ServerLayer::new(&health), routes)?;
     server.register(client, service).await?;
     Ok(server)
-}
-
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let endpoints = env::var("QUORATE_ENDPOINTS").unwrap_or("127.0.0.1:7401".to_owned());
-    let client = Client::builder().endpoints(endpoints.split(',')).build()?;
-    let server = start(&client, &env::args().nth(1).unwrap_or_default()).await?;
-    println!("serving on {}", server.address());
-    server.drain_on_signal().await?;
-    Ok(())
 }
