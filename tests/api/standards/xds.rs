@@ -362,3 +362,19 @@ async fn a_host_name_is_looked_up_only_if_its_registration_had_the_grant_for_pro
     let resolved = async || Some(found().await).filter(|all| all.contains("127.0.0.1"));
     assert_eq!(eventually("the lookup", resolved).await, "web@* 0/10.0.0.1:1 0/127.0.0.1:2");
 }
+
+#[tokio::test]
+async fn a_stream_whose_requests_have_ended_delivers_their_responses_and_ends() {
+    let cluster = Cluster::builder(1).xds().start().await;
+    let mut ads = Ads::connect(format!("http://{}", cluster.xds_address(1))).await.unwrap();
+    for _ in 0..10 {
+        let first = DiscoveryRequest {
+            node: Some(pb::Node::default()),
+            ..request(Kind::Listener, &["web"])
+        };
+        let opened = ads.stream_aggregated_resources(tokio_stream::once(first)).await;
+        let mut responses = opened.unwrap().into_inner();
+        assert!(timeout(LIMIT, responses.message()).await.unwrap().unwrap().is_some());
+        assert!(timeout(LIMIT, responses.message()).await.unwrap().unwrap().is_none());
+    }
+}

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::{select, sync::mpsc};
-use tonic::Streaming;
+use tokio::{select, sync::mpsc, time::sleep};
+use tonic::{Status, Streaming};
 use tracing::{debug, warn};
 
 use crate::{
@@ -15,11 +15,15 @@ use crate::{
 use quorate_net::Caller;
 use quorate_proto::raft::v1::{AppendEntriesRequest, ForwardRequest, ForwardResponse, Identity};
 use quorate_replica::wire::raft as wire;
-use quorate_types::NodeId;
+use quorate_types::{Duration, NodeId};
 
 /// The maximum number of queued responses per stream. Responses to appends are cumulative, so the
 /// next one makes up for a lost one.
 pub(crate) const RESPONSES_MAX: usize = 4096;
+
+/// How long a stream still delivers responses after its last request. They are cumulative, so no
+/// count says when the last one has left.
+const LINGER: Duration = Duration::from_secs(2);
 
 /// Reads one stream of appends or heartbeats until it ends. `named` is the node that opened it
 /// according to its metadata.
@@ -59,7 +63,7 @@ pub(crate) async fn appends(
                 break;
             }
         }
-        match next(&shared, Some(from), &mut requests).await {
+        match next_or_linger(&shared, from, &mut requests).await {
             Some(next) => request = next,
             None => break,
         }
@@ -111,7 +115,7 @@ pub(crate) async fn forwards(
                 Some(lab) => lab.forwarded(&inbox, from, request),
             }
         }
-        match next(&shared, Some(from), &mut requests).await {
+        match next_or_linger(&shared, from, &mut requests).await {
             Some(next) => request = next,
             None => break,
         }
@@ -126,13 +130,37 @@ pub(crate) async fn next<T>(
     from: Option<NodeId>,
     requests: &mut Streaming<T>,
 ) -> Option<T> {
+    receive(shared, from, requests.message()).await
+}
+
+/// As [`next`], but reports the orderly end of the requests only after [`LINGER`].
+async fn next_or_linger<T>(
+    shared: &TransportShared,
+    from: NodeId,
+    requests: &mut Streaming<T>,
+) -> Option<T> {
+    let message = async {
+        let message = requests.message().await?;
+        if message.is_none() {
+            sleep(LINGER).await;
+        }
+        Ok(message)
+    };
+    receive(shared, Some(from), message).await
+}
+
+async fn receive<T>(
+    shared: &TransportShared,
+    from: Option<NodeId>,
+    message: impl Future<Output = Result<Option<T>, Status>>,
+) -> Option<T> {
     let message = async {
         let Some(from) = from.filter(|_| shared.options.lab.is_some()) else {
-            return Some(requests.message().await);
+            return Some(message.await);
         };
         select! {
             () = shared.cut(from, Flow::From) => None,
-            message = requests.message() => Some(message),
+            message = message => Some(message),
         }
     };
     match shared.stop.run_until_cancelled(message).await?? {

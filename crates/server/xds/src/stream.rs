@@ -68,7 +68,7 @@ impl Session {
         Self { subscriber, hub, node, wanted, services, nonce: 0 }
     }
 
-    /// Serves the stream until the client ends it.
+    /// Serves the stream until the client has ended its requests and has their responses.
     pub(crate) async fn run(
         mut self,
         first: DiscoveryRequest,
@@ -76,11 +76,15 @@ impl Session {
         queue: Queue<DiscoveryResponse>,
     ) -> Result<(), Refusal> {
         self.receive(first).await?;
+        let mut requests_ended = false;
         loop {
             let due = self.switch_routes();
             let outdated = Kind::ALL.into_iter().find(|kind| self.is_outdated(*kind));
+            if requests_ended && outdated.is_none() {
+                return Ok(());
+            }
             let request = tokio::select! {
-                request = requests.message() => request.map_err(broken)?,
+                request = requests.message(), if !requests_ended => request.map_err(broken)?,
                 slot = queue.reserve(), if outdated.is_some() => {
                     let (Ok(slot), Some(kind)) = (slot, outdated) else { return Ok(()) };
                     if let Some(response) = self.response(kind)? {
@@ -94,8 +98,10 @@ impl Session {
                 }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => continue,
             };
-            let Some(request) = request else { return Ok(()) };
-            self.receive(request).await?;
+            match request {
+                Some(request) => self.receive(request).await?,
+                None => requests_ended = true,
+            }
         }
     }
 
