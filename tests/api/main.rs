@@ -43,6 +43,7 @@ mod sql;
 mod standards;
 mod tls;
 mod transactions;
+mod wrong_port;
 
 use std::time::Duration;
 

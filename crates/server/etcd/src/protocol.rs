@@ -23,6 +23,7 @@ const NOT_SENT: &str = "there%20is%20no%20connection%20available";
 static PROTOS: Protos = Protos::new(quorate_etcd_proto::DESCRIPTORS);
 
 pub(crate) static ETCD: Protocol = Protocol {
+    listen_flag: "--etcd-listen",
     operations: METHODS,
     protos: &PROTOS,
     credential,

@@ -174,11 +174,6 @@ pub(crate) fn refused(refusal: Refusal) -> Status {
 /// The error for the path of one of etcd's RPCs that `proto/etcd` does not declare. It names the
 /// command to use. No client retries UNIMPLEMENTED.
 pub(crate) fn unsupported(path: &str) -> Option<Status> {
-    if path.starts_with("/quorate.") {
-        return Some(Status::unimplemented(
-            "this is etcd's API; Quorate's own is at the node's --listen",
-        ));
-    }
     let method = path.strip_prefix("/etcdserverpb.")?;
     let advice = match method.split_once('/')? {
         ("Cluster", "MemberAdd") => "run `quorate cluster add`",

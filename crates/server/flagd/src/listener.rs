@@ -35,6 +35,7 @@ static METHODS: &[Operation] = &[
 static PROTOS: Protos = Protos::new(include_bytes!("../generated/descriptors.bin"));
 
 static FLAGD: Protocol = Protocol {
+    listen_flag: "--flagd-listen",
     operations: METHODS,
     protos: &PROTOS,
     credential: |headers| headers.get(AUTHORIZATION),

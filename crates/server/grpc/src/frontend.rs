@@ -39,18 +39,14 @@ use quorate_proto::{
 
 /// Quorate's own protocol.
 static NATIVE: Protocol = Protocol {
+    listen_flag: "--listen",
     operations: METHODS,
     protos: &NATIVE_PROTOS,
     // The crate h2 never indexes `authorization`, so a JWT there is compressed again for each call.
     credential: |headers| headers.get(AUTHORIZATION).or_else(|| headers.get("token")),
     has_passwords: false,
     status: from_refusal,
-    unknown: |path| match path.starts_with("/etcdserverpb.") {
-        true => Status::unimplemented(
-            "this is Quorate's own API; etcd's is at the node's --etcd-listen",
-        ),
-        false => Status::unimplemented(""),
-    },
+    unknown: |_| Status::unimplemented(""),
 };
 
 /// The gRPC services of a node. Cheap to clone.

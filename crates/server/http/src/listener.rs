@@ -39,6 +39,7 @@ static OPERATIONS: &[Operation] = &[
 static PROTOS: Protos = Protos::new(&[]);
 
 static HTTP: Protocol = Protocol {
+    listen_flag: "--http-listen",
     operations: OPERATIONS,
     protos: &PROTOS,
     credential: |headers| headers.get(header::AUTHORIZATION),
@@ -99,6 +100,8 @@ impl Handler for Frontend {
             ("GET, POST", QUERY, |api, call, request| Box::pin(sql::query(api, call, request)))
         } else if path == "/readyz" {
             return now(self.readiness());
+        } else if let Some(status) = quorate_listener::wrong_port(HTTP.listen_flag, path) {
+            return now(status.into_http());
         } else {
             let mut response = refused(&invalid(format!(
                 "there is nothing at {path:.200}; use /config/APPLICATION/PROFILES, /events/STREAM or /sql"

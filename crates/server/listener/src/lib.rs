@@ -29,7 +29,7 @@ pub use buffers::counted;
 pub use exceeded::{LIMIT_KEY, MESSAGE_KEY, OPERATIONS_LIMIT, limit_name};
 pub use leader::LeaderHint;
 pub use pieces::{Encoding, Pieces, Sizes};
-pub use protocol::{Protocol, broken, too_large};
+pub use protocol::{Protocol, broken, too_large, wrong_port};
 pub use requests::{
     Reporters, Requests,
     plain::{Serve, http_code},

@@ -13,9 +13,36 @@ use quorate_proto::{
     status::{from_refusal, to_refusal},
 };
 
+/// The beginning of a path, the flag of the listener that serves it, and its port at the first node
+/// of `quorate up`. The first row that matches counts.
+const PORTS: [(&str, &str, u16); 7] = [
+    ("/quorate.raft.", "--peer-listen", 7411),
+    ("/quorate.", "--listen", 7401),
+    ("/etcdserverpb.", "--etcd-listen", 7431),
+    ("/v3electionpb.", "--etcd-listen", 7431),
+    ("/v3lockpb.", "--etcd-listen", 7431),
+    ("/envoy.", "--xds-listen", 7461),
+    ("/flagd.", "--flagd-listen", 7471),
+];
+
+/// The response of the listener of `listen_flag` to a call that belongs to another; `None` for
+/// other paths.
+#[must_use]
+pub fn wrong_port(listen_flag: &str, path: &str) -> Option<Status> {
+    let (_, flag, port) = PORTS.into_iter().find(|(prefix, ..)| path.starts_with(prefix))?;
+    if flag == listen_flag {
+        return None;
+    }
+    Some(Status::unimplemented(format!(
+        "wrong port: this is the node's {listen_flag}; call this service at its {flag}, usually port {port}"
+    )))
+}
+
 /// A protocol over gRPC.
 #[derive(Debug)]
 pub struct Protocol {
+    /// The node's flag that sets its address.
+    pub listen_flag: &'static str,
     /// One row for each RPC.
     pub operations: &'static [Operation],
     /// Bounds the shape of its requests.
@@ -26,11 +53,17 @@ pub struct Protocol {
     pub has_passwords: bool,
     /// Translates a refusal.
     pub status: fn(Refusal) -> Status,
-    /// The response to a call whose path has no row.
+    /// The response to a call whose path has no row, and belongs to no other listener.
     pub unknown: fn(&str) -> Status,
 }
 
 impl Protocol {
+    /// The response to a call whose path has no row.
+    #[must_use]
+    pub fn unimplemented(&self, path: &str) -> Status {
+        wrong_port(self.listen_flag, path).unwrap_or_else(|| (self.unknown)(path))
+    }
+
     /// The error of a request's body. tonic either sends it to the client, or passes it to the
     /// service, where [`broken`] recovers the refusal.
     #[must_use]

@@ -158,7 +158,7 @@ impl Requests {
     ) -> ResponseFuture {
         let protocol = self.protocol;
         let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
-            return Box::pin(ready(Ok((protocol.unknown)(request.uri().path()).into_http())));
+            return Box::pin(ready(Ok(protocol.unimplemented(request.uri().path()).into_http())));
         };
         let operation = measured.method;
         let principal = self.principal(request.headers(), &connection);

@@ -21,6 +21,7 @@ pub(crate) const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 pub(crate) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 
 pub(crate) static PROTOCOL: Protocol = Protocol {
+    listen_flag: "--listen",
     operations: &[
         read(RANGE, Class::Keys, Public),
         change(PUT, Class::Keys, Public),

@@ -3,7 +3,9 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use axum::{body::Body, http::Uri};
 use rustix::io::Errno;
+use tonic::{Status, service::Routes};
 
 use crate::{Addresses, Error, ValidConfig, admin, discovery, join::advertised};
 use quorate_api::Api;
@@ -92,6 +94,10 @@ pub(crate) fn peer_routes(transport: &PeerTransport) -> PeerRoutes {
     let health = Health::new();
     health.service(RAFT_SERVICE, &[]).expect("it needs no check");
     let routes = transport.routes().add_service(health.grpc());
-    let routes = quorate_grpc::add_reflection(routes, &[RAFT_SERVICE]).prepare();
-    PeerRoutes { routes, scan: quorate_listener::scanned }
+    let routes = quorate_grpc::add_reflection(routes, &[RAFT_SERVICE]);
+    let router = routes.into_axum_router().fallback(async |uri: Uri| {
+        let status = quorate_listener::wrong_port("--peer-listen", uri.path());
+        status.unwrap_or_else(|| Status::unimplemented("")).into_http::<Body>()
+    });
+    PeerRoutes { routes: Routes::from(router).prepare(), scan: quorate_listener::scanned }
 }

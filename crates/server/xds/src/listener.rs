@@ -51,6 +51,7 @@ static METHODS: &[Operation] = &[
 static PROTOS: Protos = Protos::new(include_bytes!("../generated/descriptors.bin"));
 
 static XDS: Protocol = Protocol {
+    listen_flag: "--xds-listen",
     operations: METHODS,
     protos: &PROTOS,
     credential: |headers| headers.get(AUTHORIZATION),
