@@ -27,7 +27,7 @@ use quorate_types::Duration;
 pub enum ShardsCommand {
     /// Create a set of shards, or change the given settings of one
     #[command(
-        after_help = "Examples:\n  quorate shards define carts --service cart --count 256\n  quorate shards define carts --restart-grace 1m"
+        after_help = "Examples:\n  quorate shards define carts --service cart --count 256\n  quorate shards define carts --restart-grace 1m\n  quorate shards delete carts\n\n`quorate status` reports a set that no member serves."
     )]
     Define(Box<DefineArgs>),
     /// List the sets with their settings, and what they lack

@@ -84,7 +84,9 @@ impl Cli {
     /// Runs a command that must succeed and print nothing on standard error; returns its output.
     pub(crate) async fn ok(&self, args: &[&str]) -> String {
         let ended = self.run(args).await;
-        assert_eq!((ended.code, ended.stderr.as_str()), (0, ""), "{args:?}: {ended:?}");
+        // `bench` warns of the build of the tests.
+        let is_quiet = ended.stderr.lines().all(|line| line.contains("an unoptimised build"));
+        assert!(ended.code == 0 && is_quiet, "{args:?}: {ended:?}");
         ended.stdout
     }
 

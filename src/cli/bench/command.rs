@@ -1,6 +1,7 @@
 //! The choice of the benchmark.
 
 use clap::Subcommand;
+use nix::sys::signal::Signal;
 use uuid::Uuid;
 
 use crate::cli::{
@@ -12,11 +13,15 @@ use crate::cli::{
         },
         put_stream,
     },
+    child::Signals,
     context::Context,
     output::{say, stderr_is_terminal},
 };
 use quorate_client::Client;
 use quorate_harness::load::{ClientFailed, Drive};
+use quorate_proto::{NODE_SERVICE, discovery::v1::ResolveRequest};
+use quorate_server::{IS_UNOPTIMIZED, UNOPTIMIZED_KEY};
+use quorate_types::Duration;
 
 const SOAK_REMOVED: &str =
     "`bench soak` was removed; run `bash .ci/conformance soak` in Quorate's repository";
@@ -93,7 +98,13 @@ impl OneCommand {
         let follows = verifies || context.up_dir.is_some();
         let run = Run { name: run_name(), clients: clients(context, self.load(), follows)? };
         let load = self.load().clone();
-        let drive = begin(&load);
+        warn_if_unoptimized(&context.client).await;
+        let mut stops = vec![Signal::SIGINT, Signal::SIGTERM];
+        // Only this one has instances to remove. The others keep running under `nohup`.
+        if matches!(self, Self::Discovery(_)) {
+            stops.push(Signal::SIGHUP);
+        }
+        let drive = begin(&load, Signals::of(&stops)?);
         let report = match &self {
             Self::Put(args) => kv::put(&run, drive, args).await?,
             Self::PutStream(args) => put_stream::put_stream(&run, drive, args).await?,
@@ -135,8 +146,26 @@ impl OneCommand {
     }
 }
 
-/// Begins a run that reports its progress. Ctrl-C ends it early; the report is still printed.
-fn begin(load: &Load) -> Drive {
+async fn warn_if_unoptimized(client: &Client) {
+    let request =
+        ResolveRequest { service: NODE_SERVICE.into(), stale: true, ..Default::default() };
+    // The benchmark itself reports a cluster that does not respond.
+    let nodes = client.with_timeout(Duration::from_secs(1)).discovery().resolve(request).await;
+    let nodes = nodes.unwrap_or_default().instances;
+    let subject = if nodes.iter().any(|node| node.metadata.contains_key(UNOPTIMIZED_KEY)) {
+        "the cluster runs"
+    } else if IS_UNOPTIMIZED {
+        "this client is"
+    } else {
+        return;
+    };
+    say(&format!(
+        "warning: {subject} an unoptimised build, which is many times slower; use `cargo run --release`"
+    ));
+}
+
+/// Begins a run that reports its progress. A signal ends it early; it still cleans up and reports.
+fn begin(load: &Load, mut stops: Signals) -> Drive {
     let mut drive = Drive::new(load.duration, load.count);
     if stderr_is_terminal() {
         drive.report_progress(|time, done| {
@@ -145,9 +174,8 @@ fn begin(load: &Load) -> Drive {
     }
     let interrupted = drive.clone();
     tokio::spawn(async move {
-        if tokio::signal::ctrl_c().await.is_ok() {
-            interrupted.stop();
-        }
+        stops.next().await;
+        interrupted.stop();
     });
     drive
 }

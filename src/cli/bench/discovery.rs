@@ -57,11 +57,12 @@ pub(super) async fn changes(
             let mut turn = 0;
             let mut missed = 0;
             while missed == 0 && worker.drive.take() {
-                let fails = u64::is_multiple_of(turn / instances, 2);
+                let warns = u64::is_multiple_of(turn / instances, 2);
                 let request = SetInstanceHealthRequest {
                     service: service.clone(),
                     instance_id: (turn % instances).to_string(),
-                    health: if fails { Health::Critical } else { Health::Passing }.into(),
+                    // If all instances were critical, the cluster would raise an alarm.
+                    health: if warns { Health::Warning } else { Health::Passing }.into(),
                     ..Default::default()
                 };
                 let change = async {

@@ -23,7 +23,7 @@ use crate::cli::{
 pub enum ServiceCommand {
     /// Register an instance; with CMD, keep it registered while CMD runs
     #[command(
-        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --ttl 30s\n  quorate service register web --address 127.0.0.1:9000 --probe http:/readyz -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors. CMD runs as with `quorate lock acquire`:\nit gets quorate's signals, and is stopped if quorate is killed. It gets SIGTERM and Ctrl-C only\nafter the instance has drained, and can read the terminal only with --drain 0s.\n\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given."
+        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --as web-1\n  quorate service deregister web web-1\n  quorate service register web --address 127.0.0.1:9000 --probe http:/readyz -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors. CMD runs as with `quorate lock acquire`:\nit gets quorate's signals, and is stopped if quorate is killed. It gets SIGTERM and Ctrl-C only\nafter the instance has drained, and can read the terminal only with --drain 0s.\n\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given.\nIf the last instance of a service expires, `quorate status` reports a problem."
     )]
     Register(RegisterArgs),
     /// Remove an instance

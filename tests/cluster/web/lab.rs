@@ -194,3 +194,28 @@ async fn lab_opens_a_browser_on_a_temporary_cluster_under_load() {
     assert!(timeout(LIMIT, lab.wait()).await.unwrap().unwrap().success());
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 1, "the data is removed");
 }
+
+#[tokio::test]
+async fn the_workload_deregisters_its_instances_and_raises_no_problem() {
+    let (page, up) = lab(&["--nodes=1"]).await;
+    let services = async |page: Page| {
+        let route = "POST /api/rpc/quorate.discovery.v1.DiscoveryService/ListServices";
+        let listed = page.call(route, json!({}), 200).await;
+        let all = listed["services"].as_array().into_iter().flatten();
+        let names = all.filter_map(|service| service["name"].as_str());
+        Vec::from_iter(names.filter(|name| *name != "quorate").map(str::to_owned))
+    };
+    page.call("POST /api/load", json!({"rate": 40}), 200).await;
+    let first = eventually("a service", async || services(page).await.pop()).await;
+    eventually("the next round's service alone", async || {
+        let names = services(page).await;
+        (!names.is_empty() && !names.contains(&first)).then_some(())
+    })
+    .await;
+    page.call("POST /api/load", json!({"rate": 0}), 200).await;
+    eventually("no service", async || services(page).await.is_empty().then_some(())).await;
+
+    let mut status = Command::new(PROGRAM);
+    let status = status.args(["status", "--strict"]).current_dir(&up.dir).output().await.unwrap();
+    assert!(status.status.success(), "{status:?}");
+}

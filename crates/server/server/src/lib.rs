@@ -37,6 +37,7 @@ pub use quorate_addresses::{Adapter, AdapterInfo, Addresses, Readiness};
 pub use quorate_api::{OverloadControl, cluster_problems};
 #[doc(hidden)]
 pub use quorate_replica::machine_config;
+pub use registration::{IS_UNOPTIMIZED, UNOPTIMIZED_KEY};
 pub use run::{check, run};
 pub use settings::sources::Sources;
 pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration, parse_ip_port};

@@ -27,6 +27,12 @@ use quorate_types::{Duration, SessionId};
 
 const SERVICE: &str = NODE_SERVICE;
 
+/// Whether this build has no optimisation, like that of `cargo run`.
+pub const IS_UNOPTIMIZED: bool = matches!(env!("OPT_LEVEL").as_bytes(), b"0");
+
+/// The key that a node of such a build adds to the metadata of its own instance.
+pub const UNOPTIMIZED_KEY: &str = "unoptimized";
+
 /// The key of the metadata with the URL of etcd's API.
 pub(crate) const ETCD_URL_KEY: &str = "etcd_url";
 
@@ -51,7 +57,10 @@ pub(crate) struct Registration {
 
 impl Registration {
     /// Registers the node with the data in `instance`: address, zone, weight and metadata.
-    pub(crate) fn new(handle: Handle, instance: RegisterRequest) -> Self {
+    pub(crate) fn new(handle: Handle, mut instance: RegisterRequest) -> Self {
+        if IS_UNOPTIMIZED {
+            instance.metadata.insert(UNOPTIMIZED_KEY.to_owned(), "true".to_owned());
+        }
         let instance = RegisterRequest {
             service: SERVICE.to_owned(),
             instance_id: format!("node-{}", handle.directory().node_id),

@@ -155,6 +155,8 @@ impl Live {
             self.closing.cancel();
             lock(&self.shared.desired).end_all();
             self.publish().await;
+            // Without a quorum they stay for the next laboratory on this data.
+            let _ = workload::deregister(&self.shared.client, None).await;
         }
         self.shared.feed.stop.cancel();
     }

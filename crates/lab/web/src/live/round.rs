@@ -39,9 +39,13 @@ const KEYS: u32 = 2;
 const SHOWN_RATE_MAX: u32 = 40;
 const GROUP_RATE_MAX: u32 = 250;
 
-/// The TTL of the lock and the instances, and how long a client waits for the lock.
+/// The TTL of the lock, and how long a client waits for the lock.
 const TTL_MS: u64 = 3_000;
 const WAIT_MS: u64 = 600;
+
+/// The TTL of the instances. It outlasts each fault, because a service whose last instance expires
+/// is a problem. The workload deregisters them after their round.
+const INSTANCE_TTL_MS: u64 = 3_600_000;
 
 /// A client that is late makes up for at most this much.
 const BACKLOG_MAX: Duration = Duration::from_millis(600);
@@ -237,7 +241,7 @@ impl Round {
                 Intent::Append { stream: self.name("stream"), count: 1, expect: Expect::Anything }
             }
             16 => Intent::ReadStream { stream: self.name("stream") },
-            17..19 => Intent::Register { service: self.name("service"), ttl_ms: TTL_MS },
+            17..19 => Intent::Register { service: self.name("service"), ttl_ms: INSTANCE_TTL_MS },
             _ => Intent::Resolve { service: self.name("service") },
         }
     }

@@ -26,6 +26,7 @@ use super::{
 use quorate_client::{Client, Error};
 use quorate_proto::{
     UNSAMPLED_KEY,
+    discovery::v1::{DeregisterRequest, ListServicesRequest, ResolveRequest},
     event::v1::{DeleteStreamRequest, ListStreamsRequest},
     kv::v1::DeleteRangeRequest,
 };
@@ -54,7 +55,7 @@ const KEEP_SECONDS: u64 = 30;
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 const READ_LIMIT: Duration = Duration::from_millis(500);
 
-/// Runs at the given rate until its sender is dropped.
+/// Runs at the given rate until it is cancelled.
 pub(super) async fn run(shared: Arc<Shared>, mut rates: watch::Receiver<u32>) {
     // These operations have their own lanes, and must not crowd out the samples of other clients.
     let mut metadata = MetadataMap::new();
@@ -65,9 +66,16 @@ pub(super) async fn run(shared: Arc<Shared>, mut rates: watch::Receiver<u32>) {
     let mut open = VecDeque::<(u64, AbortOnDropHandle<()>)>::new();
     let mut second = 0;
     for number in 1.. {
-        let Ok(rate) = rates.wait_for(|rate| *rate > 0).await.map(|rate| *rate) else { return };
+        let rate = *rates.borrow_and_update();
         let began = Instant::now();
         open.retain(|(_, task)| !task.is_finished());
+        if rate == 0 {
+            let first_open = open.front().map(|(second, _)| name(*second));
+            // The next attempt removes what is left.
+            let _ = timeout_at(began + ROUND_MIN, deregister(&any, first_open)).await;
+            let _ = timeout_at(began + ROUND_MAX, rates.changed()).await;
+            continue;
+        }
         let addresses = lock(&shared.picture).addresses();
         if open.len() == OPEN_ROUNDS_MAX || addresses.is_empty() {
             sleep_until(began + INTERVAL).await;
@@ -90,6 +98,7 @@ pub(super) async fn run(shared: Arc<Shared>, mut rates: watch::Receiver<u32>) {
         ));
         let end = began + (ROUND_MIN * MAX_RATE / rate).min(ROUND_MAX);
         // The next round deletes what is left.
+        let _ = timeout_at(end, deregister(&any, Some(name(open[0].0)))).await;
         let _ = timeout_at(end, sweep(&any, name(open[0].0.saturating_sub(KEEP_SECONDS)))).await;
         sleep_until(began + ROUND_MIN).await;
         let _ = timeout_at(end, rates.changed()).await;
@@ -121,7 +130,29 @@ async fn play(round: Arc<Round>, verdicts: Arc<Mutex<Verdicts>>) {
     lock(&verdicts).add(checked, has_waited);
 }
 
-/// Deletes the keys and streams of the rounds before `before`. Locks and instances expire.
+/// Deregisters the instances of the rounds before `before`, or of all rounds.
+pub(super) async fn deregister(client: &Client, before: Option<String>) -> Result<(), Error> {
+    let discovery = client.discovery();
+    let services = discovery.list_services(ListServicesRequest::default()).await?.services;
+    for service in services.into_iter().map(|service| service.name) {
+        let is_open = before.as_ref().is_some_and(|before| service >= *before);
+        if is_open || !service.starts_with(PREFIX) {
+            continue;
+        }
+        let request = ResolveRequest { service: service.clone(), ..Default::default() };
+        for instance in discovery.resolve_all(request).await?.instances {
+            let request = DeregisterRequest {
+                service: service.clone(),
+                instance_id: instance.instance_id,
+                ..Default::default()
+            };
+            discovery.deregister(request).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the keys and streams of the rounds before `before`. Locks expire.
 async fn sweep(client: &Client, before: String) -> Result<(), Error> {
     let keys = DeleteRangeRequest {
         key: PREFIX.into(),
