@@ -251,6 +251,9 @@ fn hint_of(error: &client::Error) -> Option<String> {
         {
             DATA_LOST_HINT
         }
+        (Some(Reason::NoQuorum), _) if error.fact("missing_founders").is_some() => {
+            "a new cluster needs all nodes of --initial-cluster once; later, a majority is enough"
+        }
         (Some(Reason::NoQuorum | Reason::NotLeader), _) => {
             "a majority of the nodes must be running; see `quorate status`"
         }

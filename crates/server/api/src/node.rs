@@ -452,8 +452,16 @@ pub(crate) fn set_trace_subject(name: &[u8]) {
     quorate_metrics::note(|trace| trace.subject = Subject::new(name));
 }
 
-/// Adds the address of the leader that a refusal names, if it is known.
+/// Adds the address of the leader that a refusal names, if it is known, or the founders for which
+/// a new cluster waits.
 fn refused(directory: &Directory, mut refusal: Refusal) -> Refusal {
+    if refusal.reason() == Reason::NoQuorum && !directory.may_vote() {
+        let missing = directory.unconfirmed_voters();
+        let missing = Vec::from_iter(missing.iter().map(NodeId::to_string)).join(", ");
+        refusal.message =
+            format!("this node has a new disk, and may not vote before it meets node {missing}");
+        return refusal.with("missing_founders", missing);
+    }
     let leader = refusal.metadata.get("leader_id").and_then(|id| id.parse().ok());
     let leader = leader.map(NodeId::new);
     if let Some(address) = leader.and_then(|leader| directory.client_address_of(leader)) {
