@@ -12,6 +12,7 @@ use crate::{
     local::up::{self, LabOptions, UpOptions},
     server::Adapter,
 };
+use quorate_types::check_advertised;
 
 /// Flags of `up`.
 #[derive(Debug, Default, Args)]
@@ -34,7 +35,7 @@ pub struct UpArgs {
     #[arg(long, value_name = "FILE", requires = "restore")]
     identity: Option<PathBuf>,
     /// Generate certificates: peers need them to connect, clients need only the CA
-    #[arg(long)]
+    #[arg(long, conflicts_with = "expose")]
     tls: bool,
     /// Enforce permissions, and save an administrator's token as DIR/admin.token
     #[arg(long)]
@@ -68,6 +69,18 @@ pub(crate) struct Shape {
     #[arg(long, env = "QUORATE_BASE_PORT", default_value_t = 7400, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_486))]
     base_port: u16,
+    /// Listen on all interfaces, so that anyone who reaches the ports has full access. HOST is this
+    /// machine's name or address for other machines; omit it in a container with mapped ports
+    #[arg(long, value_name = "HOST", num_args = 0..=1, default_missing_value = "127.0.0.1")]
+    #[arg(value_parser = parse_host)]
+    expose: Option<String>,
+}
+
+fn parse_host(host: &str) -> Result<String, &'static str> {
+    if host.contains(':') || check_advertised(&format!("{host}:1")).is_err() {
+        return Err("expected the name or IPv4 address that clients use, without a port");
+    }
+    Ok(host.to_owned())
 }
 
 /// The file's absolute path: nodes run in other directories, and the printed commands name it.
@@ -109,6 +122,7 @@ impl UpArgs {
         let options = UpOptions {
             nodes: self.shape.nodes.or(existing).unwrap_or(3),
             base_port: self.shape.base_port,
+            expose: self.shape.expose,
             data_dir: self.data_dir,
             ephemeral: self.ephemeral,
             restore: absolute(backup.as_ref().map(|backup| backup.path.clone()))?,

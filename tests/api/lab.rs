@@ -1,15 +1,14 @@
 //! Tests of `--lab` and `quorate lab`: injected faults, only on nodes that permit them.
 
-use std::{process::Stdio, time::Duration};
+use std::time::Duration;
 
 use quorate::{
     pb::lab::v1::{Direction, LinkFault},
     testing::Cluster,
 };
-use tokio::{process::Command, time::timeout};
 use tonic::Code;
 
-use crate::{LIMIT, PROGRAM, cli::Cli, eventually, grpcurl};
+use crate::{PROGRAM, cli::Cli, eventually, grpcurl, shell::Shell};
 
 async fn lab() -> Cluster {
     Cluster::builder(3).program(PROGRAM).lab().start().await
@@ -141,24 +140,10 @@ async fn an_unhealed_cut_ends_with_its_lease() {
 }
 
 #[tokio::test]
-async fn a_lab_that_others_could_reach_is_refused() {
-    let dir = tempfile::tempdir().expect("a directory");
-    for (flag, listens) in
-        [("--listen", "0.0.0.0:0"), ("--peer-listen", "0.0.0.0:0"), ("--admin-listen", "[::]:0")]
-    {
-        let mut args = vec!["node", "--id", "1", "--data-dir", "n1", "--insecure-listen", "--lab"];
-        args.extend([flag, listens]);
-        let output = Command::new(PROGRAM)
-            .args(&args)
-            .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .kill_on_drop(true)
-            .output();
-        let output = timeout(LIMIT, output).await.expect("it ends").expect("it starts");
-        let text = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{text}");
-        assert_eq!(text.lines().count(), 1, "{text}");
-        assert!(text.contains("--lab") && text.contains(listens), "{text}");
-        assert!(!dir.path().join("n1").exists(), "the data directory was touched");
-    }
+async fn a_lab_whose_peer_port_others_could_reach_is_refused() {
+    let shell = Shell::new(&[]);
+    let node = "quorate node --id 1 --data-dir n1 --insecure-listen --lab --peer-listen 0.0.0.0:0";
+    let text = shell.expect(node, 2, "--peer-listen 0.0.0.0:0").await;
+    assert!(text.starts_with("error: --lab") && text.lines().count() == 1, "{text}");
+    assert!(!shell.dir.path().join("n1").exists(), "the data directory was touched");
 }

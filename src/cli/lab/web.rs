@@ -49,7 +49,8 @@ impl WebArgs {
         let tls =
             self.cert.zip(self.key).map(|(cert, key)| TlsFiles { cert, key, ca: self.client_ca });
         let login = self.login_file.map(read_login).transpose()?;
-        let bound = Listener::bind(self.listen, Access { tls, login, names: self.names }).await;
+        let access = Access { tls, login, names: self.names, token: None };
+        let bound = Listener::bind(self.listen, access).await;
         let listener = bound.map_err(|error| match error {
             BindError::Unprotected => Error::Usage(format!(
                 "{error}; pass --cert and --key, and --login-file or --client-ca"

@@ -206,9 +206,10 @@ pub(super) fn endpoints(specs: &[NodeSpec]) -> String {
 /// the start, the node reports it.
 pub(super) fn check_ports(specs: &[NodeSpec]) -> Result<(), Error> {
     for spec in specs {
-        let Addresses { client, peer, admin, dns, .. } = spec.addresses;
+        let addresses = spec.listen_addresses();
+        let Addresses { client, peer, admin, dns, .. } = addresses;
         let always = [(client, "clients"), (peer, "peers"), (admin, "admin HTTP")];
-        let adapters = spec.addresses.adapters().map(|(kind, at)| (at, kind.info().listen_flag));
+        let adapters = addresses.adapters().map(|(kind, at)| (at, kind.info().listen_flag));
         let optional = adapters.chain(dns.zip(Some("DNS")));
         for (address, use_of) in always.into_iter().chain(optional) {
             check_port(address).map_err(|why| {
@@ -352,6 +353,7 @@ mod tests {
         UpOptions {
             nodes,
             base_port: 7400,
+            expose: None,
             data_dir: dir.to_owned(),
             ephemeral: false,
             restore: None,

@@ -6,6 +6,7 @@
 use std::{
     collections::BTreeSet,
     fs,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
@@ -78,12 +79,12 @@ pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>
             ));
         }
         let joined = || {
-            Some(NodeSpec {
-                id,
-                addresses: Addresses::read(&dir).ok()?,
-                dir,
-                ..founders.first()?.clone()
-            })
+            let mut addresses = Addresses::read(&dir).ok()?;
+            // An earlier `--expose` must not outlast its run.
+            if !addresses.client.ip().is_loopback() {
+                addresses = addresses.for_clients_at(Ipv4Addr::LOCALHOST.into());
+            }
+            Some(NodeSpec { id, addresses, dir, ..founders.first()?.clone() })
         };
         let Some(spec) = founders.iter().find(|spec| spec.id == id).cloned().or_else(joined) else {
             continue;

@@ -40,6 +40,8 @@ pub struct UpOptions {
     /// The page's port. Clients use this + 1 and up, peers + 11, admin HTTP + 21, etcd's API + 31,
     /// Kafka's protocol + 41.
     pub base_port: u16,
+    /// Opens all ports but the peers' to other machines, whose clients reach this one as this host.
+    pub expose: Option<String>,
     /// The directory for all data; ignored if `ephemeral`.
     pub data_dir: PathBuf,
     /// Uses a new temporary directory and removes it at the end.
@@ -124,6 +126,7 @@ impl UpOptions {
                 )
             }
             .with(self.all_adapters().map(|kind| (kind, local(kind.info().port_offset, id)))),
+            exposed_as: self.expose.clone(),
             members: members.clone(),
             join: Vec::new(),
             bootstrap,
@@ -149,6 +152,7 @@ mod tests {
         UpOptions {
             nodes: 3,
             base_port: 7400,
+            expose: None,
             data_dir: "quorate-data".into(),
             ephemeral: false,
             restore: None,

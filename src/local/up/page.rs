@@ -1,22 +1,27 @@
 //! The web page of `up`: its port, its orders to the supervisor, and opening it in a browser.
 
-use std::{env, net::SocketAddr, pin::Pin, process::Stdio, sync::Arc};
+use std::{env, net::SocketAddr, pin::Pin, process::Stdio, sync::Arc, time::Duration};
 
 use tokio::{
+    net::TcpStream,
     process::Command,
     sync::{mpsc, oneshot},
+    time::timeout,
 };
 
 use crate::local::up::{Error, UpOptions, directory::OTHER_PORTS, screen::say};
 use quorate_client::Client;
 use quorate_web::{
-    Access, Site,
+    Access, PageToken, Site,
     live::{Action, Lab, Processes},
 };
 pub(super) use quorate_web::{Listener, Server};
 
 /// The maximum number of orders in the supervisor's queue.
 const ORDERS_MAX: usize = 16;
+
+/// The time limit for reaching the page by the host of `--expose`.
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the page wants done to a node's process.
 #[derive(Debug)]
@@ -44,12 +49,36 @@ impl Processes for Orders {
     }
 }
 
-/// Takes the base port. The page uses plaintext even with `--tls`: it is on loopback, and browsers
-/// do not trust the cluster's CA.
+/// Takes the base port. The page uses plaintext even with `--tls`, because browsers do not trust the
+/// cluster's CA.
 pub(super) async fn bind(options: &UpOptions) -> Result<Listener, Error> {
-    let address = SocketAddr::from(([127, 0, 0, 1], options.base_port));
-    let bound = Listener::bind(address, Access::default()).await;
-    bound.map_err(|why| Error::new(format!("{address}, for the web page: {why}"), OTHER_PORTS))
+    let mut address = SocketAddr::from(([127, 0, 0, 1], options.base_port));
+    let mut access = Access::default();
+    if let Some(host) = &options.expose {
+        address.set_ip([0, 0, 0, 0].into());
+        access.names.push(host.clone());
+        access.token = Some(PageToken::generate());
+    }
+    let bound = Listener::bind(address, access).await;
+    let listener = bound
+        .map_err(|why| Error::new(format!("{address}, for the web page: {why}"), OTHER_PORTS))?;
+    if let Some(host) = &options.expose {
+        check_host(host, options.base_port).await?;
+    }
+    Ok(listener)
+}
+
+/// The page and local commands also use the host that the nodes advertise, so it must lead here.
+async fn check_host(host: &str, port: u16) -> Result<(), Error> {
+    let why = match timeout(HOST_TIMEOUT, TcpStream::connect((host, port))).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no response".to_owned(),
+    };
+    Err(Error::new(
+        format!("--expose {host} does not lead to this machine: {why}"),
+        "give one of its own names or addresses, or none behind mapped ports",
+    ))
 }
 
 pub(super) fn url(listener: &Listener) -> Option<&str> {
@@ -69,7 +98,7 @@ pub(super) fn serve(
     let lab =
         options.lab.map(|lab| Lab { processes: Some(Arc::new(Orders(sender))), rate: lab.rate });
     let simulator = Some(options.program.clone());
-    (listener.serve(Site { client, allow_changes: lab.is_some(), lab, simulator }), orders)
+    (listener.serve(Site { client, allow_changes: true, lab, simulator }), orders)
 }
 
 async fn open(url: String) {

@@ -75,6 +75,19 @@ pub(super) fn restore_report(spec: &NodeSpec) {
     }
 }
 
+/// Says what `--expose` has opened.
+pub(super) fn warn_of_exposure(host: &str, client_port: u16, has_auth: bool) {
+    let risk = if has_auth {
+        "anyone on the network can read tokens in transit, and gain full access"
+    } else {
+        "anyone who reaches them has full access"
+    };
+    say(format_args!(
+        "warning: all ports but the peers' are open on every interface, without TLS: {risk}.\n\
+         From outside: quorate --endpoints {host}:{client_port} status\n"
+    ));
+}
+
 /// Prints the endpoints, the address of the page and some commands to try.
 pub(super) fn welcome(
     specs: &[NodeSpec],
@@ -192,6 +205,7 @@ mod tests {
         let options = UpOptions {
             nodes: 3,
             base_port: 7400,
+            expose: None,
             data_dir: "quorate-data".into(),
             ephemeral: false,
             restore: None,

@@ -29,6 +29,7 @@ use quorate_harness::node::{
     probe,
     process::{NodeProcess, NodeSpec},
 };
+use quorate_server::Addresses;
 use quorate_storage::DataDir;
 use quorate_types::Duration;
 #[cfg(feature = "lab")]
@@ -85,6 +86,10 @@ async fn run_in(
         specs = members::current(directory.dir(), &specs)?;
         let stopped: Vec<_> =
             specs.iter().filter(|spec| !runs_by_hand(spec, options)).cloned().collect();
+        if let Some(spec) = stopped.iter().find(|spec| DataDir::is_in_use(&spec.dir)) {
+            let what = format!("node {} still runs outside of `up`", spec.id);
+            return Err(Error::new(what, how_to_stop(spec)));
+        }
         directory::check_ports(&stopped)?;
     }
     let listener = page::bind(options).await?;
@@ -92,9 +97,19 @@ async fn run_in(
     supervisor.run(options, directory, listener, interrupts).await
 }
 
-/// Whether a node that the user started with `--join` is still running.
+/// Whether a node that the user started with `--join` is still running, and may stay: without
+/// `--expose`, only on loopback.
 fn runs_by_hand(spec: &NodeSpec, options: &UpOptions) -> bool {
-    spec.id > u64::from(options.nodes) && DataDir::is_in_use(&spec.dir)
+    let is_local = Addresses::read(&spec.dir).is_ok_and(|bound| bound.client.ip().is_loopback());
+    spec.id > u64::from(options.nodes)
+        && (is_local || options.expose.is_some())
+        && DataDir::is_in_use(&spec.dir)
+}
+
+/// Advice on a node that `up` has not started. The lock in its directory has its process id.
+fn how_to_stop(spec: &NodeSpec) -> String {
+    let pid = std::fs::read_to_string(spec.dir.join("lock")).unwrap_or_default();
+    format!("stop it with `kill {}`", pid.trim())
 }
 
 /// The signals that stop `up`.
@@ -202,6 +217,9 @@ impl Supervisor {
         if let Some(first) = specs.first().filter(|_| options.restore.is_some()) {
             screen::restore_report(first);
         }
+        if let Some(host) = &options.expose {
+            screen::warn_of_exposure(host, specs[0].addresses.client.port(), options.auth);
+        }
         screen::welcome(&specs, leader, hints, directory.dir(), page::url(&listener));
         let (server, orders) = page::serve(listener, members.client.clone(), options);
         self.page = Some(server);
@@ -274,6 +292,11 @@ impl Supervisor {
                 () = interrupts.next() => {
                     drop(orders);
                     self.stop(interrupts).await;
+                    for (spec, _) in &self.nodes {
+                        if DataDir::is_in_use(&spec.dir) {
+                            own.remove(&spec.id);
+                        }
+                    }
                     for id in members.ids().filter(|id| !own.contains(id)) {
                         say(format_args!("node {id} was started by hand, so `up` does not stop it"));
                     }

@@ -300,7 +300,8 @@ fn a_reader_is_refused(page: &Visit) {
 
 fn without_enforced_grants_changes_need_the_flag(page: &mut Visit) {
     page.cli("auth mode observe", "");
-    page.click("[data-action=refresh]");
+    let port = free_base_port();
+    page.serve(&format!("web --listen 127.0.0.1:{port}"), port, "data/configuration");
     page.sees(".permit", "does not enforce permissions");
     assert!(page.texts("[data-change]").is_empty());
 

@@ -272,10 +272,13 @@ async fn a_dead_node_is_announced_with_the_command_that_restarts_it() {
         crate::page(admin, "/readyz").filter(|(code, _)| *code == 200)
     })
     .await;
-    let (nodes, _dir) = up.end(Signal::INT).await;
+    let (nodes, dir) = up.end(Signal::INT).await;
     let by_hand = again.id().map(u32::cast_signed).and_then(Pid::from_raw).expect("it runs on");
     are_gone(&[nodes[0], nodes[2]]).await;
     test_kill_process(by_hand).expect("what a person started is a person's to stop");
+    let words = refused(dir.path(), free_base_port(), &[]).await;
+    assert!(words.contains("node 2 still runs"), "{words}");
+    assert!(words.contains(&format!("`kill {}`", by_hand.as_raw_nonzero())), "{words}");
     again.kill().await.expect("it ran");
 }
 

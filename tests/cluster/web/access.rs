@@ -1,6 +1,6 @@
 //! What the page serves, to whom, and within which bounds.
 
-use std::{fs, net::TcpListener};
+use std::{fs, net::TcpListener, process::Stdio};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -110,7 +110,20 @@ async fn a_laboratory_allows_only_the_changes_of_the_page(page: Page) {
 }
 
 #[tokio::test]
-async fn without_a_lab_the_page_reads_and_changes_nothing() {
+async fn without_its_flag_the_page_of_web_changes_nothing() {
+    let cluster = quorate::testing::Cluster::start(1).await;
+    let page = Page(free_base_port());
+    let address = format!("127.0.0.1:{}", page.0);
+    let mut web = tokio::process::Command::new(crate::PROGRAM);
+    web.args(["web", "--listen", &address, "--endpoints", &cluster.endpoint(1)]);
+    let _web = web.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    eventually("the page", async || TcpStream::connect(&address).await.ok()).await;
+    let first = json!({"name": "a", "format": "FORMAT_TEXT", "expectedVersion": 0});
+    assert!(page.call(PUBLISH, first, 403).await.to_string().contains("--allow-changes"));
+}
+
+#[tokio::test]
+async fn the_page_of_up_has_no_faults_and_changes_nothing_through_its_reads() {
     let (page, up) = one_node(&[]).await;
     assert_eq!(page.call("GET /api/info", Value::Null, 200).await["faults"], false);
     for route in FAULT_ROUTES {
@@ -122,7 +135,7 @@ async fn without_a_lab_the_page_reads_and_changes_nothing() {
     client.sql("CREATE SOURCE s (n INT) FROM STREAM 's'").await.unwrap();
 
     let first = json!({"name": "a", "format": "FORMAT_TEXT", "expectedVersion": 0});
-    assert!(page.call(PUBLISH, first, 403).await.to_string().contains("--allow-changes"));
+    page.call(PUBLISH, first, 200).await;
     page.call("POST /api/sql", json!({"sql": "DROP SOURCE s"}), 403).await;
 
     let reads = "Status List Resolve Read Range Describe Execute Get History Can";

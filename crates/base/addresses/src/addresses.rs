@@ -6,7 +6,7 @@
 use std::{
     fs,
     io::{self, Write as _},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
 
@@ -71,6 +71,19 @@ impl Addresses {
             *self.slot(adapter) = Some(address);
         }
         self
+    }
+
+    /// The same ports at another IP address. Only the address for peers stays.
+    #[must_use]
+    pub fn for_clients_at(self, ip: IpAddr) -> Self {
+        let moved = |address: SocketAddr| SocketAddr::new(ip, address.port());
+        Self {
+            client: moved(self.client),
+            admin: moved(self.admin),
+            dns: self.dns.map(moved),
+            ..self
+        }
+        .with(self.adapters().map(|(adapter, address)| (adapter, moved(address))))
     }
 
     /// The enabled adapters, with their addresses.

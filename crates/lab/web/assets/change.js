@@ -13,6 +13,12 @@ const CHANGE_TIMEOUT_MS = 60_000;
 
 let permit = {};
 
+/** A UUID of version 4. A page that comes from another machine without TLS has no `crypto.randomUUID`. */
+function randomUuid() {
+  const digit = () => (crypto.getRandomValues(new Uint8Array(1))[0] % 16).toString(16);
+  return 'xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx'.replaceAll('x', digit);
+}
+
 /** Asks what the viewer may do, and explains it in `line`. Buttons of changes show only if it may. */
 export async function readPermit(line) {
   permit = await get('/api/changes').catch((error) => ({ refusal: error.message, needs_token: error.needsToken, failed: !error.needsToken }));
@@ -76,7 +82,7 @@ export function confirmChange(change, dialog = modal()) {
     dialog.element.oncancel = on ? (event) => event.preventDefault() : null;
   };
   const send = async () => {
-    const request = pending ?? { ...change.request(), requestId: change.idempotent ? undefined : crypto.randomUUID() };
+    const request = pending ?? { ...change.request(), requestId: change.idempotent ? undefined : randomUuid() };
     busy(true);
     status.say('Sending…');
     let result;

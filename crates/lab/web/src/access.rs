@@ -6,8 +6,8 @@
 use std::{fmt, net::IpAddr, str::FromStr};
 
 use axum::{
-    http::{HeaderMap, HeaderValue, Method, StatusCode, uri::Authority},
-    response::{IntoResponse as _, Response},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, uri::Authority},
+    response::{IntoResponse as _, Redirect, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ring::digest::{Digest, SHA256, digest};
@@ -47,6 +47,55 @@ pub struct Access {
     pub login: Option<Login>,
     /// The DNS names by which browsers reach the page, besides `localhost`.
     pub names: Vec<String>,
+    /// A secret that every request needs. It opens a trial to other machines, even without TLS.
+    pub token: Option<PageToken>,
+}
+
+/// A random secret. A browser brings it in the page's address, and from then on in a cookie.
+#[derive(Clone)]
+pub struct PageToken(String);
+
+impl PageToken {
+    /// A new token with 122 random bits.
+    #[must_use]
+    pub fn generate() -> Self {
+        Self(uuid::Uuid::new_v4().simple().to_string())
+    }
+
+    /// The path and the query of the address that admits a browser.
+    pub(crate) fn path(&self) -> String {
+        format!("/?token={}", self.0)
+    }
+
+    fn matches(&self, given: &str) -> bool {
+        given.as_bytes().ct_eq(self.0.as_bytes()).into()
+    }
+
+    fn is_in_cookie(&self, headers: &HeaderMap) -> bool {
+        let cookies = headers.get("cookie").map(HeaderValue::as_bytes).unwrap_or_default();
+        String::from_utf8_lossy(cookies)
+            .split(';')
+            .filter_map(|cookie| cookie.split_once('='))
+            .any(|(_, value)| self.matches(value))
+    }
+
+    /// If the address has the token, the response that moves it into a cookie.
+    fn redeem(&self, uri: &Uri, headers: &HeaderMap) -> Option<Response> {
+        if !self.matches(uri.query()?.strip_prefix("token=")?) {
+            return None;
+        }
+        // All ports of a host share their cookies.
+        let host = headers.get("host")?.to_str().ok()?.parse::<Authority>().ok()?;
+        let port = host.port_u16().unwrap_or_default();
+        let cookie = format!("quorate-{port}={}; Path=/; HttpOnly; SameSite=Lax", self.0);
+        Some(([("set-cookie", cookie)], Redirect::to("/")).into_response())
+    }
+}
+
+impl fmt::Debug for PageToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PageToken").finish_non_exhaustive()
+    }
 }
 
 /// A user and a password for HTTP's Basic authentication, parsed from one line `USER:PASSWORD`.
@@ -93,16 +142,25 @@ impl fmt::Debug for Login {
 impl Access {
     /// Whether the page may be reachable from other machines.
     pub(crate) fn is_protected(&self) -> bool {
-        self.tls.as_ref().is_some_and(|tls| tls.ca.is_some() || self.login.is_some())
+        self.token.is_some()
+            || self.tls.as_ref().is_some_and(|tls| tls.ca.is_some() || self.login.is_some())
     }
 
     pub(crate) const fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// The response to a request that must not be served.
-    pub(crate) fn refuse(&self, method: &Method, path: &str, all: &HeaderMap) -> Option<Response> {
-        let mut response = self.check(method, path, all).err()?.into_response();
+    /// The response to a request that must not reach the routes.
+    pub(crate) fn intercept(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        all: &HeaderMap,
+    ) -> Option<Response> {
+        if let Some(redirect) = self.token.as_ref().and_then(|token| token.redeem(uri, all)) {
+            return Some(redirect);
+        }
+        let mut response = self.check(method, uri.path(), all).err()?.into_response();
         if response.status() == StatusCode::UNAUTHORIZED {
             let challenge = HeaderValue::from_static(r#"Basic realm="Quorate", charset="UTF-8""#);
             response.headers_mut().insert("www-authenticate", challenge);
@@ -115,7 +173,13 @@ impl Access {
     fn check(&self, method: &Method, path: &str, all: &HeaderMap) -> Result<(), Failure> {
         let header = |name: &str| all.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = header("host").unwrap_or_default();
-        if !self.is_own(host) {
+        if let Some(token) = &self.token {
+            // Any name is safe here, because a browser sends the cookie only to the one that set it.
+            if !token.is_in_cookie(all) {
+                let why = "open the address with ?token= that Quorate has printed at its start";
+                return Err(Failure::new(StatusCode::FORBIDDEN, why));
+            }
+        } else if !self.is_own(host) {
             let why = format!("unknown host {host:?}; use localhost, or `quorate web --name`");
             return Err(Failure::new(StatusCode::FORBIDDEN, why));
         }

@@ -27,7 +27,7 @@ use quorate_proto::{
 const NO_USER: &str = "web page";
 
 const NO_USERS: &str = "this cluster has no users, so a change would have no login and no audit \
-    log; turn permissions on (`quorate up --auth`), or use `quorate web --allow-changes`";
+    log; turn permissions on, or use `quorate web --allow-changes`";
 const NOT_ENFORCED: &str = "this cluster does not enforce permissions, so every user could change \
     everything; run `quorate auth mode enforce`, or use `quorate web --allow-changes`";
 const NO_TOKEN: &str = "a change needs your token, so that the audit log has your name";

@@ -19,6 +19,6 @@ mod sagas;
 mod server;
 mod viewer;
 
-pub use access::{Access, Login};
+pub use access::{Access, Login, PageToken};
 pub use routes::Site;
 pub use server::{BindError, Listener, Server};

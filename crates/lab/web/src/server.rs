@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::ServiceExt as _;
 
 use crate::{
-    access::{Access, HEADERS, login_name},
+    access::{Access, HEADERS, PageToken, login_name},
     live::Live,
     routes::Site,
 };
@@ -85,10 +85,11 @@ impl Listener {
         let tls = tls.transpose()?;
         let socket = TcpListener::bind(address).await?;
         let (scheme, address) = (access.scheme(), socket.local_addr()?);
-        let url = match access.names.first() {
+        let mut url = match access.names.first() {
             Some(name) => format!("{scheme}://{name}:{}", address.port()),
             None => format!("{scheme}://{address}"),
         };
+        url.extend(access.token.as_ref().map(PageToken::path));
         Ok(Self { socket, url, access, tls })
     }
 
@@ -151,7 +152,7 @@ async fn converse(
     (denials, from): (DenialLog, Option<IpAddr>),
 ) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let refusal = access.refuse(request.method(), request.uri().path(), request.headers());
+        let refusal = access.intercept(request.method(), request.uri(), request.headers());
         if refusal.as_ref().is_some_and(|refusal| refusal.status() == StatusCode::UNAUTHORIZED)
             && let Some(user) = login_name(request.headers())
         {

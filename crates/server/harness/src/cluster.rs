@@ -159,6 +159,7 @@ impl Cluster {
                 dir,
                 addresses,
                 members,
+                exposed_as: None,
                 join: Vec::new(),
                 bootstrap: true,
                 restore,

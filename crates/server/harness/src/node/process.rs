@@ -7,7 +7,7 @@
 use std::{
     ffi::OsString,
     fs, io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
 };
@@ -61,6 +61,8 @@ pub struct NodeSpec {
     pub dir: PathBuf,
     /// The addresses of its listeners.
     pub addresses: Addresses,
+    /// If set, its listeners except that for peers take all interfaces, and it advertises this host.
+    pub exposed_as: Option<String>,
     /// The peer addresses of all members.
     pub members: Vec<(u64, SocketAddr)>,
     /// The peer addresses through which it joins if its data directory is empty.
@@ -76,10 +78,19 @@ pub struct NodeSpec {
 }
 
 impl NodeSpec {
+    /// The addresses that it binds.
+    pub fn listen_addresses(&self) -> Addresses {
+        match self.exposed_as {
+            Some(_) => self.addresses.for_clients_at(Ipv4Addr::UNSPECIFIED.into()),
+            None => self.addresses,
+        }
+    }
+
     /// The arguments after the program's name.
     fn args(&self) -> Vec<OsString> {
         let members: Vec<String> =
             self.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
+        let addresses = self.listen_addresses();
         let mut args: Vec<OsString> = vec![
             "node".into(),
             "--id".into(),
@@ -87,20 +98,24 @@ impl NodeSpec {
             "--data-dir".into(),
             self.dir.clone().into(),
             "--listen".into(),
-            self.addresses.client.to_string().into(),
+            addresses.client.to_string().into(),
             "--peer-listen".into(),
-            self.addresses.peer.to_string().into(),
+            addresses.peer.to_string().into(),
             "--admin-listen".into(),
-            self.addresses.admin.to_string().into(),
+            addresses.admin.to_string().into(),
         ];
         for (flag, list) in [("--initial-cluster", &members), ("--join", &self.join)] {
             if !list.is_empty() {
                 args.extend([flag.into(), list.join(",").into()]);
             }
         }
-        let adapters = self.addresses.adapters().map(|(kind, at)| (kind.info().listen_flag, at));
-        for (flag, address) in adapters.chain(self.addresses.dns.map(|at| ("--dns-listen", at))) {
+        let adapters = addresses.adapters().map(|(kind, at)| (kind.info().listen_flag, at));
+        for (flag, address) in adapters.chain(addresses.dns.map(|at| ("--dns-listen", at))) {
             args.extend([flag.into(), address.to_string().into()]);
+        }
+        if let Some(host) = &self.exposed_as {
+            let advertised = format!("{host}:{}", addresses.client.port());
+            args.extend(["--insecure-listen".into(), "--advertise".into(), advertised.into()]);
         }
         if self.bootstrap {
             args.push("--bootstrap".into());
@@ -246,6 +261,7 @@ mod tests {
             dir: dir.to_owned(),
             addresses: Addresses::new(local(7402), local(7412), local(7422)),
             members: vec![(1, local(7411)), (2, local(7412))],
+            exposed_as: None,
             join: Vec::new(),
             bootstrap: false,
             restore: Some("backup".into()),

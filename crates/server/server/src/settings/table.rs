@@ -326,6 +326,6 @@ settings! {
     /// 1 s to 1 h.
     #[serde(deserialize_with = "duration_text")]
     keepalive_timeout: Duration = "10s", duration();
-    /// Let clients inject faults into this node's links (`quorate lab`); needs loopback addresses.
+    /// Let clients inject faults into this node's links (`quorate lab`); peers must be on loopback.
     lab: bool, switch();
 }

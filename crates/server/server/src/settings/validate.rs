@@ -78,7 +78,10 @@ impl Config {
     /// The first invalid setting.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
         if self.data_dir.as_os_str().is_empty() {
-            return refuse("--data-dir", "is required");
+            return refuse(
+                "--data-dir",
+                "is required; for a trial, run `quorate up`, or in a container `quorate up --expose`",
+            );
         }
         self.check_memory_limit()?;
         self.check_times()?;
@@ -384,7 +387,9 @@ impl Config {
             );
             return refuse(setting, reason);
         }
-        if !address.ip().is_loopback() && self.lab {
+        // A laboratory is on one machine. Only its clients may be elsewhere, as for `lab --expose`.
+        let may_be_open = self.insecure_listen && setting != "--peer-listen";
+        if !address.ip().is_loopback() && self.lab && !may_be_open {
             let reason = format!(
                 "anyone who can connect to this node could inject faults; {setting} {address} is not \
                  loopback"

@@ -94,19 +94,13 @@ fn etcd_clients_are_given_an_address_that_they_can_reach() {
 
 #[test]
 fn faults_on_purpose_stay_on_this_machine() {
-    let open = "0.0.0.0:7401".to_owned();
-    let at: [fn(&mut Config, String); 3] = [
-        |c, open| c.listen = open,
-        |c, open| c.peer_listen = open,
-        |c, open| c.admin_listen = open,
-    ];
-    for set in at {
-        let reason = refusal(|c| {
-            (c.lab, c.insecure_listen) = (true, true);
-            set(c, open.clone());
-        });
-        assert!(reason.starts_with("--lab") && reason.contains("0.0.0.0:7401"), "{reason}");
-    }
+    let lab = || Config { lab: true, insecure_listen: true, ..good() };
+    let reason = refusal(|c| *c = Config { peer_listen: "0.0.0.0:7411".into(), ..lab() });
+    assert!(reason.starts_with("--lab") && reason.contains("0.0.0.0:7411"), "{reason}");
+    assert!(Config { listen: "0.0.0.0:7401".into(), ..lab() }.validate().is_ok());
+    // TLS alone does not open it to clients.
+    let closed = Config { lab: true, ..good() }.listener("--listen", "0.0.0.0:7401", "", true);
+    assert!(closed.unwrap_err().to_string().starts_with("--lab"));
     assert!(Config { lab: true, ..good() }.validate().is_ok());
 }
 
