@@ -34,24 +34,19 @@ macro_rules! pages {
 }
 
 pages! {
+    Readme: "../README.md",
     AuthGuide: "../docs/guides/auth.md",
-    BalanceGuide: "../docs/guides/balance.md",
-    ConfigGuide: "../docs/guides/config.md",
     DataflowGuide: "../docs/guides/dataflow.md",
     DiscoveryGuide: "../docs/guides/discovery.md",
     ElectionGuide: "../docs/guides/election.md",
     EventGuide: "../docs/guides/event.md",
-    EventsourcingGuide: "../docs/guides/eventsourcing.md",
     GroupGuide: "../docs/guides/group.md",
     HealthGuide: "../docs/guides/health.md",
     KvGuide: "../docs/guides/kv.md",
-    LockGuide: "../docs/guides/lock.md",
     #[cfg(feature = "all-layers")]
     ResilienceGuide: "../docs/guides/resilience.md",
     RustGuide: "../docs/guides/rust.md",
-    SagaGuide: "../docs/guides/saga.md",
     SessionGuide: "../docs/guides/session.md",
-    ShardGuide: "../docs/guides/shard.md",
     SqlClientsReference: "../docs/reference/sql-clients.md",
     SqlGuide: "../docs/guides/sql.md",
     TransactionGuide: "../docs/guides/transaction.md",

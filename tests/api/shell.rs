@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{LIMIT, PROGRAM};
+use crate::{LIMIT, PROGRAM, eventually};
 
 /// A folder and a cluster for scripts.
 pub(crate) struct Shell {
@@ -77,6 +77,15 @@ impl Shell {
 impl Job {
     pub(crate) fn output(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.output).expect("it exists")).into_owned()
+    }
+
+    /// Presses Ctrl-C until the script has ended.
+    pub(crate) async fn interrupt(&mut self) {
+        eventually("the end after Ctrl-C", async || {
+            let _all_ended = kill_process_group(self.group, Signal::INT);
+            (!self.is_running()).then_some(())
+        })
+        .await;
     }
 
     pub(crate) fn is_running(&mut self) -> bool {

@@ -12,6 +12,7 @@ mod chaos;
 mod commands;
 mod disk;
 mod etcd;
+mod failover;
 mod failures;
 mod import;
 mod leader_hint;

@@ -58,7 +58,7 @@ const LONGER: &[(&str, usize)] = &[];
 
 /// Files with their own limit.
 const SHORTER: &[(&str, usize)] =
-    &[("bin/quorate.rs", 150), ("README.md", 150), ("ARCHITECTURE.md", 300)];
+    &[("bin/quorate.rs", 150), ("README.md", 170), ("ARCHITECTURE.md", 300)];
 
 /// Prefixes of local paths. Each is in two parts, so that this file does not contain them.
 const MACHINE_PATHS: &[(&str, &str)] = &[
@@ -80,6 +80,7 @@ mod names;
 mod plants;
 mod programs;
 mod pronouns;
+mod quotes;
 mod rules;
 mod sleeps;
 mod tiers;
@@ -110,6 +111,7 @@ fn the_house_is_tidy() {
     problems.extend(programs::check(&sources));
     problems.extend(pronouns::check(&sources));
     problems.extend(rules::check(&sources));
+    problems.extend(quotes::check(&sources));
     problems.extend(sleeps::check(&sources));
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }

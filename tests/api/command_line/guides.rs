@@ -54,6 +54,7 @@ const PAGES: &[&str] = &[
 const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/concepts/numbers.md", "needs a new cluster; a test below types it"),
     ("docs/reference/settings.md", "starts a node"),
+    ("docs/operations/trial.md", "needs Docker; `trial.sh` does the same in network namespaces"),
     ("docs/operations/deploy.md", "needs three machines"),
     ("docs/operations/install.md", "needs the artifacts; tests/conformance/release installs them"),
     ("docs/guides/kafka-move.md", "needs Kafka; tests/conformance/kafka-move follows it"),
@@ -169,6 +170,7 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
         println!("{page}");
         reader.page(page).await;
     }
+    reader.expect_no_problem().await;
 }
 
 #[tokio::test]
@@ -212,10 +214,18 @@ fn the_settings_of_each_node_in_the_deployment_guide_can_be_pasted() {
 pub(crate) async fn type_page(shell: Shell, base_port: u16, page: &str) -> Shell {
     let mut reader = Reader { shell, base_port, missing_tools: Vec::new(), jobs: Vec::new() };
     reader.page(page).await;
+    reader.expect_no_problem().await;
     reader.shell
 }
 
 impl Reader {
+    async fn expect_no_problem(&self) {
+        self.shell.ok("quorate status --strict").await;
+        // An instance that is left could expire later.
+        let services = self.shell.ok("quorate service list | cut -d ' ' -f 1").await;
+        assert!(services.lines().skip(1).all(|name| name == "quorate"), "{services}");
+    }
+
     async fn page(&mut self, name: &str) {
         let page = read(name);
         // The first command writes the data that the others show.
@@ -245,6 +255,7 @@ impl Reader {
         }
         for (command, mut job) in self.jobs.drain(..) {
             assert!(job.is_running(), "{command}\nhas ended: {}", job.output());
+            job.interrupt().await;
         }
         let typed = parts.join("```");
         if typed != page && env::var_os("UPDATE_EXPECT").is_some() {
@@ -264,15 +275,7 @@ impl Reader {
         {
             return println!("skipped: {command}");
         }
-        // Only whole numbers are replaced, and once: a port such as 27481 contains another.
-        let port = |word: &str| {
-            let offset = (1..=3)
-                .chain([21, 31, 32, 33, 41, 51, 81])
-                .find(|offset| word == (7400 + offset).to_string());
-            offset.map_or_else(|| word.to_owned(), |offset| (self.base_port + offset).to_string())
-        };
-        let words = command.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
-        let command: String = words.map(|word| port(&String::from_utf8_lossy(word))).collect();
+        let command = with_base_port(&command, self.base_port);
         if has(&command, ENDLESS) && !command.contains("--limit 2 --") {
             let job = self.shell.start(&command);
             eventually(&command, async || (!job.output().is_empty()).then_some(())).await;
@@ -306,6 +309,16 @@ impl Reader {
     }
 }
 
+/// Moves the default ports in a text. Only whole numbers count: a port such as 27481 contains another.
+pub(super) fn with_base_port(text: &str, base_port: u16) -> String {
+    let moved = |word: &str| match word.parse::<u16>() {
+        Ok(port @ 7400..7490) => (base_port + (port - 7400)).to_string(),
+        _ => word.to_owned(),
+    };
+    let words = text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    words.map(|word| moved(&String::from_utf8_lossy(word))).collect()
+}
+
 fn read(page: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(page)).expect(page)
 }
@@ -316,7 +329,7 @@ fn has(text: &str, parts: &[&str]) -> bool {
 
 /// The commands of a block, each with the output that follows it. A block without prompts shows
 /// only errors, as comments.
-fn commands(block: &str, has_prompts: bool) -> Vec<(String, String)> {
+pub(super) fn commands(block: &str, has_prompts: bool) -> Vec<(String, String)> {
     let mut found: Vec<(String, String)> = Vec::new();
     for line in block.lines().filter(|line| !line.is_empty()) {
         let is_open = |command: &str| {
@@ -338,7 +351,7 @@ fn commands(block: &str, has_prompts: bool) -> Vec<(String, String)> {
 
 /// Whether the output is what a page shows, apart from the widths of columns. Unless `is_exact`,
 /// all words with digits count as equal.
-fn matches(shown: &str, output: &str, is_exact: bool) -> bool {
+pub(super) fn matches(shown: &str, output: &str, is_exact: bool) -> bool {
     let normal = |text: &str| {
         let is_masked = |word: &str| !is_exact && word.contains(|c: char| c.is_ascii_digit());
         let words = text.split_whitespace().map(|word| if is_masked(word) { "N" } else { word });

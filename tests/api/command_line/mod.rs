@@ -16,5 +16,6 @@ pub(crate) mod pipes;
 pub(crate) mod releases;
 pub(crate) mod scripts;
 pub(crate) mod sql_shell;
-pub(crate) mod verbs;
+pub(crate) mod trial;
+mod verbs;
 pub(crate) mod watching;

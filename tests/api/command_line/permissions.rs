@@ -29,7 +29,6 @@ async fn the_guide_works_and_a_later_up_still_enforces_grants() {
     assert!(!first.output().contains(token.trim()));
     let shell = type_page(shell, port, "docs/guides/auth.md").await;
 
-    shell.ok("quorate namespace update shop --keys 0").await;
     a_writer_can_use_each_area(&shell).await;
     a_holder_survives_a_rotation_and_ends_at_a_revocation(&shell).await;
 

@@ -14,6 +14,7 @@ async fn each_verb_does_what_its_help_promises() {
     a_kept_session_outlives_its_ttl_and_ends_with_its_keys(&shell).await;
     check(&shell, KEYS).await;
     check(&shell, NOUNS).await;
+    shell.ok("quorate status --strict").await;
 }
 
 /// Scripts, each with its exit code and a part of its output, in which blanks are squeezed.

@@ -24,7 +24,8 @@ quorate node --config wrong.toml --check || echo "checked: $?"
 mkdir -p locked/lock
 quorate node --config 1.toml --bootstrap --data-dir locked --check 2>&1 || true
 for n in 1 2 3; do start $n --bootstrap; done
-until quorate user create operator --role admin --dns operator; do sleep 0.2; done
+until quorate user create operator --role admin; do sleep 0.2; done
+(umask 077; quorate token create operator > operator.token)
 unset QUORATE_TOKEN_FILE
 ready
 quorate kv put greeting hello

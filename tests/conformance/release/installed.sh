@@ -249,12 +249,12 @@ test_the_guide_gives_each_image_one_name_for_all_architectures() {
     done
 }
 
-test_the_wheel_runs_the_example_of_the_readme() {
+test_the_wheel_runs_the_atomic_write_of_the_guide() {
     follow_guide 'tar -x'
     up quorate
-    block README.md python 'import quorate' >example.py
+    block docs/guides/transaction.md python 'parcels/8' >example.py
     "$WORK/python/bin/python" -I example.py
-    [[ $(quorate kv get invoices/7) == 'sent' ]]
+    [[ $(quorate kv get parcels/8) == 'sent' ]]
     cmp "$ROOT/LICENSE-MIT" "$WORK"/python/lib/*/site-packages/quorate_client-*/licenses/LICENSE-MIT
 }
 
