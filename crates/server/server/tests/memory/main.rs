@@ -367,9 +367,6 @@ async fn start() -> Node {
     Node { server, _dir: dir, client, peer, etcd, calls: 0, faults: Vec::new() }
 }
 
-/// The gate sends one of this many extreme values of fields. `.ci/conformance matrices` sends all.
-const SAMPLE_STRIDE: usize = 6;
-
 /// It is the only test of this program, because the allocator counts all threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: .ci/slow runs it"]
@@ -398,16 +395,13 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
         let status = node.measure(rpc, "", &request, 1).await;
         assert_eq!(status.code(), Code::Ok, "{status}");
     }
-    let stride = if std::env::var_os("QUORATE_FULL_SIZE").is_some() { 1 } else { SAMPLE_STRIDE };
-    for (number, rpc) in protos.rpcs.iter().enumerate() {
+    for rpc in &protos.rpcs {
         let Some(case) = cases.iter().find(|case| case.rpc == rpc.name) else {
             node.faults.push(format!("{} needs a line in cases.txt", rpc.name));
             continue;
         };
         let valid = node.encode(&protos, rpc, case, 1);
-        for extreme in
-            protos.extremes(&rpc.request).into_iter().skip(number % stride).step_by(stride)
-        {
+        for extreme in protos.extremes(&rpc.request) {
             node.reconnect(rpc).await;
             for size in extreme.sizes {
                 let (what, message) = (format!("{} x {size}", extreme.what), extreme.encode(*size));
