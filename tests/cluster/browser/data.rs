@@ -104,8 +104,8 @@ fn services(page: &Visit) {
     page.sees(LIST, "web 1 critical 1 passing 2");
     page.follow("data/services/web");
     assert!(page.sees(DETAIL, "127.0.0.1:2").contains("critical"));
-    page.sees(".permit", "this cluster has no users");
-    assert!(page.texts("[data-change]").is_empty());
+    page.sees(".permit", "can make changes");
+    assert!(!page.texts("[data-change]").is_empty());
 }
 
 fn streams(page: &Visit) {
