@@ -79,10 +79,10 @@ impl Job {
         String::from_utf8_lossy(&fs::read(&self.output).expect("it exists")).into_owned()
     }
 
-    /// Presses Ctrl-C until the script has ended.
-    pub(crate) async fn interrupt(&mut self) {
-        eventually("the end after Ctrl-C", async || {
-            let _all_ended = kill_process_group(self.group, Signal::INT);
+    /// Asks the script to stop until it has ended. In a background job it would ignore SIGINT.
+    pub(crate) async fn stop(&mut self) {
+        eventually("the end after SIGTERM", async || {
+            let _all_ended = kill_process_group(self.group, Signal::TERM);
             (!self.is_running()).then_some(())
         })
         .await;

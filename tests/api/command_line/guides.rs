@@ -255,7 +255,7 @@ impl Reader {
         }
         for (command, mut job) in self.jobs.drain(..) {
             assert!(job.is_running(), "{command}\nhas ended: {}", job.output());
-            job.interrupt().await;
+            job.stop().await;
         }
         let typed = parts.join("```");
         if typed != page && env::var_os("UPDATE_EXPECT").is_some() {
