@@ -57,7 +57,6 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: 0 # The previous release is built from the history.
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/download-artifact@v7
         with:

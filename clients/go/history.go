@@ -329,7 +329,7 @@ func (h *history) origins(request proto.Message) string {
 	return strings.Join(slices.Compact(origins), ",")
 }
 
-// record notes a call that has succeeded, or waits for a view. A node of release 0.1 names no cluster.
+// record notes a call that has succeeded, or waits for a view.
 func (h *history) record(cluster string, request, response proto.Message) {
 	if cluster == "" {
 		return

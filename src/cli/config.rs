@@ -40,7 +40,7 @@ pub enum ConfigCommand {
         #[arg(long, value_name = "N")]
         version: Option<u64>,
         /// Print its schema instead of its content
-        #[arg(long = "print-schema", alias = "schema")]
+        #[arg(long = "print-schema")]
         schema: bool,
         /// Read the local state of a node, which works without a quorum and may be outdated
         #[arg(long)]
@@ -91,12 +91,6 @@ pub enum ConfigCommand {
         #[arg(long)]
         all: bool,
     },
-    /// The same as `quorate cluster settings`
-    #[command(
-        hide = true,
-        after_help = "Example:\n  quorate config effective --endpoints 127.0.0.1:7402"
-    )]
-    Effective,
 }
 
 /// Flags of `config publish`.
@@ -140,13 +134,7 @@ struct ChangeArgs {
     #[arg(long, value_name = "VERSION")]
     expect: Option<u64>,
     /// Your name, shown to others as the author
-    #[arg(
-        long = "as",
-        value_name = "NAME",
-        alias = "author",
-        env = "USER",
-        hide_env_values = true
-    )]
+    #[arg(long = "as", value_name = "NAME", env = "USER", hide_env_values = true)]
     author: Option<String>,
     /// Why
     #[arg(long, short = 'm')]
@@ -215,7 +203,6 @@ impl ConfigCommand {
                     DeleteRequest { name, expected_version: expect, ..Default::default() };
                 context.show.answer(&configs.delete(request).await?, |_| line.into())
             }
-            Self::Effective => effective(context).await,
         }
     }
 }

@@ -16,10 +16,10 @@ use quorate_proto::{
     lock::v1::{AcquireRequest, DescribeRequest, DescribeResponse, ListResponse},
 };
 
-/// `quorate elect`. Its hidden flags are the older spellings of the verbs of `quorate election`.
+/// `quorate elect`.
 #[derive(Debug, Args)]
 #[command(
-    group = ArgGroup::new("action").required(true).args(["command", "leader", "observe", "proclaim", "resign"]),
+    group = ArgGroup::new("action").required(true).arg("command"),
     override_usage = "quorate elect [OPTIONS] <NAME> [-- <CMD>...]",
     after_help = "Example:\n  quorate elect scheduler --value 10.0.0.5:8080 --ttl 10s -- ./scheduler\n\nThe leader of NAME holds the lock election/NAME, and CMD runs as with `quorate lock acquire`: it\ngets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN, and is stopped if the leadership is lost (exit\ncode 74). When CMD ends, the next candidate leads.\n\n`quorate election describe NAME` shows the leader and the candidates."
 )]
@@ -28,44 +28,19 @@ pub struct ElectArgs {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     name: String,
     /// What observers see while this candidate leads, such as its address
-    #[arg(long, conflicts_with_all = ["leader", "observe", "proclaim", "resign"])]
+    #[arg(long)]
     value: Option<String>,
     #[command(flatten)]
     hold: HoldArgs,
-    #[arg(long, hide = true)]
-    leader: bool,
-    #[arg(long, hide = true)]
-    observe: bool,
-    #[arg(long, hide = true, value_name = "VALUE", requires = "fencing_token")]
-    proclaim: Option<String>,
-    #[arg(long, hide = true, requires = "fencing_token")]
-    resign: bool,
-    #[arg(long, hide = true, value_name = "N")]
-    #[arg(conflicts_with_all = ["command", "leader", "observe"])]
-    fencing_token: Option<u64>,
 }
 
 impl ElectArgs {
     /// Returns the exit code, which may be that of the user's command.
     pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
-        let name = self.name;
-        let fencing_token = self.fencing_token.unwrap_or(0);
-        if self.leader {
-            let answer = context.client.elections().leader(&name).await?;
-            context.show.answer(&answer, |answer| leader_table(&name, answer.leader.as_ref()))?;
-        } else if self.observe {
-            ElectionCommand::Watch { name }.run(context).await?;
-        } else if let Some(value) = self.proclaim {
-            ElectionCommand::Proclaim { name, value, fencing_token }.run(context).await?;
-        } else if self.resign {
-            ElectionCommand::Resign { name, fencing_token }.run(context).await?;
-        } else {
-            let value = self.value.unwrap_or_default();
-            let request =
-                AcquireRequest { name: election_lock(&name), value, ..Default::default() };
-            return self.hold.hold(context, request).await;
-        }
-        Ok(0)
+        let value = self.value.unwrap_or_default();
+        let request =
+            AcquireRequest { name: election_lock(&self.name), value, ..Default::default() };
+        self.hold.hold(context, request).await
     }
 }
 
@@ -178,7 +153,7 @@ fn elections_table(all: &ListResponse) -> Shown {
 fn candidates_table(name: &str, answer: &DescribeResponse) -> Shown {
     let lock = answer.lock.clone().unwrap_or_default();
     if lock.holder.is_none() && lock.delayed.is_empty() {
-        return leader_table(name, None);
+        return format!("{} has no leader", printable(name)).into();
     }
     let mut table = Table::new(&["PLACE", "VALUE", "OWNER", "TOKEN", "SINCE"]);
     let mut row = |place: String, value: &str, owner: &str, token: u64, since: String| {
@@ -203,16 +178,6 @@ fn candidates_table(name: &str, answer: &DescribeResponse) -> Shown {
         );
     }
     table.into()
-}
-
-fn leader_table(name: &str, leader: Option<&Leader>) -> Shown {
-    let Some(leader) = leader else { return format!("{} has no leader", printable(name)).into() };
-    Table::of([leader])
-        .column("VALUE", |leader| optional(&leader.value))
-        .column("OWNER", |leader| optional(&leader.owner))
-        .column("TOKEN", |leader| leader.fencing_token)
-        .column("SINCE", |leader| time(leader.elect_time.as_ref()))
-        .into()
 }
 
 fn state_line(ObserveResponse { leader, revision }: &ObserveResponse) -> Shown {

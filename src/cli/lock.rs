@@ -100,7 +100,7 @@ pub(super) struct HoldArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     lock_delay: Option<Duration>,
     /// Your name, shown to others as the owner [default: the user name and process id]
-    #[arg(long = "as", value_name = "NAME", alias = "owner")]
+    #[arg(long = "as", value_name = "NAME")]
     owner: Option<String>,
     /// Exit with this code if quorate itself fails, to distinguish it from the exit codes of CMD
     #[arg(short = 'E', long, value_name = "CODE")]

@@ -27,7 +27,7 @@ pub enum SessionCommand {
         #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_duration)]
         ttl: Duration,
         /// Your name, shown to others as the owner
-        #[arg(long = "as", value_name = "NAME", alias = "owner")]
+        #[arg(long = "as", value_name = "NAME")]
         owner: Option<String>,
     },
     /// Extend a session by its TTL

@@ -224,9 +224,8 @@ async fn read(context: &Context, name: String, stale: bool) -> Result<DescribeRe
 }
 
 fn list_table(all: &ListResponse) -> Table {
-    // A page from a node of release 0.1 has no statuses.
-    let known = all.sets.iter().filter(|_| all.statuses.len() == all.sets.len());
-    let statuses: BTreeMap<_, _> = known.map(|set| &set.name).zip(&all.statuses).collect();
+    let statuses: BTreeMap<_, _> =
+        all.sets.iter().map(|set| &set.name).zip(&all.statuses).collect();
     let status =
         |set: &ShardSet| statuses.get(&set.name).map_or("-".to_owned(), |found| lacks(found));
     sets_table(&all.sets, Some(&status))

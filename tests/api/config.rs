@@ -35,7 +35,7 @@ async fn documents_are_published_compared_watched_and_rolled_back() {
         let args: Vec<_> = ["config"].into_iter().chain(words.iter().map(|word| &**word)).collect();
         if code == 0 { cli.ok(&args).await } else { cli.fails(&args, code).await }
     };
-    run("publish shop ~/a.toml --expect 0 --author ada -m first", 0).await;
+    run("publish shop ~/a.toml --expect 0 --as ada -m first", 0).await;
     let mut watch = cli.start(&["config", "watch", "sh", "--prefix"]);
     assert!(watch.line().await.unwrap().ends_with(": shop: published version 1 by ada: first"));
     for (line, code, expected) in [
@@ -48,7 +48,7 @@ async fn documents_are_published_compared_watched_and_rolled_back() {
         ("publish shop ~/a.toml --schema ~/empty", 2, "the schema is empty"),
         ("publish shop /dev/zero --format text", 2, "more than 524288 bytes"),
         ("get shop", 0, "db: {port: 2}\n"),
-        ("get shop --schema", 0, SCHEMA),
+        ("get shop --print-schema", 0, SCHEMA),
         ("get shop --version 1", 0, "db.port = 100\n"),
         ("diff shop", 0, "--- shop@1\n+++ shop@2\n@@ -1 +1 @@\n-db.port = 100\n+db: {port: 2}\n"),
         ("diff shop 2 1", 0, "--- shop@2 (schema)"),

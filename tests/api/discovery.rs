@@ -199,7 +199,7 @@ async fn an_instance_that_stays_critical_is_removed_also_by_a_new_leader() {
         "probed --probe http:/missing --probe-interval 100ms",
         "reported --health critical",
     ] {
-        let line = format!("{register} --deregister-critical-after 1s --instance-id {more}");
+        let line = format!("{register} --deregister-critical-after 1s --as {more}");
         cli.ok(&words(&line)).await;
     }
     let leader = cluster.wait_for_leader().await;
@@ -287,7 +287,7 @@ async fn commands_set_the_health_and_resolve_by_it() {
     let cli = Cli::of(&cluster);
     let run = async |line: &str| cli.ok(&words(&format!("service {line}"))).await;
     for more in ["a --service-version 1.0", "b --meta k=v", "c --health critical"] {
-        run(&format!("register web --address h:1 --instance-id {more}")).await;
+        run(&format!("register web --address h:1 --as {more}")).await;
     }
     run("maintenance web a").await;
     run("report web b warning --detail slow").await;
@@ -305,7 +305,7 @@ async fn commands_set_the_health_and_resolve_by_it() {
     run("deregister web a").await;
     let held = run("list --maintenance").await;
     assert!(held.lines().any(|row| row.starts_with("web") && row.contains(" no ")), "{held}");
-    let again = cli.run(&words("service register web --address h:1 --instance-id a")).await;
+    let again = cli.run(&words("service register web --address h:1 --as a")).await;
     assert!(again.stderr.starts_with("a is in maintenance until"), "{again:?}");
     assert!(run("drain web a").await.starts_with("a is in maintenance"));
     run("deregister web a").await;

@@ -303,8 +303,7 @@ async fn instances(grpcurl: &Grpcurl, cli: &Cli) {
     assert_eq!(resolved["instances"][0]["revision"], set["revision"]);
     let removed = grpcurl.call(&format!("{service}/Deregister"), named).await;
 
-    let typed =
-        ["service", "register", "web", "--instance-id", "one", "--address", "h:1", "--ttl", "30s"];
+    let typed = ["service", "register", "web", "--as", "one", "--address", "h:1", "--ttl", "30s"];
     assert_eq!(form(&registered), form(&cli.json(&typed).await));
     let typed = ["service", "deregister", "web", "one"];
     assert_eq!(form(&removed), form(&cli.json(&typed).await));
@@ -337,7 +336,7 @@ async fn events(grpcurl: &Grpcurl, cli: &Cli) {
     assert_eq!(read, cli.json(&typed).await);
     assert_eq!(read["events"].as_array().map(Vec::len), Some(1), "the other has no tag");
     let streams = grpcurl.call(&format!("{service}/ListStreams"), json!({})).await;
-    assert_eq!(streams, cli.json(&["events", "streams"]).await);
+    assert_eq!(streams, cli.json(&["events", "list"]).await);
 
     let subscribe = format!("{service}/Subscribe");
     let (code, seen) = grpcurl.caught_up(&subscribe, json!({"stream": "orders"})).await;

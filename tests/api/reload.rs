@@ -61,7 +61,7 @@ async fn a_node_applies_its_changed_file_and_names_what_needs_a_restart() {
     logged("settings not reloaded").await;
     let cli = Cli::at(address);
     let shown = eventually("the reason", async || {
-        Some(cli.run(&["config", "effective"]).await)
+        Some(cli.run(&["cluster", "settings"]).await)
             .filter(|shown| shown.stderr.contains("--heartbeat-interval"))
     })
     .await;

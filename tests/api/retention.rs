@@ -266,7 +266,7 @@ async fn on_the_command_line() {
     assert!(text.contains("count 3") && !text.contains("age "), "{text}");
     let shown = cli.ok(&["events", "limits", "orders"]).await;
     assert_eq!(shown, text, "without a limit to set it shows them");
-    assert!(cli.ok(&["events", "streams"]).await.contains("count 3"));
+    assert!(cli.ok(&["events", "list"]).await.contains("count 3"));
 
     let delete = ["events", "delete", "orders", "--expect", "5"];
     assert!(cli.fails(&delete, 74).await.contains('6'));

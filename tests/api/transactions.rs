@@ -431,14 +431,6 @@ async fn commands_for_databases_run_quorate_db_or_explain_how_to_install_it() {
     }
 }
 
-#[tokio::test]
-async fn a_cluster_at_level_1_accepts_the_abort_of_prepared_branches() {
-    let held = "feature_level_max = 1\n";
-    let cluster = Cluster::builder(1).program(PROGRAM).settings(held).start().await;
-    let app = App::start(cluster.client(), "db").await;
-    assert_eq!(app.abort(app.id(1), "").await.unwrap(), State::Aborted);
-}
-
 /// A database that is set up as this resource, and accepts each statement.
 #[derive(Clone, Debug)]
 struct Obliging(Resource);

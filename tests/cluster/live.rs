@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{CALM, LIMIT, PROGRAM, eventually, operations::upgrades::previous};
+use crate::{CALM, LIMIT, PROGRAM, eventually};
 
 /// What a page knows.
 struct Page {
@@ -179,17 +179,6 @@ async fn members_are_followed_as_they_change_and_without_a_quorum() {
     page.role(2, "down").await;
     page.role(3, "pre-candidate").await;
     page.event("a lost vote", |what| matches!(what, What::Message(sent) if (sent.from, sent.to, &*sent.kind, sent.lost) == (3, 1, "vote", true))).await;
-}
-
-#[tokio::test]
-async fn nodes_of_the_previous_release_are_shown() {
-    let Some(program) = previous() else { return };
-    let cluster = Cluster::processes(program, 3).await;
-    let live = Live::start(cluster.client_at(1), None);
-    let mut page = Page::open(&live);
-    for id in 1..=3 {
-        page.node(id, "its status", |node| node.leader > 0 && node.commit > 0).await;
-    }
 }
 
 #[tokio::test]

@@ -64,20 +64,17 @@ install_etcd() {
     go build -o "$ETCD_PROGRAM" go.etcd.io/etcd/server/v3
 }
 
-# Builds release 0.1.0 from the history, unless QUORATE_PREVIOUS_PROGRAM names it. QUORATE_PREVIOUS_SOURCE has its sources.
-install_first_release() {
-    local found program=${QUORATE_PREVIOUS_PROGRAM:-} sources=${QUORATE_PREVIOUS_SOURCE:-}
-    if [[ -z $program ]]; then
+# Builds the program of .ci/slow, unless SIMULATED_PROGRAM names it. Only that build plays the next release if
+# QUORATE_TEST_LEVEL is set.
+install_simulated_program() {
+    if [[ -z ${SIMULATED_PROGRAM:-} ]]; then
         install_rust
-        found=$(bash "$ROOT/.ci/previous" 0.1.0)
-    elif [[ -z $sources ]]; then
-        found=$(bash "$ROOT/.ci/previous" --source 0.1.0)
+        bash "$ROOT/.ci/slow" --test cluster --no-run
+        SIMULATED_PROGRAM=${CARGO_TARGET_DIR:-target}/slow/debug/quorate
     fi
-    eval "${found:-}"
     # A relative path begins at the root of the repository.
-    QUORATE_PREVIOUS_PROGRAM=$(cd "$ROOT" && realpath -e "${program:-${QUORATE_PREVIOUS_PROGRAM:?the history lacks 0.1.0}}")
-    QUORATE_PREVIOUS_SOURCE=$(cd "$ROOT" && realpath -e "${sources:-${QUORATE_PREVIOUS_SOURCE:?the history lacks 0.1.0}}")
-    export QUORATE_PREVIOUS_PROGRAM QUORATE_PREVIOUS_SOURCE
+    SIMULATED_PROGRAM=$(cd "$ROOT" && realpath -e "$SIMULATED_PROGRAM")
+    export SIMULATED_PROGRAM
 }
 
 # Installs the programs of the Go package `controlplane`.

@@ -58,7 +58,7 @@ async fn the_tour_works_as_written() {
         }
     };
 
-    prints("quorate elect shop --leader", "shop has no leader");
+    prints("quorate election describe shop", "shop has no leader");
     let first = start(&format!("service {one}"));
     prints(&format!("curl -s {one}"), &format!("by {one}"));
     let _second = start(&format!("service {two}"));

@@ -76,7 +76,7 @@ pub(crate) enum Transactions {
 
 #[derive(Subcommand)]
 pub(crate) enum Outbox {
-    /// Create the table quorate_outbox in each database, or upgrade it
+    /// Create the table quorate_outbox in each database
     #[command(after_help = "Example: quorate outbox init --database postgres://db/shop")]
     Init(Databases),
     /// Append the rows to their streams and delete them, until SIGTERM

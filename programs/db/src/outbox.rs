@@ -113,8 +113,8 @@ async fn problem(target: &Target, status: Status) -> Option<String> {
         Some(_) => target.outbox().blockage().await.unwrap_or_else(Some),
         None => None,
     };
-    let lack = if status.is_upgraded { Error::NoGrant } else { Error::Outdated };
-    let known = blockage.or((!status.is_current).then_some(lack)).map(|error| printable(&error));
+    let known =
+        blockage.or((!status.is_current).then_some(Error::NoGrant)).map(|error| printable(&error));
     let idle =
         "no relay works; start one, or read in its log why it fails, such as an expired token";
     known.or_else(|| (status.rows > 0 && !status.has_relay).then(|| idle.to_owned()))
@@ -165,7 +165,7 @@ async fn status(settings: &Settings, targets: &[Target]) -> Result<(), Failure> 
                 "oldest_id": status.oldest.map(|(id, _)| id),
                 "oldest_seconds": status.oldest.map(|(_, age)| age.as_secs()),
                 "relay": status.has_relay,
-                "parked": (status.is_current || !status.is_upgraded).then_some(status.parked),
+                "parked": status.is_current.then_some(status.parked),
                 "blocked_id": status.blocked,
                 "problem": problem(target, status).await,
             }),

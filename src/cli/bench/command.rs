@@ -23,26 +23,9 @@ use quorate_proto::{NODE_SERVICE, discovery::v1::ResolveRequest};
 use quorate_server::{IS_UNOPTIMIZED, UNOPTIMIZED_KEY};
 use quorate_types::Duration;
 
-const SOAK_REMOVED: &str =
-    "`bench soak` was removed; run `bash .ci/conformance soak` in Quorate's repository";
-
 /// `quorate bench`.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// A benchmark of one kind of operation on a running cluster.
-    #[command(flatten)]
-    One(OneCommand),
-    /// A command of release 0.1, which now only names its successor.
-    #[command(hide = true, disable_help_flag = true)]
-    Soak {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        flags: Vec<String>,
-    },
-}
-
-/// The benchmarks of one kind of operation.
-#[derive(Debug, Subcommand)]
-pub enum OneCommand {
     /// Write keys
     #[command(
         after_help = "Examples:\n  quorate bench put --clients 64 --duration 30s\n  quorate bench put --verify\n\nWith --verify, each write uses a new key, and all acknowledged writes are read back at the end.\nThe exit code is 1 if one is missing or was applied twice. The clients then also use nodes beyond\nthe endpoints, so that the run outlives changes of the members."
@@ -81,15 +64,6 @@ pub enum OneCommand {
 
 impl BenchCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        match self {
-            Self::One(command) => command.run(context).await,
-            Self::Soak { .. } => Err(Error::Usage(SOAK_REMOVED.to_owned())),
-        }
-    }
-}
-
-impl OneCommand {
-    async fn run(self, context: &Context) -> Result<(), Error> {
         let verifies = matches!(
             self,
             Self::Put(PutArgs { verify: true, .. })

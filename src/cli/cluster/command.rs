@@ -1,4 +1,4 @@
-//! `quorate cluster`: members, leadership, comparison of the nodes' state, backups, log time.
+//! `quorate cluster`: members, leadership, comparison of the nodes' state, log time.
 
 use core::slice::from_ref;
 
@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use crate::cli::{
     Error,
-    cluster::{members::MembersCommand, snapshot::SnapshotCommand, status},
+    cluster::{members::MembersCommand, status},
     config,
     context::Context,
     output::{self, Cell, Paint, Shown, Table},
@@ -61,9 +61,6 @@ pub enum ClusterCommand {
         after_help = "Example:\n  quorate cluster compact\n\nThe last 100 versions of each document stay. For keys, use `quorate kv compact`."
     )]
     Compact,
-    /// The same as `quorate backup`
-    #[command(subcommand, hide = true)]
-    Snapshot(SnapshotCommand),
     /// Repair log time after wrong clocks moved it ahead, or accept a jump of the clocks
     #[command(
         after_help = "Examples:\n  quorate cluster repair-time                 # the status shows `log time ahead`\n  quorate cluster repair-time --accept-jump   # it shows `clocks jumped`, and they are right\n\nCorrect the nodes' clocks first: the repair uses the clocks of a majority. It changes nothing unless\nlog time is ahead of them."
@@ -85,7 +82,6 @@ impl ClusterCommand {
             Self::Hash { revision } => hash(context, revision).await,
             Self::Compact => compact(context).await,
             Self::Scrub => scrub(context).await,
-            Self::Snapshot(command) => command.run(context).await,
             Self::RepairTime { accept_jump } => repair_time(context, accept_jump).await,
         }
     }

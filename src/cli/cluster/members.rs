@@ -40,7 +40,7 @@ pub enum MembersCommand {
         #[arg(long)]
         stale: bool,
         /// Wait until no member is reserved, catching up or leaving
-        #[arg(long = "until-stable", alias = "wait", conflicts_with = "stale")]
+        #[arg(long = "until-stable", conflicts_with = "stale")]
         wait: bool,
     },
     /// Reserve an id for a new member, and print the command that starts it

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use prost_types::Timestamp;
-use tonic::Code;
 
 use crate::cli::{
     Error, OutputFormat,
@@ -12,34 +11,19 @@ use crate::cli::{
     output::{Cell, Paint, Table, counted, optional, printable, say, time},
 };
 use quorate_proto::cluster::v1::{
-    ListMembersRequest, ListProblemsRequest, ListProblemsResponse, MemberState, Problem,
-    ProblemCode, ProblemScope, Severity, StatusRequest, StatusResponse, Unchecked,
+    ListProblemsRequest, ListProblemsResponse, Problem, ProblemCode, ProblemScope, Severity,
+    StatusResponse,
 };
-use quorate_runtime::Clock;
-use quorate_server::cluster_problems;
 
 /// The most problems of applications that the error names.
 const NAMED_MAX: usize = 3;
 
-/// The status and the problems. For a node of release 0.1, this program computes those of the cluster.
+/// The status and the problems.
 pub(super) async fn read(
     context: &Context,
 ) -> Result<(StatusResponse, ListProblemsResponse), Error> {
-    let cluster = context.client.cluster();
-    match cluster.problems(ListProblemsRequest {}).await {
-        Ok(mut list) => return Ok((list.status.take().unwrap_or_default(), list)),
-        Err(error) if error.code() == Code::Unimplemented => {}
-        Err(error) => return Err(error.into()),
-    }
-    let status = cluster.status(StatusRequest::default()).await?;
-    let members = cluster.members(ListMembersRequest { stale: true }).await.unwrap_or_default();
-    let voters = members.members.iter().filter(|member| member.state() == MemberState::Voter);
-    let voters = Vec::from_iter(voters.map(|member| member.node_id));
-    let now = Clock::start().wall();
-    let mut list = cluster_problems(&status.nodes, &voters, now);
-    let reason = "the node that answered runs release 0.1, which does not check applications";
-    list.unchecked.push(Unchecked::new(ProblemScope::Application, reason));
-    Ok((status, list))
+    let mut list = context.client.cluster().problems(ListProblemsRequest {}).await?;
+    Ok((list.status.take().unwrap_or_default(), list))
 }
 
 /// Prints the list for people. JSON has it already.
@@ -133,6 +117,7 @@ pub(super) fn verdict(list: &ListProblemsResponse, strict: bool) -> Result<(), E
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::cluster::v1::Unchecked;
 
     #[test]
     fn only_the_clusters_problems_fail_unless_strict_and_a_notice_never_does() {

@@ -73,9 +73,7 @@ impl RestoreCommand {
 fn described(response: &GetRestoreResponse) -> Shown {
     match &response.restore {
         Some(report) => Shown::Lines(restore_lines(report)),
-        None => "This cluster was not restored, or at feature level 1. Nothing is held back."
-            .to_owned()
-            .into(),
+        None => "This cluster was not restored. Nothing is held back.".to_owned().into(),
     }
 }
 

@@ -72,7 +72,7 @@ pub struct SaveArgs {
     #[arg(long)]
     force: bool,
     /// Encrypt it for this public key of age; repeat it for several. `quorate archive keygen` makes one
-    #[arg(long, value_name = "KEY", alias = "recipient")]
+    #[arg(long, value_name = "KEY")]
     encrypt_to: Vec<String>,
     /// Those keys, once they are checked.
     #[arg(skip)]

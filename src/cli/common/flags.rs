@@ -1,6 +1,4 @@
 //! Flags that several commands share, so that one idea has one spelling.
-//!
-//! Each also accepts its older spelling, which the help does not show.
 
 use std::env;
 
@@ -70,7 +68,7 @@ impl NameOrPrefix {
     }
 }
 
-/// The lock that a write requires. The token may also follow the name: `NAME:TOKEN`.
+/// The lock that a write requires.
 #[derive(Debug, Args)]
 pub(crate) struct Fence {
     /// Change nothing unless this lock is held with --fencing-token
@@ -84,15 +82,13 @@ pub(crate) struct Fence {
 impl Fence {
     pub(crate) fn lock(&self) -> Result<Option<HeldLock>, Error> {
         let Some(text) = self.require_lock.as_deref() else { return Ok(None) };
-        let joined = || text.rsplit_once(':').and_then(|(name, n)| Some((name, n.parse().ok()?)));
         let inherited = || {
             env::var("QUORATE_LOCK_NAME").ok().filter(|name| name == text)?;
             env::var("QUORATE_FENCING_TOKEN").ok()?.parse().ok()
         };
-        let both = self.fencing_token.or_else(inherited).map(|token| (text, token)).or_else(joined);
         let missing = || Error::Usage(format!("--require-lock {text:?} needs --fencing-token N"));
-        let (name, fencing_token) = both.ok_or_else(missing)?;
-        Ok(Some(HeldLock { name: name.to_owned(), fencing_token }))
+        let fencing_token = self.fencing_token.or_else(inherited).ok_or_else(missing)?;
+        Ok(Some(HeldLock { name: text.to_owned(), fencing_token }))
     }
 }
 
@@ -106,13 +102,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_required_lock_has_its_token_in_a_flag_or_behind_its_name() {
+    fn a_required_lock_has_its_token_in_a_flag() {
         let lock = |text: &str, fencing_token| {
             let held = Fence { require_lock: Some(text.to_owned()), fencing_token }.lock();
             held.ok().flatten().map(|held| format!("{} {}", held.name, held.fencing_token))
         };
-        assert_eq!(lock("a:b:7", None).as_deref(), Some("a:b 7"));
         assert_eq!(lock("db:5432", Some(7)).as_deref(), Some("db:5432 7"));
-        assert_eq!((lock("demo", None), lock("demo:x", None)), (None, None));
+        assert_eq!((lock("demo", None), lock("demo:7", None)), (None, None));
     }
 }

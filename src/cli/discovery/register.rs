@@ -50,7 +50,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     address: String,
     /// This instance's id, unique in the service [default: chosen by the cluster]
-    #[arg(long = "as", value_name = "NAME", alias = "instance-id")]
+    #[arg(long = "as", value_name = "NAME")]
     #[arg(default_value = "", hide_default_value = true)]
     instance_id: String,
     /// Time after the last renewal at which the instance expires; 1s to 24h [default with CMD: 10s]

@@ -61,11 +61,7 @@ impl Named {
             stale: true,
             ..Default::default()
         };
-        let topics = match context.client.events().list_topics(request).await {
-            // Release 0.1 has no such list.
-            Err(error) if error.code() == Code::Unimplemented => Vec::new(),
-            listed => listed?.topics,
-        };
+        let topics = context.client.events().list_topics(request).await?.topics;
         let topic = topics.iter().find(|topic| topic.name == name && topic.partition_count > 1);
         Ok(topic.and_then(|topic| self.compare(topic)))
     }

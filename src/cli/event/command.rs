@@ -47,7 +47,7 @@ pub enum EventsCommand {
     Subscribe(SubscribeArgs),
     /// List the streams, and the topics that Kafka's clients have created
     #[command(after_help = "Example:\n  quorate events list --prefix order-")]
-    #[command(name = "list", alias = "streams")]
+    #[command(name = "list")]
     Streams {
         #[command(flatten)]
         prefix: Prefix,

@@ -299,9 +299,7 @@ async fn describe(context: &Context, group: String, only_kafka: bool) -> Result<
     let answer = match groups.describe(DescribeRequest { group, stale: false }).await {
         Err(missing) if missing.reason() == Some(Reason::GroupNotFound) => {
             return match groups.describe_kafka(kafka).await {
-                Err(error) if matches!(error.code(), Code::NotFound | Code::Unimplemented) => {
-                    Err(missing.into())
-                }
+                Err(error) if error.code() == Code::NotFound => Err(missing.into()),
                 described => show_group(context, &described?),
             };
         }

@@ -112,11 +112,7 @@ pub(super) async fn show_both<M: Name + Default, R: Paged<Response: Listing>>(
     (native, has_native, people): (&M, bool, impl FnOnce(&M) -> Shown),
     request: R,
 ) -> Result<(), Error> {
-    let kafka = match context.client.all_pages(request).await {
-        // Release 0.1 has no such list.
-        Err(error) if error.code() == tonic::Code::Unimplemented => R::Response::default(),
-        listed => listed?,
-    };
+    let kafka = context.client.all_pages(request).await?;
     let show = &context.show;
     if kafka.is_empty() {
         return show.answer(native, people);

@@ -142,7 +142,6 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     async fn batch(&mut self, mut batch: Batch) -> Result<(), Error> {
-        // Other batches go without it, because feature level 1 refuses it.
         batch.record_limits = self.existing == Existing::Any
             && batch.lines().iter().any(|(_, event)| needs_record_limits(event));
         let is_resuming = self.summary.existing > 0 && self.summary.appended == 0;

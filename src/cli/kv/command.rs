@@ -52,8 +52,7 @@ pub enum KvCommand {
     },
     /// Write a key
     #[command(
-        after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json\n  quorate kv put cache/rates 1.08 --ttl 10m",
-        alias = "set"
+        after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json\n  quorate kv put cache/rates 1.08 --ttl 10m"
     )]
     Put(PutArgs),
     /// Delete a key, or all keys under a prefix

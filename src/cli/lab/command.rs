@@ -320,11 +320,7 @@ async fn heal(context: &Context) -> Result<(), Error> {
 /// Removes all faults of a node, and counts them together.
 async fn clear(lab: &client::Lab) -> Result<ClearLinkFaultsResponse, client::Error> {
     let mut answer = lab.clear_link_faults(&[]).await?;
-    answer.cleared += match lab.clear_node_faults(&[]).await {
-        // Older releases have only faults of links.
-        Err(error) if error.code() == Code::Unimplemented => 0,
-        other => other?.cleared,
-    };
+    answer.cleared += lab.clear_node_faults(&[]).await?.cleared;
     Ok(answer)
 }
 

@@ -118,11 +118,15 @@ pub(super) const SPECIAL: &[(&str, &str, &str)] = &[
     ),
     ("quorate", "lab web sim check", "this program was built without the feature `lab`"),
     (
-        "backup snapshot cluster",
+        "backup cluster",
         "restore",
         "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`",
     ),
-    ("quorate", "snapshot snapshots", "`quorate backup save FILE` saves the state of a cluster"),
+    (
+        "quorate cluster",
+        "snapshot snapshots",
+        "`quorate backup save FILE` saves the state of a cluster",
+    ),
     ("quorate election", "campaign", "campaign with `quorate elect NAME -- CMD`"),
     ("election", "create start join", "campaign with `quorate elect NAME -- CMD`"),
     ("transactions", "get read", "`quorate transactions describe ID` shows one"),
@@ -199,7 +203,7 @@ fn own_hint(path: &str, command: &Command, error: &clap::Error) -> Option<String
     }
     let argument = error.get(ContextKind::InvalidArg)?.to_string();
     match error.kind() {
-        ErrorKind::MissingRequiredArgument if argument.contains("--leader|--observe") => {
+        ErrorKind::MissingRequiredArgument if path.ends_with(" elect") => {
             Some("campaign with `-- CMD`; `quorate election` has the other verbs".to_owned())
         }
         ErrorKind::UnknownArgument if path.ends_with("kv get") && argument == "--prefix" => {

@@ -38,8 +38,6 @@ const NOUNS: &[[&str; 2]] = &[
     ["session", "sessions"],
     ["setting", "settings"],
     ["shard", "shards"],
-    ["snapshot", "snapshots"],
-    ["stream", "streams"],
     ["token", "tokens"],
     ["topic-default", "topic-defaults"],
     ["transaction", "transactions"],

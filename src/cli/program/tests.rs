@@ -118,7 +118,6 @@ fn another_spelling_means_the_same() {
     for (other, usual) in [
         ("locks ls", "lock list"),
         ("--timeout 1s event group add g -o json", "events groups create g --timeout 1s -o json"),
-        ("event stream", "events list"),
         ("events tail s", "events subscribe s"),
         ("events produce s", "events append s"),
         ("cluster member", "cluster members"),

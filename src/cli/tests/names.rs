@@ -8,8 +8,7 @@ use super::parse;
 use crate::cli::Cli;
 
 /// The commands with verbs that manage no objects of a cluster.
-const NOT_NOUNS: [&str; 8] =
-    ["archive", "auth", "backup", "bench", "cluster snapshot", "lab", "restore", "sim"];
+const NOT_NOUNS: [&str; 7] = ["archive", "auth", "backup", "bench", "lab", "restore", "sim"];
 
 /// The commands that start or test clusters. Their flags are settings, and have a page of their own.
 const NOT_CLIENTS: [&str; 7] = ["up", "node", "bench", "lab", "sim", "check", "web"];
@@ -74,33 +73,13 @@ fn every_command_has_an_example() {
 }
 
 #[test]
-fn an_older_spelling_means_the_same_as_the_new_one() {
-    for (old, new) in [
-        ("kv set a 1", "kv put a 1"),
-        ("events streams --prefix a", "events list --prefix a"),
-        ("cluster members --wait", "cluster list --until-stable"),
-        ("lock acquire a --owner me", "lock acquire a --as me"),
-        ("config get c --schema", "config get c --print-schema"),
-        ("config rollback c 1 --author me", "config rollback c 1 --as me"),
-        (
-            "service register s --address h:1 --instance-id me",
-            "service register s --address h:1 --as me",
-        ),
-    ] {
-        let [old, new] = [old, new].map(|line| parse(&format!("quorate {line}")).command);
-        assert_eq!(format!("{old:?}"), format!("{new:?}"));
-    }
+fn a_prefix_may_stand_before_its_flag_or_without_it() {
     for line in [
         "kv delete a/ --prefix",
         "lock watch a/ --prefix",
         "config watch a/ --prefix",
         "config list a/",
         "role grant r read key a/ --prefix",
-        "kv put a 1 --require-lock db:7",
-        "elect e --leader",
-        "elect e --observe",
-        "elect e --proclaim v --fencing-token 7",
-        "elect e --resign --fencing-token 7",
     ] {
         parse(&format!("quorate {line}"));
     }

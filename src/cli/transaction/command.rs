@@ -184,9 +184,7 @@ async fn read_resources(
     stale: bool,
 ) -> Result<ListResourcesResponse, Error> {
     let request = ListResourcesRequest { prefix, stale, ..Default::default() };
-    let mut all = context.client.all_pages(request).await?;
-    all.judge_resolvers();
-    Ok(all)
+    Ok(context.client.all_pages(request).await?)
 }
 
 fn name_of(status: &ResourceStatus) -> &str {

@@ -144,7 +144,7 @@ async fn services() {
             "web",
             "--address",
             "h:1",
-            "--instance-id",
+            "--as",
             "two",
             "--zone",
             "z",
@@ -174,7 +174,7 @@ async fn services() {
     assert!(text.contains("REGISTERED") && text.ends_with("two  h:1"), "{text}");
     let gone = cli.fails(&["service", "drain", "web", "three"], 69).await;
     assert!(gone.contains("three"), "{gone}");
-    let first = ["service", "register", "web", "--address", "h:1", "--instance-id", "four"];
+    let first = ["service", "register", "web", "--address", "h:1", "--as", "four"];
     cli.ok(&[first.as_slice(), &["--state", "draining"]].concat()).await;
     assert_eq!(row(&cli.ok(&["service", "resolve", "web"]).await, "four")[2], "draining");
     cli.ok(&["service", "deregister", "web", "four"]).await;
@@ -199,7 +199,7 @@ async fn services() {
 async fn sessions() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
-    let acquired = cli.json(&["lock", "acquire", "sessions", "--owner", "me"]).await;
+    let acquired = cli.json(&["lock", "acquire", "sessions", "--as", "me"]).await;
     let id = acquired["sessionId"].as_str().expect("64-bit numbers are strings").to_owned();
     let table = cli.ok(&["session", "list"]).await;
     assert_eq!(row(&table, &id), [&*id, "me", "lock", "30s", "1", "0", "0", "0"]);
@@ -246,7 +246,7 @@ async fn events() {
     assert_eq!(raw["events"][0]["data"], "eyJuIjoxfQ==");
     let all = cli.ok(&["events", "read"]).await;
     assert_eq!(all.lines().count(), 4);
-    let streams = cli.ok(&["events", "streams"]).await;
+    let streams = cli.ok(&["events", "list"]).await;
     assert_eq!(row(&streams, "orders")[1], "4");
     let subscribed = ["events", "subscribe", "orders", "--from", "start", "--limit", "4"];
     let subscribed = cli.run(&subscribed).await;
@@ -270,18 +270,6 @@ async fn benchmarks() {
     let report = cli.ok(&[&["bench", "put", "--verify"], &short[..]].concat()).await;
     let checked = report.lines().find(|line| line.starts_with("checked")).expect("a verdict");
     assert!(checked.contains(" 0 "), "{report}");
-}
-
-#[tokio::test]
-async fn the_removed_soak_names_its_successor_whatever_its_flags() {
-    let cli = Cli::at("127.0.0.1:1");
-    for flags in [&[][..], &["--help"], &["--duration", "10m", "--kill-every=20s", "--nodes", "5"]]
-    {
-        let refused = cli.run(&[&["bench", "soak"], flags].concat()).await;
-        assert_eq!((refused.code, refused.stderr.lines().count()), (2, 1), "{refused:?}");
-        assert!(refused.stderr.contains("bash .ci/conformance soak"), "{refused:?}");
-    }
-    assert!(!cli.ok(&["bench", "--help"]).await.contains("soak"));
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ async fn observers_see_each_leader_and_a_killed_one_is_replaced_with_a_larger_to
     described(&cli, "election/e", "waiter 1").await;
 
     let proclaim =
-        ["elect", "e", "--proclaim", "ready", "--fencing-token", &first.fencing_token.to_string()];
+        ["election", "proclaim", "e", "ready", "--fencing-token", &first.fencing_token.to_string()];
     cli.ok(&proclaim).await;
     let ready = next().await.expect("it still leads");
     assert_eq!((&*ready.value, ready.fencing_token), ("ready", first.fencing_token));
@@ -41,7 +41,7 @@ async fn observers_see_each_leader_and_a_killed_one_is_replaced_with_a_larger_to
     let second = next().await.expect("there is no gap");
     assert!(second.value == "two" && second.fencing_token > first.fencing_token, "{second:?}");
     cli.fails(&proclaim, 73).await;
-    assert_eq!(cli.json(&["elect", "e", "--leader"]).await["leader"]["value"], "two");
+    assert_eq!(cli.json(&["election", "describe", "e"]).await["lock"]["holder"]["value"], "two");
     drop(two);
 }
 

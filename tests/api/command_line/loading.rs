@@ -80,7 +80,7 @@ const STEPS: &[(&str, i32, &str)] = &[
         0,
         r#""data":{"id":"007","km":1.50,"at":"2026-01-31"},"key":"007","event_time":"2026-01-31T00:00:00Z"}"#,
     ),
-    ("quorate events streams -o csv", 0, "stream,version,"),
+    ("quorate events list -o csv", 0, "stream,version,"),
     ("cp t.csv u.csv; load u.csv -o jsonl", 0, r#""appended":3,"existing":0"#),
     (
         r#"printf '{"id":%s}\n' 1 2 1 4 > a.jsonl

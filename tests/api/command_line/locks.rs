@@ -50,7 +50,7 @@ async fn a_broken_lock_fences_its_holder_and_every_node_logs_it() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
     let token = acquire(&cli, &["--shared", "--ttl", "1h", "--lock-delay", "60s"]).await;
-    let append = ["events", "append", "s", "--require-lock", &format!("db:{token}")];
+    let append = ["events", "append", "s", "--require-lock", "db", "--fencing-token", &token];
     let event = r#"{"type":"T"}"#;
     assert_eq!(cli.run_with(&append, event).await.code, 0);
     cli.ok(&["lock", "break", "db", "--reason", "ticket 4711"]).await;

@@ -73,7 +73,7 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "imported 1 events",
     ),
     (
-        &["backup save file", "backup verify file", "cluster snapshot save file", "cluster snapshot verify file"],
+        &["backup save file", "backup verify file"],
         "quorate backup save - | tee backup | quorate backup verify -",
         "standard input is complete",
     ),
@@ -173,8 +173,8 @@ async fn every_file_argument_takes_a_dash_or_refuses_it() {
         ("echo {} | quorate config publish c - --format json --schema -", 2, "only once"),
         ("quorate check - - --oracle witness < history", 2, "only once"),
         ("quorate sim --seed 0 --history - --scene /dev/stdout", 2, "both"),
-        ("head -c 999 backup | quorate cluster snapshot verify -", 1, "standard input"),
-        ("exec > >(:); wait $! || true; quorate cluster snapshot save -", 1, "cannot write"),
+        ("head -c 999 backup | quorate backup verify -", 1, "standard input"),
+        ("exec > >(:); wait $! || true; quorate backup save -", 1, "cannot write"),
         ("quorate kv put k - < /dev/zero", 1, "more than"),
     ] {
         shell.expect(script, code, text).await;
@@ -192,10 +192,10 @@ async fn a_backup_is_saved_behind_a_link_and_counts_no_deleted_stream() {
     let script = r#"for s in a a a b; do echo '{"type":"T"}' | quorate events append $s; done
         quorate events trim a --before 2; quorate events delete b --all
         mkdir links; ln -s ../backup links/latest
-        quorate cluster snapshot save links/latest; cp backup first; quorate kv put k v
-        quorate cluster snapshot save links/latest --force
+        quorate backup save links/latest; cp backup first; quorate kv put k v
+        quorate backup save links/latest --force
         test -L links/latest; cmp -s first backup && exit 9
-        quorate cluster snapshot verify backup | tr -s ' '"#;
+        quorate backup verify backup | tr -s ' '"#;
     Shell::new(&cluster.endpoints()).expect(script, 0, "streams 1\nevents 2\n").await;
 }
 

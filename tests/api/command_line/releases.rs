@@ -1,182 +1,109 @@
-//! The data directories and the backup of each release, in `tests/fixtures/`, stay readable.
+//! The backups of release 0.2 in `tests/fixtures/` stay restorable. Never make them again.
+//!
+//! `backup.qrb` is of a real node; `make.sh` shows what it has. Some rows exist only for a few entries, so
+//! the state machine of level 2 wrote `states/` in the middle of random and handwritten logs. The states
+//! named `raised` began at level 1.
 
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use bytes::Bytes;
-use quorate_state_machine::{FEATURE_LEVEL, RELEASED_LEVEL, Table};
+use quorate_proto::command::v1::{AdvanceTime, FoundCluster};
+use quorate_state_machine::{
+    FEATURE_LEVEL, Machine, MachineConfig, Table, View, restore, testing::Harness,
+};
 use quorate_storage::backup;
-use quorate_store::{MemoryStore, Reader as _};
+use quorate_store::{MemoryStore, Reader as _, Store as _};
 
 use crate::{ports::free_base_port, shell::Shell};
 
-/// The tables without rows in the backups. Most have rows only for some entries, until a timer removes them.
-const EMPTY_TABLES: &str = "Deletion DeletedKey ViewOverlay EndedSession StreamSweep PrefixPass \
-    LatestOfKey Superseded Tombstone PutStream GroupSweep GroupRemoval NamespaceCount QueryOutput \
-    FinishedDecision DecisionHistory";
-
-/// The folders of all releases.
-fn fixtures() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let entries = fs::read_dir(folder).expect("it exists");
-    let fixtures = Vec::from_iter(entries.map(|entry| entry.expect("it is readable").path()));
-    assert!(!fixtures.is_empty());
-    fixtures
+fn fixture(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(path)
 }
 
-/// The index of a backup, and its rows.
-fn load(path: &Path) -> (u64, Vec<(Bytes, Bytes)>) {
-    let store = MemoryStore::new();
-    let loaded = backup::load(path, &store).expect("the backup is intact");
-    let rows = store.scan(&[], None).collect::<Result<_, _>>().expect("they are in memory");
-    (loaded.header.applied_index, rows)
+fn backups() -> Vec<PathBuf> {
+    let states = fs::read_dir(fixture("0.2.0/states")).expect("it exists");
+    let states = states.map(|entry| entry.expect("it is readable").path());
+    states.chain([fixture("0.2.0/backup.qrb")]).collect()
 }
 
-/// Starts a node with these flags from a fixture, and runs the fixture's checks.
-async fn check(fixture: &Path, setup: &str, flags: &str) {
+fn load(path: &Path) -> Arc<MemoryStore> {
+    let store = Arc::new(MemoryStore::new());
+    backup::load(path, store.as_ref()).expect("the backup is intact");
+    store
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/slow runs it"]
+async fn a_node_restores_the_backup_of_release_0_2_with_all_its_data() {
     let base = free_base_port();
     let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
     let script = format!(
-        "FIXTURE='{}' PEER={peer}; {setup}
-        quorate node --data-dir data --listen {client} --peer-listen $PEER --admin-listen 127.0.0.1:0 {flags} &
-        export QUORATE_TOKEN_FILE=$FIXTURE/admin.token
-        source \"$FIXTURE/check.sh\"",
-        fixture.display()
-    );
-    Shell::new(&[client]).ok(&script).await;
-}
-
-async fn check_each(setup: &str, flags: &str) {
-    for fixture in fixtures() {
-        check(&fixture, setup, flags).await;
-    }
-}
-
-/// Its node was frozen, so the state lags the log as after a crash.
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn the_data_directory_of_each_release_starts_with_all_its_data() {
-    check_each(r#"tar -xzf "$FIXTURE/data.tar.gz""#, "").await;
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn the_cleanly_stopped_directory_of_each_release_after_0_1_starts_with_all_its_data() {
-    for fixture in fixtures().iter().filter(|fixture| !fixture.ends_with("0.1.0")) {
-        check(fixture, r#"tar -xzf "$FIXTURE/stopped.tar.gz""#, "").await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn the_backup_of_each_release_is_restored_with_all_its_data() {
-    let restore = "--initial-cluster 1=$PEER --restore backup.qrb";
-    check_each(r#"cp "$FIXTURE/backup.qrb" ."#, restore).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn the_data_directory_of_each_release_gives_a_backup_with_all_its_data() {
-    let save = r#"tar -xzf "$FIXTURE/data.tar.gz" && mv data stopped
-        last=$({ quorate backup save /dev/null --data-dir stopped || true; } 2>&1 | sed -n 's/.*last index //p')
-        quorate backup save backup.qrb --data-dir stopped --until $last"#;
-    check_each(save, "--initial-cluster 1=$PEER --restore backup.qrb").await;
-}
-
-#[tokio::test]
-async fn the_log_of_each_release_leads_to_the_rows_of_its_backup_byte_for_byte() {
-    for fixture in fixtures() {
-        let (index, rows) = load(&fixture.join("backup.qrb"));
-        let (shell, folder) = (Shell::new(&[]), fixture.display());
-        let script = format!(
-            "tar -xzf '{folder}/data.tar.gz'
-            quorate backup save backup.qrb --data-dir data --until {index}"
-        );
-        shell.ok(&script).await;
-        let is_equal = load(&shell.dir.path().join("backup.qrb")) == (index, rows);
-        assert!(is_equal, "{folder}: a released level must not change; see CONTRIBUTING.md");
-    }
-}
-
-/// The tables of an unreleased level get their rows at its release.
-#[test]
-fn each_table_has_rows_in_the_backup_of_a_release() {
-    let rows = fixtures().into_iter().flat_map(|fixture| load(&fixture.join("backup.qrb")).1);
-    let filled = BTreeSet::from_iter(rows.map(|(key, _)| key[0]));
-    let empty = Table::all().filter(|table| !filled.contains(&(*table as u8)));
-    let empty = BTreeSet::from_iter(empty.map(|table| format!("{table:?}")));
-    let known = BTreeSet::from_iter(EMPTY_TABLES.split(' ').map(str::to_owned));
-    let is_open = FEATURE_LEVEL > RELEASED_LEVEL;
-    assert!(
-        is_open || empty == known,
-        "fill them in the release's `make.sh`: {:?}",
-        &empty - &known
-    );
-}
-
-/// `crash.sh` beside the fixture shows what happened. Its last entry is the commit of the event 3.
-#[tokio::test]
-async fn a_data_directory_on_which_release_0_1_crashed_starts_with_all_its_data() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0/crashed.tar.gz");
-    let base = free_base_port();
-    let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
-    let script = format!(
-        r#"tar -xzf '{}'
+        r#"FIXTURE='{}'
         quorate node --data-dir data --listen {client} --peer-listen {peer} --admin-listen 127.0.0.1:0 \
-            --feature-level-max 1 &
-        has() {{ until quorate "${{@:2}}" 2>&1 | tr -s ' \n' ' ' | grep -- "$1"; do sleep 0.1; done; }}
-        has hello kv get greeting
-        has '"n":1.*"n":2.*"n":3' events read in
-        has 'paused.*erasure 1 is removing a stream of its output' sql -e 'SHOW QUERIES'
-        has 'state done' events erasure 1
-        quorate sql -e 'RESUME QUERY `out`'
-        has '^{{[^}}]*"version":1,[^}}]*{{"n":3}}[^{{]*$' events read out
-        has 'intact state' cluster scrub"#,
-        fixture.display()
+            --initial-cluster 1={peer} --restore "$FIXTURE/backup.qrb" &
+        export QUORATE_TOKEN_FILE=$FIXTURE/admin.token
+        source "$FIXTURE/check.sh""#,
+        fixture("0.2.0").display()
     );
     Shell::new(&[client]).ok(&script).await;
 }
 
-/// `tenant.sh` beside the fixture shows what it has. The state machine's tests choose each order of the count and the deletions.
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn a_namespace_of_release_0_1_is_recounted_while_its_rows_are_deleted_and_loses_nothing() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0/tenant.tar.gz");
-    let base = free_base_port();
-    let [client, peer] = [1, 11].map(|offset| format!("127.0.0.1:{}", base + offset));
-    let script = format!(
-        r#"tar -xzf '{}'
-        export QUORATE_TOKEN_FILE=admin.token
-        level() {{ printf '[node]\nfeature_level_max = %s\n' $1 >new.toml && mv new.toml node.toml; }}
-        level 1
-        quorate node --config node.toml --data-dir data --listen {client} --peer-listen {peer} --admin-listen 127.0.0.1:0 2>node.log &
-        has() {{ until quorate "${{@:2}}" 2>&1 | tr -s ' \n' ' ' | grep -- "$1"; do sleep 0.1; done; }}
-        has 'shop [0-9.]*KiB of 1MiB 6000 of' namespace list
-        level 2
-        (until grep -q 'feature level raised' node.log; do sleep 0.01; done
-            quorate events groups delete shop/1 --drop-parked & one=$!
-            quorate kv delete --prefix shop/k1 & other=$!
-            quorate events groups delete shop/4 --drop-parked
-            wait $one && wait $other
-            quorate kv delete --prefix shop/k6)
-        has 'shop [23][0-9.]*MiB of 1MiB\(, rejects appends\)\? 4000 of' namespace list
-        {{ quorate kv put shop/new x || true; }} 2>&1 | grep 'its quota is 1048576'
-        test "$(quorate events groups parked shop/2 | grep -c 'x\{{1000\}}')" = 1000
-        has '"n":1000' events read shop/out
+#[test]
+fn each_table_has_rows_in_a_backup() {
+    let mut filled = BTreeSet::new();
+    for path in backups() {
+        filled.extend(load(&path).scan(&[], None).map(|row| row.expect("it is in memory").0[0]));
+    }
+    let empty = Table::all().filter(|table| !filled.contains(&(*table as u8)));
+    assert_eq!(Vec::from_iter(empty), []);
+}
 
-        quorate sql -e 'DROP QUERY `shop/out`; DROP SOURCE `shop/numbers`'
-        for group in shop/2 shop/3; do quorate events groups delete $group --drop-parked; done
-        for stream in shop/in shop/out; do quorate events delete $stream --all; done
-        quorate kv delete --prefix shop/
-        has 'shop 312B of 1MiB 0 of' namespace list
-        has 'shop/gone .*shop/in .*shop/out ' events list --deleted
-        for stream in shop/gone shop/in shop/out; do quorate events erase $stream; done
-        has 'shop 0B of 1MiB' namespace list
-        has 'intact state' cluster scrub"#,
-        fixture.display()
-    );
-    Shell::new(&[client]).ok(&script).await;
+#[test]
+fn each_backup_founds_a_cluster_whose_counters_agree_with_its_rows_and_whose_tokens_rise() {
+    for path in backups() {
+        let store = load(&path);
+        let recount = |when: &str| {
+            let counted = View::new(store.snapshot()).recount();
+            counted.unwrap_or_else(|error| panic!("{} {when}: {error}", path.display()));
+        };
+        recount("after its conversion");
+        let old = restore(store.as_ref(), "digest").expect("it is restored");
+        let machine = Machine::open(store.clone(), MachineConfig::default()).expect("it opens");
+        assert_eq!(machine.feature_level(), FEATURE_LEVEL);
+
+        let mut cluster = Harness {
+            machine,
+            now_ms: old.time.as_millis(),
+            term: old.term.value() + 1,
+            ..Harness::new()
+        };
+        let cluster_id = "6f1d7b1e-0000-4000-8000-000000000003".to_owned();
+        cluster.apply(
+            FoundCluster { cluster_id, members: Vec::new(), state_format: FEATURE_LEVEL }.into(),
+        );
+        assert!(cluster.machine.head().revision > old.revision);
+        for _ in 0..100 {
+            cluster.now_ms += 1_000;
+            cluster.apply(AdvanceTime {}.into());
+        }
+        recount("after its pending work");
+    }
+}
+
+#[test]
+fn a_topic_of_level_1_keeps_the_id_that_release_0_2_reported() {
+    let view = View::new(load(&fixture("0.2.0/states/raised-3.qrb")).snapshot());
+    let topic = view.topics(&["t".to_owned()]).expect("it is in memory").remove(0);
+    assert_eq!(u128::from_be_bytes(topic.expect("it exists").id), 0x7603_3e85_f0ac_f92d);
+}
+
+#[test]
+fn a_backup_of_level_1_is_refused_with_the_steps_to_take() {
+    let loaded = backup::load(&fixture("0.1.0/backup.qrb"), &MemoryStore::new());
+    let error = loaded.expect_err("it is refused").to_string();
+    assert!(error.contains("backup of feature level 1") && error.contains("2ac50b78"), "{error}");
 }

@@ -9,7 +9,7 @@ use quorate::{
 use serde_json::{Value, json};
 
 use super::{
-    client::{API_VERSIONS, Api, DELETE_RECORDS, DELETE_TOPICS, Kafka},
+    client::{Api, DELETE_RECORDS, DELETE_TOPICS, Kafka},
     settings::value,
     wire::{Batch, items},
 };
@@ -101,17 +101,6 @@ async fn an_id_names_one_topic_and_never_its_successor() {
         ids.push(id);
         assert_eq!(kafka.call(DELETE_TOPICS, json!([["t"], 30_000])).await[1][0][1], 0);
     }
-}
-
-#[tokio::test]
-async fn at_level_1_clients_get_no_epochs_and_use_names() {
-    let builder = Cluster::builder(1).kafka().settings("feature_level_max = 1\n");
-    let cluster = builder.start().await;
-    let mut kafka = Kafka::at(&cluster, 1).await;
-    assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
-    let versions = kafka.call(API_VERSIONS, json!([])).await;
-    assert_eq!(items(&versions[1])[..2], [json!([0, 0, 12]), json!([1, 4, 12])]);
-    assert_eq!(kafka.epoch().await, -1);
 }
 
 #[tokio::test]

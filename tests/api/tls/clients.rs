@@ -80,7 +80,7 @@ async fn every_command_works_over_tls() {
     let folder = tempfile::tempdir().expect("a folder");
     let backup = folder.path().join("backup.qrb").display().to_string();
     // It prints the path on standard error.
-    let saved = cli.cli.run(&cli.args(&["cluster", "snapshot", "save", &backup])).await;
+    let saved = cli.cli.run(&cli.args(&["backup", "save", &backup])).await;
     assert_eq!(saved.code, 0, "{saved:?}");
     for bench in ["put", "put-stream", "get", "lock", "append", "subscribe"] {
         let short = ["--clients", "2", "--duration", "5s", "--count", "20"];

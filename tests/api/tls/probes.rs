@@ -135,9 +135,7 @@ async fn probes_verify_certificates_and_send_headers_that_no_reader_sees() {
     let (cli, discovery) = (Cli::of(&cluster), cluster.client().discovery());
     let register = |id: usize, address: &str, probe: &str| {
         let flags = "--probe-interval 100ms --probe-timeout 10s";
-        format!(
-            "service register web --instance-id {id:02} --address {address} {flags} --probe {probe}"
-        )
+        format!("service register web --as {id:02} --address {address} {flags} --probe {probe}")
     };
     for (id, (address, probe, _)) in cases.iter().enumerate() {
         cli.ok(&Vec::from_iter(register(id, address, probe).split(' '))).await;

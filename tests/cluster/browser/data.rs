@@ -80,8 +80,8 @@ fn values(page: &Visit) {
 }
 
 fn locks(page: &mut Visit) {
-    page.cli("lock acquire db --owner ada --ttl 1h", "");
-    page.spawn("lock acquire db --owner bob --ttl 1h");
+    page.cli("lock acquire db --as ada --ttl 1h", "");
+    page.spawn("lock acquire db --as bob --ttl 1h");
     page.cli("lock acquire election/cron --ttl 1h", "");
     page.cli("lock acquire mail --ttl 1h", "");
     page.follow("data/locks");

@@ -94,7 +94,7 @@ fn a_publication_is_refused_after_another_one(page: &Visit) {
     page.sees("dialog del", "");
     assert_eq!(page.texts("dialog :is(del, ins)"), ["- workers = 1", "+ workers = 3"]);
     page.is_accessible();
-    page.cli("config publish shop - --format toml --author eve", "workers = 2\n");
+    page.cli("config publish shop - --format toml --as eve", "workers = 2\n");
     page.click(CONFIRM);
     page.sees("dialog .bad", "is at version 2, not 1");
     page.click("[data-action=back]");
@@ -185,8 +185,8 @@ fn the_audit_log_has_each_change_once(page: &Visit) {
 }
 
 fn elections_sessions_and_members(page: &mut Visit) {
-    page.cli("lock acquire election/cron --owner first --ttl 1h", "");
-    page.spawn("lock acquire election/cron --owner second --ttl 1h");
+    page.cli("lock acquire election/cron --as first --ttl 1h", "");
+    page.spawn("lock acquire election/cron --as second --ttl 1h");
     page.follow("data/elections");
     page.follow("data/elections/cron");
     page.sees(DETAIL, "leads first");

@@ -116,7 +116,6 @@ fn what_is_unknown_is_not_healthy(page: &Visit) {
     for (answer, status, verdict) in [
         (json!({"unchecked": [{"reason": "no scan yet"}]}), 200, "Not checked: no scan yet"),
         (json!({"omitted": [{"code": "PROBLEM_CODE_SAGA_STUCK", "count": "7"}]}), 200, "7 not"),
-        (json!({"error": "unknown method"}), 501, "release 0.1"),
         (json!({"error": "no node answers"}), 503, "is unknown"),
     ] {
         page.run(&format!("window.forged = () => Response.json({answer}, {{status: {status}}})"));

@@ -54,16 +54,14 @@ fn text(output: &Output) -> String {
 /// Saves a backup at one node; returns the output.
 async fn save(cluster: &Cluster, id: u64, file: &Path) -> Value {
     let file = file.to_str().expect("text");
-    let saved =
-        quorate(&cluster.endpoint(id), &["-o", "proto-json", "cluster", "snapshot", "save", file])
-            .await;
+    let saved = quorate(&cluster.endpoint(id), &["-o", "proto-json", "backup", "save", file]).await;
     assert!(saved.status.success(), "{}", text(&saved));
     serde_json::from_slice(&saved.stdout).expect("JSON")
 }
 
 async fn verify(file: &Path) -> Output {
     let file = file.to_str().expect("text");
-    quorate("127.0.0.1:1", &["-o", "proto-json", "cluster", "snapshot", "verify", file]).await
+    quorate("127.0.0.1:1", &["-o", "proto-json", "backup", "verify", file]).await
 }
 
 pub(crate) async fn token(client: &Client, name: &str) -> u64 {
@@ -310,11 +308,11 @@ async fn a_file_that_exists_is_left_alone_unless_it_is_meant() {
     let (dir, [first, _], new) = restored().await;
     let (file, endpoint) = (first.to_str().expect("text"), new.endpoint(1));
     let before = fs::read(&first).expect("it is there");
-    let taken = quorate(&endpoint, &["cluster", "snapshot", "save", file]).await;
+    let taken = quorate(&endpoint, &["backup", "save", file]).await;
     assert_eq!(taken.status.code(), Some(1));
     assert!(text(&taken).contains("exists already") && text(&taken).contains("--force"));
     assert_eq!(fs::read(&first).expect("it is there"), before);
-    let meant = quorate(&endpoint, &["cluster", "snapshot", "save", file, "--force"]).await;
+    let meant = quorate(&endpoint, &["backup", "save", file, "--force"]).await;
     assert!(meant.status.success(), "{}", text(&meant));
     assert_ne!(fs::read(&first).expect("it is there"), before);
     let names = fs::read_dir(dir.path()).expect("a directory").count();
@@ -322,7 +320,7 @@ async fn a_file_that_exists_is_left_alone_unless_it_is_meant() {
 
     let nowhere = dir.path().join("x");
     let nowhere = nowhere.to_str().expect("text");
-    let save = ["--timeout", "200ms", "cluster", "snapshot", "save", nowhere];
+    let save = ["--timeout", "200ms", "backup", "save", nowhere];
     let unreachable = quorate("127.0.0.1:1", &save).await;
     assert!(matches!(unreachable.status.code(), Some(78 | 68)), "{}", text(&unreachable));
     assert!(!Path::new(nowhere).exists());
@@ -345,7 +343,7 @@ async fn a_node_that_is_cut_off_can_still_be_saved() {
     cluster.kill(1).await;
     cluster.kill(2).await;
     let endpoint = cluster.endpoint(3);
-    let save = ["--timeout", "2s", "cluster", "snapshot", "save", file];
+    let save = ["--timeout", "2s", "backup", "save", file];
     let refused = quorate(&endpoint, &save).await;
     assert!(!refused.status.success(), "it may not be the newest");
     let saved = quorate(&endpoint, &[&save[..], &["--stale"]].concat()).await;

@@ -1,4 +1,4 @@
-//! Data of development versions is refused, and stays as it is.
+//! Data of earlier releases and development versions is refused, and stays as it is.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ fn sealed(text: &str) -> String {
 
 /// Starts node 1 in a directory, which it must refuse for this version without a change.
 fn is_refused(dir: &Path, version: u32) {
-    is_refused_with(dir, &format!("format version {version}, from a development"));
+    is_refused_with(dir, &format!("format version {version}, from an earlier"));
 }
 
 fn is_refused_with(dir: &Path, text: &str) {
@@ -60,7 +60,7 @@ async fn a_data_directory_of_an_earlier_draft_of_the_level_is_refused_and_left_u
     let draft = draft_of(FEATURE_LEVEL);
     assert!(text.contains(&format!("format = {draft}\n")), "{text}");
     let write = |draft: u32| fs::write(&file, sealed(&format!("format = {draft}\n")));
-    let earlier = draft_of(2) - 1;
+    let earlier = draft - 1;
     write(earlier).expect("it is writable");
     is_refused(cluster.data_dir(1), earlier);
     write(draft + 1).expect("it is writable");
@@ -68,20 +68,12 @@ async fn a_data_directory_of_an_earlier_draft_of_the_level_is_refused_and_left_u
 }
 
 #[test]
-#[ignore = "slow: .ci/slow runs it"]
-fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
-    for (format, last_line) in [(1, ""), (2, ""), (3, "raised = true\n"), (4, "")] {
+fn a_data_directory_of_an_earlier_release_is_refused_with_the_steps_and_left_untouched() {
+    for release in ["0.1.0", "0.2.0"] {
         let dir = tempfile::tempdir().expect("a directory");
-        let identity = format!(
-            "format = {format}\nnode_id = 1\nincarnation = \"0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c\"\n\
-             log_begun = true\n{last_line}"
-        );
-        let identity = sealed(&identity);
-        fs::create_dir(dir.path().join("state")).expect("it is writable");
-        for (name, text) in [("identity", &*identity), ("lock", "7\n"), ("state/incoming", "rows")]
-        {
-            fs::write(dir.path().join(name), text).expect("it is writable");
-        }
-        is_refused(dir.path(), format);
+        let packed = format!("{}/tests/fixtures/{release}/data.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let unpacked = Command::new("tar").args(["-xzf", &packed]).current_dir(&dir).status();
+        assert!(unpacked.expect("tar runs").success());
+        is_refused_with(&dir.path().join("data"), "release 0.2 (git commit 2ac50b78)");
     }
 }

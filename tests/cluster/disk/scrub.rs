@@ -144,7 +144,7 @@ async fn an_altered_event_is_blamed_on_its_node_only_by_a_majority() {
     assert!(code == Some(1) && text.contains("no majority") && !text.contains("replace"), "{text}");
     assert_eq!(metric(&cluster, 2, "scrub_state_differs"), 1);
     let file = cluster.data_dir(1).with_extension("qrb").display().to_string();
-    let (code, text) = run(&cluster, &["--timeout=1s", "cluster", "snapshot", "save", &file]);
+    let (code, text) = run(&cluster, &["--timeout=1s", "backup", "save", &file]);
     assert!(code != Some(0) && text.contains("use another node"), "{text}");
     assert_eq!([1, 2].map(|id| saved(&cluster, id).len()), [0, 0]);
 

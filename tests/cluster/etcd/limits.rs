@@ -1,4 +1,4 @@
-//! Tests of requests beyond the limits of release 0.1, in both APIs, and of the log of refusals.
+//! Tests of large requests in both APIs, and of the log of refusals.
 
 use std::time::Duration;
 

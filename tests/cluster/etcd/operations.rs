@@ -12,8 +12,6 @@ use tonic::Code;
 use super::client::{Etcd, put};
 use crate::{PROGRAM, eventually, page};
 
-const RAISED: [&str; 2] = ["--feature-level-max", "2"];
-
 async fn client_urls(etcd: &Etcd) -> Vec<String> {
     let list = ClusterClient::new(etcd.service()).member_list(MemberListRequest::default()).await;
     let members = list.map(|list| list.into_inner().members).unwrap_or_default();
@@ -39,15 +37,10 @@ fn reports(cluster: &Cluster, id: u64, line: &str) -> Option<()> {
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn the_member_list_and_the_metrics_show_an_outage_and_a_snapshot_restores() {
-    // The nodes register at a level that cannot store their URLs, as during an upgrade.
-    let builder = Cluster::builder(3).program(PROGRAM).etcd();
-    let mut cluster = builder.settings("feature_level_max = 1").start().await;
+    let mut cluster = Cluster::builder(3).program(PROGRAM).etcd().start().await;
     let urls = [1, 2, 3].map(|id| format!("http://{}", cluster.etcd_address(id)));
     let etcd = Etcd::at(&cluster, 1);
     eventually("the URLs", async || (client_urls(&etcd).await == urls).then_some(())).await;
-    for id in cluster.ids() {
-        cluster.restart_as(id, PROGRAM, &RAISED).await;
-    }
     let admin = cluster.client_at(1).cluster();
     eventually("the stored URLs", async || {
         let members = admin.members(ListMembersRequest::default()).await.ok()?.members;
@@ -69,8 +62,8 @@ async fn the_member_list_and_the_metrics_show_an_outage_and_a_snapshot_restores(
     assert_eq!(client_urls(&etcd).await, urls);
     cluster.kill(2).await;
     eventually("no leader", async || reports(&cluster, 1, "etcd_server_has_leader 0")).await;
-    cluster.restart_as(1, PROGRAM, &RAISED).await;
-    cluster.restart_as(2, PROGRAM, &RAISED).await;
+    cluster.restart_as(1, PROGRAM, &[]).await;
+    cluster.restart_as(2, PROGRAM, &[]).await;
     let etcd = Etcd::at(&cluster, 1);
     eventually("the URLs again", async || (client_urls(&etcd).await == urls).then_some(())).await;
 

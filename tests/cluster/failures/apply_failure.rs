@@ -14,6 +14,7 @@ use quorate::{
     },
     testing::Cluster,
 };
+use quorate_state_machine::{FEATURE_LEVEL, TEST_LEVEL};
 use serde_json::Value;
 use tokio::{
     process::{Child, Command},
@@ -25,7 +26,7 @@ use crate::{
     disk::directories::wipe,
     eventually,
     failures::{catch_up::write_bulk, failover::same_state},
-    operations::upgrades::{previous, program_with},
+    operations::upgrades::program_with,
     page, proto,
 };
 
@@ -229,19 +230,8 @@ async fn a_stale_backup_of_a_stopped_node_needs_its_grant_and_has_all_acknowledg
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn a_leader_that_stops_in_a_timer_hands_over_and_is_replaced() {
-    leader_stops_among(PROGRAM).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
-async fn a_leader_that_stops_hands_over_to_the_previous_release() {
-    let Some(old) = previous() else { return };
-    leader_stops_among(&old).await;
-}
-
-async fn leader_stops_among(others: &str) {
     let (_dir, faulty) = program_with("QUORATE_TEST_PANIC=timer:lock-wait");
-    let mut cluster = Cluster::processes(others, 3).await;
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.restart_as(1, &faulty, &[]).await;
     let client = cluster.client().with_timeout(LIMIT);
     let preferred = SetPriorityRequest { node_id: 1, priority: 1, ..Default::default() };
@@ -332,25 +322,24 @@ async fn a_learner_that_cannot_apply_the_log_gets_no_vote_until_it_is_corrected(
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
 async fn the_level_does_not_rise_while_a_member_cannot_apply() {
-    let (_dir, faulty) = program_with(PANIC);
-    let held = "feature_level_max = 1\n";
-    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(held).start().await;
-    let raised = ["--feature-level-max", "2"];
-    cluster.restart_as(1, &faulty, &raised).await;
+    let (_faulty_dir, faulty) = program_with(&format!("QUORATE_TEST_LEVEL=1 {PANIC}"));
+    let (_next_dir, next) = program_with("QUORATE_TEST_LEVEL=1");
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
+    cluster.restart_as(1, &faulty, &[]).await;
     cluster.wait_until_ready().await;
     cluster.client_at(2).with_timeout(LIMIT).kv().set(KEY, "1").await.expect("the others apply it");
     stopped(&cluster, 1).await;
     for id in [2, 3] {
-        cluster.restart_as(id, PROGRAM, &raised).await;
+        cluster.restart_as(id, &next, &[]).await;
     }
     let (bench, level) = (Bench::start(&cluster).await, |status: NodeStatus| status.feature_level);
     for _ in 0..5 {
         Bench::progress(&cluster).await;
-        assert_eq!(status(&cluster, 2).await.map(level), Some(1));
+        assert_eq!(status(&cluster, 2).await.map(level), Some(FEATURE_LEVEL));
     }
-    cluster.restart_as(1, PROGRAM, &raised).await;
+    cluster.restart_as(1, &next, &[]).await;
     eventually("the raise", async || {
-        status(&cluster, 2).await.map(level).filter(|level| *level == 2)
+        status(&cluster, 2).await.map(level).filter(|level| *level == TEST_LEVEL)
     })
     .await;
     bench.finds_all_writes(&cluster).await;

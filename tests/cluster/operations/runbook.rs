@@ -38,7 +38,7 @@ quorate node --config 3.toml 2>&1 || echo "refused: $?"
 quorate node --config 3.toml --check 2>&1 || echo "checked: $?"
 quorate cluster replace 3
 start 3
-quorate cluster members --wait
+quorate cluster members --until-stable
 stop 3; start 3; ready
 quorate node --config 3.toml --check
 
@@ -55,12 +55,12 @@ start 1; start 3
 wait $lost || true
 quorate cluster replace 2
 start 2
-quorate cluster members --wait
+quorate cluster members --until-stable
 
 # The printed command, and a restore.
 printed=$(quorate cluster add 127.0.0.1:$((QUORATE_BASE_PORT + 14)) --learner)
 eval "$printed" 2>> nodes.log &
-quorate cluster members --wait
+quorate cluster members --until-stable
 stop 1; rm -r data-1
 quorate node --config 1.toml --restore backup.qrb 2>&1 || true
 kill -9 $(cat node-6/lock); stop 2; stop 3; rm -r data-?

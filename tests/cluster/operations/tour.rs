@@ -36,8 +36,7 @@ q elect $n --ttl 1m -- true
 q service register $n --address 127.0.0.1:1 --as kept --ttl 1h
 q service register $n --address 127.0.0.1:2 --as gone
 q service deregister $n gone
-# Release 0.1 lacks this command.
-if "$0" service forget --help >/dev/null 2>&1; then q service forget $n; fi
+q service forget $n
 for workers in 1 2; do echo "{\"workers\":$workers}" | q config publish $n - --format json; done
 q config rollback $n 1
 

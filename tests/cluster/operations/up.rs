@@ -197,7 +197,7 @@ async fn up_makes_certificates_that_the_command_line_finds() {
     let mut shell = Command::new("sh");
     shell.args(["-c", &start]).current_dir(&up.dir).stderr(Stdio::null()).kill_on_drop(true);
     let mut fourth = shell.spawn().expect("a shell");
-    let members = run(up.dir.path(), &["cluster", "members", "--wait"]).await;
+    let members = run(up.dir.path(), &["cluster", "members", "--until-stable"]).await;
     assert!(members.1.contains("4   voter"), "the printed command has certificates: {members:?}");
     fourth.kill().await.expect("it ran");
     let endpoint = format!("127.0.0.1:{}", up.base_port + 2);

@@ -1,10 +1,8 @@
 //! Rolling upgrades and feature levels.
 //!
-//! The program of the tests plays the next release with the level for tests. The tests with the
-//! previous release need the program of 0.1.0 in `QUORATE_PREVIOUS_PROGRAM`, which
-//! `.ci/previous 0.1.0` builds; without it, they are skipped.
+//! The program of the tests plays the next release with the level for tests.
 
-use std::{env, fs, process::Command};
+use std::{fs, process::Command};
 
 use quorate::{
     pb::cluster::v1::{NodeStatus, StatusRequest, TransferLeadershipRequest},
@@ -24,18 +22,6 @@ use crate::{
 
 /// With so little log, a node that was stopped needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--retained-log-bytes", "1048576"];
-
-/// The program of release 0.1.0, which has level 1.
-pub(crate) fn previous() -> Option<String> {
-    if let Ok(version) = env::var("QUORATE_PREVIOUS_VERSION") {
-        assert_eq!(version, "0.1.0", "these tests need `.ci/previous 0.1.0`");
-    }
-    let program = env::var("QUORATE_PREVIOUS_PROGRAM").ok();
-    if program.is_none() {
-        crate::skip::because("QUORATE_PREVIOUS_PROGRAM is not set");
-    }
-    program
-}
 
 /// A program that supports the level for tests, in a directory that must be kept.
 fn next_release() -> (TempDir, String) {
@@ -101,19 +87,10 @@ async fn logged(cluster: &Cluster, id: u64, from: usize, text: &str) {
 
 #[tokio::test]
 #[ignore = "slow: .ci/slow runs it"]
-async fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
-    let Some(old) = previous() else { return };
-    upgrade_under_load(&old, PROGRAM, FEATURE_LEVEL).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: .ci/slow runs it"]
 async fn a_cluster_is_upgraded_to_the_next_release_under_load() {
-    let (_dir, new) = next_release();
-    upgrade_under_load(PROGRAM, &new, TEST_LEVEL).await;
-}
-
-async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
+    let (_dir, next) = next_release();
+    let old = PROGRAM;
+    let new = next.as_str();
     let settings = format!("{CALM}retained_log_bytes = 1048576\n");
     let mut cluster = Cluster::builder(3).program(old).settings(settings).start().await;
     let level = status(&cluster, 1).await.supported_feature_level;
@@ -126,7 +103,7 @@ async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
         queries::append(&client, n..n + 1).await;
         queries::processed(&client, n).await;
         // The level for tests changes none of these commands, so one round is enough for it.
-        if old != PROGRAM || n == 3 {
+        if n == 3 {
             tour::run(cluster, old, folder.path(), &format!("round{n}")).await;
         }
         for id in cluster.ids() {
@@ -162,8 +139,8 @@ async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
         switch(&mut cluster, id, new, &[]).await;
         load.progress(20).await;
     }
-    raised(&cluster, new_level).await;
-    round(&cluster, 5, new_level).await;
+    raised(&cluster, TEST_LEVEL).await;
+    round(&cluster, 5, TEST_LEVEL).await;
     load.stop().await.check_own(&client).await;
     assert_eq!(queries::numbers(&client).await.last(), Some(&15), "checkpoints were carried over");
     same_state(&cluster).await;

@@ -230,7 +230,7 @@ async fn permissions_survive_a_snapshot_a_restart_and_a_restore(tenants: &mut Te
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup");
     let mut save = Command::new(PROGRAM);
-    save.args(["cluster", "snapshot", "save"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
+    save.args(["backup", "save"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
     save.env("QUORATE_ENDPOINTS", cluster.endpoint(leader)).env_remove("QUORATE_TOKEN_FILE");
     save.env("QUORATE_TOKEN", admin.token.as_ref().expect("it has one"));
     let saved = timeout(LIMIT, save.output()).await.expect("it ends").expect("it starts");

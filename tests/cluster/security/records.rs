@@ -35,8 +35,6 @@ async fn an_audit_event_has_the_callers_address_through_each_protocol_and_a_foll
     let mut target = Target::start(Cluster::builder(2).auth().settings(CALM)).await;
     let follower = 3 - target.cluster.wait_for_leader().await;
     target.listeners = target.listeners_of(follower);
-    let has_addresses = async || target.cluster.log(follower).find("feature level raised");
-    eventually("feature level 2", has_addresses).await;
     let (token, port) = (Some(&target.admin), |name| &target.listener(name).port);
     // Both APIs number these fields alike.
     let delete =

@@ -102,7 +102,7 @@ async fn the_page_follows_new_members_and_does_not_kill_what_a_user_started() {
     let mut shell = Command::new("sh");
     shell.args(["-c", &start]).current_dir(&dir).stderr(Stdio::null()).kill_on_drop(true);
     let _second = shell.spawn().unwrap();
-    cluster(&["members", "--wait"]).await;
+    cluster(&["members", "--until-stable"]).await;
     page.event(|event| event["role"] == "follower" && event["id"] == 2).await;
     let kill = json!({"kind": "kill", "node": 2, "for_ms": LONG});
     assert!(page.call("POST /api/faults", kill, 503).await.to_string().contains("by hand"));

@@ -27,6 +27,13 @@ const waitTimeout = time.Minute
 // XDSName is in the certificate of the nodes. No DNS server knows it.
 const XDSName = "xds.test"
 
+const (
+	// FeatureLevel is the level of QUORATE_PROGRAM.
+	FeatureLevel = 3
+	// TestLevel is the level that a build for tests supports if QUORATE_TEST_LEVEL is set.
+	TestLevel = 100
+)
+
 // Options describes a cluster.
 type Options struct {
 	// Nodes is the number of nodes; 0 means 1.
@@ -75,8 +82,6 @@ type Cluster struct {
 	Dir string
 	// Token is the credential of the method Quorate, if it needs one.
 	Token string
-	// Program is what that method runs instead of QUORATE_PROGRAM, unless it is empty.
-	Program string
 
 	clientTLS *tls.Config
 }
@@ -260,7 +265,7 @@ func (c *Cluster) Quorate(args ...string) ([]byte, error) {
 		}
 	}
 	var messages bytes.Buffer
-	command := program(nil, c.Program, args...)
+	command := program(nil, "", args...)
 	command.Dir = c.Dir
 	command.Stderr = &messages
 	command.Env = append(command.Env, "QUORATE_ENDPOINTS="+strings.Join(endpoints, ","), "QUORATE_TIMEOUT=60s")

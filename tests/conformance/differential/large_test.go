@@ -1,6 +1,6 @@
 package differential
 
-// Requests at one, ten and a hundred times the limits of Quorate 0.1. Their outcomes are too large to compare as texts.
+// Requests at one, ten and a hundred times the sizes in compareLarge. Their outcomes are too large to compare as texts.
 
 import (
 	"bytes"
@@ -33,9 +33,9 @@ func (p *pair) compareLarge(scale int) {
 	}
 	p.compareShapes(scale)
 	p.compareLongKey(8192*scale + 1)
-	// A range had 64 MiB, so etcd's 2 GiB end it at ten times. A transaction read 4 MiB, and returned 2 MiB.
+	// A range has 64 MiB, so etcd's 2 GiB end it at ten times. A transaction reads 4 MiB, and returns 2 MiB.
 	p.compareLargeValues(64*scale/10 + 1)
-	// A deletion and a lease had 10,000 keys with 4 MiB, and a transaction read twice as many keys.
+	// A deletion and a lease have 10,000 keys with 4 MiB, and a transaction reads twice as many keys.
 	p.compareManyKeys(10_000*scale+1, 0)
 	if scale < 100 {
 		p.compareManyKeys(512*scale+1, 8180)

@@ -23,10 +23,7 @@ import (
 
 // calm are settings with which a busy machine causes no election, so that the tests know the leader. Only the
 // step `pods` waits for a shutdown delay.
-const (
-	timeouts = `"heartbeat_interval": "250ms", "election_timeout_min": "3s", "election_timeout_max": "5s"`
-	calm     = `"settings": {` + timeouts + `, "shutdown_delay": "0s"}`
-)
+const calm = `"settings": {"heartbeat_interval": "250ms", "election_timeout_min": "3s", "election_timeout_max": "5s", "shutdown_delay": "0s"}`
 
 type resource struct {
 	Metadata standin.Metadata

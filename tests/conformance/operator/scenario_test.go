@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"quorate/conformance/cluster"
 	"quorate/conformance/controlplane"
 	"quorate/conformance/operator/standin"
 	"quorate/conformance/rig"
@@ -27,12 +28,12 @@ type step struct {
 // Each step begins and ends with a settled cluster, and needs no other step.
 var (
 	underLoad = []step{
-		// If this is chosen, the cluster begins with release 0.1. All other steps get release 0.2.
-		{"upgrade", upgrade},
 		{"grow", grow}, {"lose-volume", loseVolume}, {"delete-claim", deleteClaim}, {"setting", rollSetting}, {"renew", renew},
 		{"shrink", shrink}, {"restart-operator", restartOperator}, {"backup", backUpAndRestore}, {"archive", runArchiver},
 		{"missing-image", missImage}, {"single", runAlone}, {"delete-pods", deletePods}, {"expand", expand}, {"accounts", trustAccounts},
 		{"pods", adaptPods}, {"invalid", refuseInvalid}, {"lose-quorum", loseQuorum},
+		// This comes last, because it leaves the cluster on a build for tests.
+		{"upgrade", upgrade},
 	}
 	atRest = []step{{"monitor", monitor}, {"delete", deleteAndReturn}, {"given-tls", useGivenCertificates}, {"faults", reportFaults}, {"platform", leaveIDsToThePlatform}}
 )
@@ -58,7 +59,7 @@ func TestNoAcknowledgedWriteIsLostInTheLifeOfACluster(t *testing.T) {
 		}
 	}
 
-	must("create", func(t *testing.T) { create(t, shop, isChosen("upgrade")) })
+	must("create", func(t *testing.T) { create(t, shop) })
 	verify := shop.bench(t)
 	runChosen(underLoad, shop.awaitWrite)
 	must("verify", func(t *testing.T) { shop.awaitWrite(t); verify(t) })
@@ -71,17 +72,13 @@ func (c qc) awaitWrite(t *testing.T) {
 	await(t, "the benchmark writes", func() error { return unless(c.revision(t) > before, "the revision stays %d", before) })
 }
 
-func create(t *testing.T, c qc, isOld bool) {
-	version, level, settings := "0.2.0", 2, calm
-	if isOld {
-		// Release 0.1 has no shutdown delay.
-		version, level, settings = "0.1.0", 1, `"settings": {`+timeouts+`}`
-	}
+func create(t *testing.T, c qc) {
+	const version = "0.2.0"
 	c.disturb(t, func() {
-		require.NoError(t, c.create(fmt.Sprintf(`"size": 3, "version": %q, "storage": {"size": "1Gi"}, %s`, version, settings)))
+		require.NoError(t, c.create(fmt.Sprintf(`"size": 3, "version": %q, "storage": {"size": "1Gi"}, %s`, version, calm)))
 		r := c.settle(t)
 		require.Equal(t, version, r.Status.Version)
-		require.Equal(t, level, r.Status.FeatureLevel)
+		require.Equal(t, cluster.FeatureLevel, r.Status.FeatureLevel)
 	})
 	require.Contains(t, fmt.Sprint(ask[any](t, c, "auth", "status")), "ENFORCE")
 	await(t, "the budget allows one eviction", func() error {

@@ -35,6 +35,11 @@ var release = standin.Image{
 	Files: map[string]string{"/usr/local/bin/quorate-archive": os.Getenv("ARCHIVE_PROGRAM"), "/etc/ssl/certs/ca-certificates.crt": "/etc/ssl/certs/ca-certificates.crt"},
 }
 
+// nextRelease is this version with the feature level for tests.
+var nextRelease = standin.Image{
+	Program: os.Getenv("SIMULATED_PROGRAM"), Path: release.Path, Env: append([]string{"QUORATE_TEST_LEVEL=1"}, release.Env...),
+}
+
 type event struct {
 	kind standin.Kind
 	pod  string
@@ -60,8 +65,8 @@ func newWorld(t *testing.T) *world {
 	w.StartScheduler(t)
 	w.kubelet = standin.Start(t, w.Plane, map[string]standin.Image{
 		"operator:test": {Program: os.Getenv("OPERATOR_PROGRAM"), Path: "/usr/local/bin/quorate-operator"},
-		"node:0.1.0":    {Program: os.Getenv("QUORATE_PREVIOUS_PROGRAM"), Path: release.Path, Env: release.Env},
 		"node:0.2.0":    release,
+		"node:0.3.0":    nextRelease,
 	}, w.observe)
 	for _, name := range []string{"operator", "team"} {
 		w.must(t, "POST", "/api/v1/namespaces", fmt.Sprintf(

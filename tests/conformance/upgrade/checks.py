@@ -1,5 +1,16 @@
 """Compares what the application has found with what it expects, and computes the results of its queries."""
 
+import contextlib
+
+
+@contextlib.contextmanager
+def raises(kind):
+    try:
+        yield
+    except kind:
+        return
+    raise AssertionError(f"no {kind.__name__} was raised")
+
 
 def same(found, expected):
     for at, (one, other) in enumerate(zip(found, expected)):
@@ -19,14 +30,11 @@ def exactly(found, expected):
 
 
 def results(orders):
-    """The events of each query for the orders 1 to `orders`, with the semantics of release 0.1."""
+    """The events of each query for the orders 1 to `orders`."""
     totals, sums = [], {}
     for n in range(1, orders + 1):
-        row = lambda: {"customer": n % 3, "total": sums[n % 3]}
-        if n > 3:
-            totals.append(("UPDATE_BEFORE", row()))
         sums[n % 3] = sums.get(n % 3, 0) + n
-        totals.append(("UPDATE_AFTER" if n > 3 else "INSERT", row()))
+        totals.append(("UPDATE_AFTER" if n > 3 else "INSERT", {"customer": n % 3, "total": sums[n % 3]}))
     # Order N has second N as its time, so a window closes with the first or second order after it.
     windows = [range(max(start, 1), start + 100) for start in range(0, orders - 100, 100)]
     return {

@@ -4,16 +4,12 @@ package upgrade
 
 import (
 	"crypto/rand"
-	"crypto/sha256"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -45,7 +41,7 @@ func (u *upgrade) restart(node *cluster.Node, program string, meanwhile func()) 
 	u.Note(node, "stops")
 	node.Stop()
 	if node.Program == earlier && program == later {
-		u.allow(node, 1)
+		u.allow(node, cluster.FeatureLevel)
 	}
 	if meanwhile != nil {
 		meanwhile()
@@ -116,10 +112,8 @@ func (u *upgrade) awaitLevels(levels []string) {
 	}
 }
 
-// compareStates requires equal hashes and equal rows of all three nodes, by the command line of one release.
-func (u *upgrade) compareStates(program string) error {
-	defer func(usual string) { u.cluster.Program = usual }(u.cluster.Program)
-	u.cluster.Program = program
+// compareStates requires equal hashes and equal rows of all three nodes.
+func (u *upgrade) compareStates() error {
 	output, err := u.cluster.Quorate("cluster", "hash", "--output=json")
 	hashes := hashField.FindAllString(string(output), -1)
 	if err != nil || len(hashes) != 3 || len(slices.Compact(hashes)) != 1 {
@@ -129,33 +123,12 @@ func (u *upgrade) compareStates(program string) error {
 	return unless(err == nil && strings.Contains(string(output), "nodes 1, 2, 3 have the same state"), "%s%v", output, err)
 }
 
-// requireRefusal starts release 0.1 on the directory of a stopped node.
+// requireRefusal starts the earlier program on the directory of a stopped node.
 func (u *upgrade) requireRefusal(node *cluster.Node) {
-	before := u.files(node)
 	node.Program = earlier
 	process := rig.Start(u.t, node.Command())
-	rig.Await(u.t, "0.1.0 exits", func() error { return unless(!process.Running(), "it runs") })
+	rig.Await(u.t, "the earlier program exits", func() error { return unless(!process.Running(), "it runs") })
 	output, err := os.ReadFile(process.Log)
 	require.NoError(u.t, err)
-	require.Contains(u.t, string(output), "use a newer version of Quorate")
-	require.Equal(u.t, before, u.files(node))
-}
-
-// files describes each file and folder of a data directory.
-func (u *upgrade) files(node *cluster.Node) map[string]string {
-	all := map[string]string{}
-	require.NoError(u.t, filepath.Walk(node.DataDir, func(path string, info fs.FileInfo, err error) error {
-		var content []byte
-		if err == nil && !info.IsDir() {
-			content, err = os.ReadFile(path)
-		}
-		if err == nil {
-			all[path] = fmt.Sprintf("%v %s %x", info.Mode(), info.ModTime().Format(time.RFC3339Nano), sha256.Sum256(content))
-		}
-		return err
-	}))
-	require.Contains(u.t, all, filepath.Join(node.DataDir, "identity"))
-	// Each start writes its process id here, before it reads anything.
-	delete(all, filepath.Join(node.DataDir, "lock"))
-	return all
+	require.Contains(u.t, string(output), "newer version of Quorate")
 }

@@ -1,4 +1,4 @@
-"""An application on the Python client of release 0.1, which runs while its cluster is upgraded.
+"""An application on the Python client, which runs while its cluster is upgraded.
 
 Each line of standard input is a JSON list with a method of `Shop` and its arguments, and gets one line with its error or
 null. The client retries for a minute, so no outcome is unknown: every exception is a failure, and the checks are exact.
@@ -18,7 +18,6 @@ import quorate
 from quorate import Event, If, Op, pb
 
 import checks
-import tenant
 
 tx = pb.transaction
 SHARDS, PAUSE_SECONDS, WAIT_SECONDS = 4, 0.1, 120
@@ -50,7 +49,6 @@ class Stateless(quorate.ShardHandler):
 
 class Shop:
     def __init__(self, token):
-        self.admin = quorate.Client(timeout=60, reconnect_timeout=60)
         self.client = quorate.Client(timeout=60, reconnect_timeout=60, token=token)
         self.held, self.stopping, self.threads = contextlib.ExitStack(), threading.Event(), []
         self.errors, self.successes = [], collections.Counter()
@@ -148,7 +146,7 @@ class Shop:
         self.members = [leaving, staying, self.join()]
         leaving.leave()
         self.members = self.members[1:]
-        with tenant.raises(quorate.WrongFencingToken):
+        with checks.raises(quorate.WrongFencingToken):
             self.client.kv.put("shop/fenced", "", lock=self.guards.pop(leaving))
 
     # The application plays its database too: a node only stores decisions.
@@ -262,7 +260,7 @@ class Shop:
             checks.exactly([(event.type, event.json()) for event in self.client.events.read(f"shop/{name}")], expected)
 
     def check_view(self):
-        """Reads the materialized view that the test has created, which release 0.1 lacks."""
+        """Reads the materialized view that the test has created."""
         rows = lambda: {row["customer"]: row["total"] for row in self.client.sql("SELECT * FROM `shop/view`")}
         self.wait(rows, lambda: rows() == {n % 3: sum(range(n, self.orders + 1, 3)) for n in (1, 2, 3)})
         self.client.sql("DROP MATERIALIZED VIEW `shop/view`")
@@ -284,9 +282,6 @@ class Shop:
         for name in ["orders", "payments", *QUERIES, *(f"cart-{shard}" for shard in range(SHARDS))]:
             client.events.delete(f"shop/{name}")
             client.events.erase(f"shop/{name}")
-
-    def tenant(self, step, namespace):
-        getattr(tenant, step)(self.admin, namespace)
 
 
 def main():

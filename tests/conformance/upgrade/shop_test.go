@@ -21,17 +21,14 @@ type shop struct {
 	responses *json.Decoder
 }
 
-// startShop imports the client from the sources of release 0.1. The application is the administrator of one namespace.
+// startShop runs the application as the administrator of one namespace.
 func startShop(t *testing.T, c *cluster.Cluster, token string) shop {
 	var endpoints []string
 	for _, node := range c.Nodes {
 		endpoints = append(endpoints, node.Client)
 	}
 	command := exec.Command(filepath.Join(os.Getenv("WORK"), "python/bin/python"), "-B", "shop.py", token)
-	command.Env = []string{
-		"PYTHONPATH=" + filepath.Join(os.Getenv("QUORATE_PREVIOUS_SOURCE"), "clients/python/src"),
-		"QUORATE_ENDPOINTS=" + strings.Join(endpoints, ","), "QUORATE_TOKEN=" + c.Token,
-	}
+	command.Env = []string{"QUORATE_ENDPOINTS=" + strings.Join(endpoints, ",")}
 	command.Stderr, command.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	input, err := command.StdinPipe()
 	require.NoError(t, err)

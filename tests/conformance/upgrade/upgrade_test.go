@@ -1,8 +1,8 @@
-// Package upgrade takes three nodes of release 0.1.0 to this version under checked traffic, by the steps of
-// docs/operations/cluster.md.
+// Package upgrade takes three nodes to the next release under checked traffic, by the steps of
+// docs/operations/cluster.md. This version plays that release, with the feature level for tests.
 //
 // The package `traffic` calls the native, etcd and Kafka listeners. shop.py adds a consumer group, shards, transactions
-// and persistent queries, with the Python client of release 0.1. Both continue through all stages.
+// and persistent queries, with the Python client. Both continue through all stages.
 package upgrade
 
 import (
@@ -29,7 +29,7 @@ retained_log_bytes = 4194304
 
 const createView = "CREATE MATERIALIZED VIEW `shop/view` AS SELECT customer, SUM(n) AS total FROM `shop/orders` GROUP BY customer"
 
-var earlier, later = os.Getenv("QUORATE_PREVIOUS_PROGRAM"), os.Getenv("QUORATE_PROGRAM")
+var earlier, later = os.Getenv("QUORATE_PROGRAM"), os.Getenv("NEXT_PROGRAM")
 
 type upgrade struct {
 	*traffic.Traffic
@@ -42,23 +42,24 @@ type upgrade struct {
 	moves  map[[2]string]bool
 }
 
-func TestABusyClusterOfTheFirstReleaseIsUpgraded(t *testing.T) {
+func TestABusyClusterIsUpgraded(t *testing.T) {
 	c := cluster.ForTest(t, cluster.Options{Nodes: 3, Kafka: true, Programs: []string{earlier, earlier, earlier}, Settings: settings})
-	c.Program = earlier
 	u := &upgrade{Traffic: traffic.Connect(t, c, traffic.Direct), t: t, cluster: c, owners: map[string]string{}, moves: map[[2]string]bool{}}
 	one, two, three := c.Nodes[0], c.Nodes[1], c.Nodes[2]
 	u.createNamespace("shop")
 	u.Quorate("user create shop/app --role shop/admin")
 	u.shop = startShop(t, c, u.Quorate("token create shop/app"))
-	atLevel1 := u.fillTenant()
 	u.shop.call(t, "start")
+	_, err := c.Quorate("sql", "-e", createView)
+	require.NoError(t, err)
 	u.Start(90 * time.Second)
 	u.Quorate("status")
 	u.Quorate("backup save before-upgrade.qrb")
-	c.Program = later
 
-	const old, held = "1", "1 of 2, held"
-	u.stage("all nodes run 0.1.0", []string{old, old, old}, func() {})
+	old := fmt.Sprint(cluster.FeatureLevel)
+	allowed := fmt.Sprintf("%d of %d", cluster.FeatureLevel, cluster.TestLevel)
+	held := allowed + ", held"
+	u.stage("all nodes run the earlier program", []string{old, old, old}, func() {})
 	u.stage("an old leader sends a snapshot to the first new node", []string{held, old, old}, func() {
 		u.catchUp(one, later, two)
 	})
@@ -78,27 +79,20 @@ func TestABusyClusterOfTheFirstReleaseIsUpgraded(t *testing.T) {
 		u.restart(three, earlier, nil)
 		u.lead(three)
 	})
-	u.stage("it goes forward, and alone holds the level", []string{"1 of 2", "1 of 2", held}, func() {
+	u.stage("it goes forward, and alone holds the level", []string{allowed, allowed, held}, func() {
 		u.restart(three, later, nil)
-		u.allow(one, 2)
-		u.allow(two, 2)
+		u.allow(one, cluster.TestLevel)
+		u.allow(two, cluster.TestLevel)
 	})
-	require.Equal(t, atLevel1, u.usage(t, aged))
-	require.NoError(t, u.grow())
-	_, err := c.Quorate("sql", "-e", createView)
-	require.ErrorContains(t, err, "feature level")
-	_, err = c.Quorate("kv", "delete", "--prefix", aged+"/k/")
-	require.ErrorContains(t, err, "10000")
 
-	raised := []string{"2", "2", "2"}
-	u.stage("the level rises", raised, func() { u.allow(three, 2) })
-	_, err = c.Quorate("sql", "-e", createView)
-	require.NoError(t, err)
-	u.stage("0.1.0 refuses a directory, and the leader is killed", raised, func() {
+	next := fmt.Sprint(cluster.TestLevel)
+	raised := []string{next, next, next}
+	u.stage("the level rises", raised, func() { u.allow(three, cluster.TestLevel) })
+	u.stage("the earlier program refuses a directory, and the leader is killed", raised, func() {
 		u.restart(one, later, func() { u.requireRefusal(one) })
 		leader := rig.Leader(t, c)
 		leader.Kill()
-		require.Error(t, u.compareStates(later), "the comparison accepts a missing node")
+		require.Error(t, u.compareStates(), "the comparison accepts a missing node")
 		require.NoError(t, leader.Start())
 		rig.Leader(t, c)
 	})
@@ -118,10 +112,9 @@ func TestABusyClusterOfTheFirstReleaseIsUpgraded(t *testing.T) {
 	t.Run("each release has continued a query of the other", func(t *testing.T) {
 		require.Equal(t, map[[2]string]bool{{earlier, later}: true, {later, earlier}: true}, u.moves)
 	})
-	t.Run("quotas count the rows that 0.1 did not, and free exactly that", func(t *testing.T) { u.testQuotas(t, atLevel1) })
-	t.Run("so does the quota of the busy namespace", u.testBusyQuota)
+	t.Run("the busy namespace frees exactly what it has used", u.testBusyQuota)
 	t.Run("the states are still equal, and no node has logged an error", func(t *testing.T) {
-		require.NoError(t, u.compareStates(later))
+		require.NoError(t, u.compareStates())
 		for _, node := range c.Nodes {
 			for line := range strings.Lines(u.log(node)) {
 				require.NotRegexp(t, ` ERROR |panicked`, line, "node %d", node.ID)
@@ -131,7 +124,7 @@ func TestABusyClusterOfTheFirstReleaseIsUpgraded(t *testing.T) {
 }
 
 // stage changes the cluster within a round of the traffic. Then each client must make progress, the nodes must report
-// these feature levels, and their states must be equal. The command lines of both releases take turns to compare them.
+// these feature levels, and their states must be equal.
 func (u *upgrade) stage(name string, levels []string, change func()) {
 	u.stages++
 	verdict := u.Round(u.stages, func() {
@@ -141,7 +134,7 @@ func (u *upgrade) stage(name string, levels []string, change func()) {
 		u.shop.call(u.t, "leave_transactions_open")
 		u.awaitProgress()
 	})
-	require.NoError(u.t, u.compareStates([]string{earlier, later}[u.stages%2]), name)
+	require.NoError(u.t, u.compareStates(), name)
 	fmt.Printf("%s %s: %s\n", time.Now().Format(time.TimeOnly), name, verdict)
 }
 

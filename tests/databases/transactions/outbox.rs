@@ -6,7 +6,7 @@ use quorate_client::Client;
 use quorate_transaction::outbox::{Error, Message, Relay};
 
 use crate::{
-    outbox_table::create_old,
+    outbox_table::create_lax,
     rig::{Db, client, events, eventually, run},
 };
 
@@ -106,7 +106,7 @@ async fn a_relay_that_fails_between_its_append_and_its_delete_causes_no_duplicat
 async fn a_wrong_row_is_named_and_holds_back_later_rows_until_it_is_corrected() {
     let client = client().await;
     for db in Db::both("poison").await {
-        create_old(&db, true).await;
+        create_lax(&db).await;
         let relay = Relay::new(client.clone(), db.outbox()).stream(&db.name);
         db.run(&["a", "b", "c", "d", "e"].map(insert).join("; ")).await;
         // The cluster refuses the first, and the relay the second.

@@ -1,4 +1,4 @@
-//! The outbox's table: it agrees with the relay, is upgraded in use, parks rows, and stays fast.
+//! The outbox's table: it agrees with the relay, parks rows, and stays fast.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use crate::{
     rig::{Db, client, eventually, run, state_of},
 };
 
-/// Creates the table of release 0.1, or the same without any constraint.
-pub async fn create_old(db: &Db, has_checks: bool) {
+/// Creates the table without its constraints, so that it takes wrong rows.
+pub async fn create_lax(db: &Db) {
     let (id, uuid, bytes, json, cast) = if db.is_postgres() {
         let uuid = "UUID NOT NULL DEFAULT gen_random_uuid()";
         ("GENERATED ALWAYS AS IDENTITY", uuid, "BYTEA", "JSONB", "::text")
@@ -20,22 +20,25 @@ pub async fn create_old(db: &Db, has_checks: bool) {
         ("AUTO_INCREMENT", "CHAR(36) NOT NULL DEFAULT (UUID())", "MEDIUMBLOB", "JSON", "")
     };
     let columns = [
-        ("stream", "TEXT", "", "BETWEEN 1 AND 512"),
-        ("event_key", "TEXT", "", "<= 1024"),
-        ("event_type", "TEXT NOT NULL", "", "BETWEEN 1 AND 256"),
-        ("data", bytes, "", "<= 1048576"),
-        ("content_type", "TEXT", "", "<= 256"),
-        ("tags", json, cast, "<= 65536"),
-        ("metadata", json, cast, "<= 65536"),
+        ("stream", "TEXT", ""),
+        ("event_key", "TEXT", ""),
+        ("event_type", "TEXT NOT NULL", ""),
+        ("data", bytes, ""),
+        ("content_type", "TEXT", ""),
+        ("tags", json, cast),
+        ("metadata", json, cast),
     ];
-    let columns = columns.map(|(name, kind, cast, limit)| {
-        let limit = if has_checks { limit } else { ">= 0" };
-        format!("{name} {kind} CHECK (octet_length({name}{cast}) {limit})")
-    });
+    let columns = columns
+        .map(|(name, kind, cast)| format!("{name} {kind} CHECK (octet_length({name}{cast}) >= 0)"));
+    let batch = if db.is_postgres() {
+        "batch BIGINT, xact xid8 NOT NULL DEFAULT pg_current_xact_id()"
+    } else {
+        "batch BIGINT COMMENT 'version 2'"
+    };
     let options = if db.is_postgres() { "" } else { "CHARACTER SET utf8mb4" };
     db.run(&format!(
         "CREATE TABLE quorate_outbox (id BIGINT {id} PRIMARY KEY, event_id {uuid}, {},
-        create_time TIMESTAMP(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3), batch BIGINT) {options}",
+        create_time TIMESTAMP(3) NOT NULL DEFAULT CURRENT_TIMESTAMP(3), {batch}) {options}",
         columns.join(", ")
     ))
     .await;
@@ -155,8 +158,8 @@ async fn accepted(db: &Db, cases: &[(&str, String)]) -> BTreeSet<usize> {
 #[tokio::test]
 async fn the_table_accepts_exactly_the_rows_that_the_relay_can_deliver() {
     let (client, cases) = (client().await, Generator(63).cases());
-    let compare = async |lax: &Db, new: &Db, upgraded: &Db| {
-        create_old(lax, false).await;
+    let compare = async |lax: &Db, new: &Db| {
+        create_lax(lax).await;
         let mut deliverable = accepted(lax, &cases).await;
         let relay = Relay::new(client.clone(), lax.outbox()).stream(&lax.name);
         let mut connection = lax.connect().await;
@@ -166,22 +169,16 @@ async fn the_table_accepts_exactly_the_rows_that_the_relay_can_deliver() {
             run(&mut connection, &format!("DELETE FROM quorate_outbox WHERE id = {id}")).await;
         }
         assert!((30..cases.len() - 30).contains(&deliverable.len()), "{deliverable:?}");
-        // The wrong row gives MySQL's table triggers in place of constraints.
-        create_old(upgraded, true).await;
-        upgraded.run("INSERT INTO quorate_outbox (event_type, tags) VALUES ('t', '[1]')").await;
-        for db in [new, upgraded] {
-            db.outbox().create().await.unwrap();
-            let accepted = accepted(db, &cases).await;
-            let wrong = accepted.symmetric_difference(&deliverable).map(|id| {
-                let (column, value) = &cases[id - 1];
-                format!("{column} {value:.60} of {} bytes: {}", value.len(), accepted.contains(id))
-            });
-            assert_eq!(Vec::from_iter(wrong), [""; 0], "{}", db.name);
-        }
+        new.outbox().create().await.unwrap();
+        let accepted = accepted(new, &cases).await;
+        let wrong = accepted.symmetric_difference(&deliverable).map(|id| {
+            let (column, value) = &cases[id - 1];
+            format!("{column} {value:.60} of {} bytes: {}", value.len(), accepted.contains(id))
+        });
+        assert_eq!(Vec::from_iter(wrong), [""; 0], "{}", new.name);
     };
-    let [lax, new, upgraded] =
-        [Db::both("lax").await, Db::both("strict").await, Db::both("upgraded").await];
-    tokio::join!(compare(&lax[0], &new[0], &upgraded[0]), compare(&lax[1], &new[1], &upgraded[1]));
+    let [lax, new] = [Db::both("lax").await, Db::both("strict").await];
+    tokio::join!(compare(&lax[0], &new[0]), compare(&lax[1], &new[1]));
 }
 
 #[tokio::test]
@@ -200,19 +197,17 @@ async fn a_batch_of_the_largest_rows_is_delivered() {
 }
 
 #[tokio::test]
-async fn an_upgrade_keeps_a_wrong_row_which_can_be_parked_mended_and_put_back() {
+async fn a_wrong_row_can_be_parked_mended_and_put_back() {
     let client = client().await;
     for db in Db::both("parked").await {
-        let (outbox, mut connection) = (db.outbox(), db.connect().await);
-        create_old(&db, true).await;
+        let outbox = db.outbox();
+        create_lax(&db).await;
         let wrong = "INSERT INTO quorate_outbox (event_type, stream) VALUES ('b', '$x')";
         db.run(&format!("{}; {wrong}; {}", insert("a"), insert("c"))).await;
         assert!(!outbox.status().await.unwrap().is_current);
         assert!(matches!(outbox.park(2).await, Err(Error::Outdated)));
         outbox.create().await.unwrap();
         let relay = relay(&client, &db).await;
-        let refusal = connection.execute(wrong).await.unwrap_err().to_string();
-        assert!(refusal.contains("stream_does_not_start_with_dollar"), "{refusal}");
 
         let (stop, mut relayed) = (tokio::sync::Notify::new(), 0);
         let report = |outcome: Result<usize, &Error>| match outcome {
@@ -232,6 +227,7 @@ async fn an_upgrade_keeps_a_wrong_row_which_can_be_parked_mended_and_put_back() 
         assert!(outbox.park(2).await.unwrap() && !outbox.park(2).await.unwrap());
         let status = outbox.status().await.unwrap();
         assert_eq!((status.rows, status.parked, status.blocked), (1, 1, None));
+        db.run("ALTER TABLE quorate_outbox ADD CHECK (stream <> '$x')").await;
         assert_eq!(drain(&relay).await.unwrap(), 1);
 
         outbox.unpark(2).await.expect_err("it is still wrong");
@@ -355,20 +351,26 @@ async fn an_insert_that_stalls_after_it_has_reserved_its_ids_keeps_its_order() {
 }
 
 #[tokio::test]
-async fn a_table_with_plain_json_columns_is_upgraded_and_one_that_needs_a_copy_gets_the_statement()
-{
-    for (name, change) in [("plain", "tags JSON, MODIFY metadata JSON"), ("narrow", "data BLOB")] {
-        let [_, db] = Db::both(name).await;
-        create_old(&db, true).await;
-        db.run(&format!(
-            "ALTER TABLE quorate_outbox MODIFY {change};
-            INSERT INTO quorate_outbox (event_type, tags) VALUES ('t', '[1]')"
-        ))
-        .await;
-        if let Err(error) = db.outbox().create().await {
-            assert_eq!(name, "narrow", "{error}");
-            db.run(error.to_string().split_once(", run ").expect("it has a remedy").1).await;
+async fn a_table_of_release_0_1_is_refused_until_it_is_created_anew() {
+    let client = client().await;
+    for db in Db::both("old_layout").await {
+        create_lax(&db).await;
+        let change = if db.is_postgres() { "DROP xact" } else { "MODIFY batch BIGINT" };
+        db.run(&format!("ALTER TABLE quorate_outbox {change}")).await;
+        let outbox = db.outbox();
+        for error in [
+            outbox.create().await.unwrap_err(),
+            outbox.check().await.unwrap_err(),
+            outbox.status().await.unwrap_err(),
+            Relay::new(client.clone(), db.outbox()).drain().await.unwrap_err(),
+        ] {
+            assert!(error.to_string().contains("layout of release 0.1"), "{error}");
         }
-        assert!(db.outbox().status().await.unwrap().is_current);
+
+        db.run("DROP TABLE quorate_outbox").await;
+        outbox.create().await.unwrap();
+        let wrong = "INSERT INTO quorate_outbox (event_type, stream) VALUES ('b', '$x')";
+        let refusal = db.connect().await.execute(wrong).await.unwrap_err().to_string();
+        assert!(refusal.contains("stream_does_not_start_with_dollar"), "{refusal}");
     }
 }

@@ -1,4 +1,4 @@
-//! The relay's lock: behind PgBouncer, beside release 0.1, frozen, and without the rights that it needs.
+//! The relay's lock: behind PgBouncer, frozen, and without the rights that it needs.
 
 use std::{
     fs,
@@ -27,8 +27,8 @@ use crate::rig::{Db, WAIT_TIMEOUT, client, events, eventually, run, state_of};
 
 const INSERT: &str = "INSERT INTO quorate_outbox (event_type) VALUES ('Placed')";
 
-/// How a relay of release 0.1 takes its lock.
-const OLD_LOCK: &str =
+/// How a relay with a session of its own takes its lock.
+const SESSION_LOCK: &str =
     "SELECT pg_try_advisory_lock(20820, 'quorate_outbox'::regclass::oid::int)::int";
 
 /// PgBouncer with its defaults, before one database.
@@ -140,16 +140,18 @@ async fn relays_take_turns_behind_a_pooler_and_leave_nothing_in_its_only_connect
 }
 
 #[tokio::test]
-async fn a_lease_yields_to_release_0_1_but_not_to_a_lock_that_it_left_in_a_pool() {
+async fn a_lease_yields_to_a_session_lock_only_while_that_has_a_beat() {
     let [db, _] = created("yielding").await;
     db.run("DROP TABLE quorate_outbox_relay CASCADE").await;
     let pooler = Pooler::start(&db, "session", 2).await;
     let mut relay = Running::start(pooler.pool(), &db.name).await;
     relay.reports("relaying").await;
-    let mut old = db.connect().await;
-    run(&mut old, OLD_LOCK).await;
+    let mut other = db.connect().await;
+    let beat = "20821, 'quorate_outbox'::regclass::oid::int";
+    run(&mut other, SESSION_LOCK).await;
+    run(&mut other, &format!("SELECT pg_try_advisory_lock_shared({beat})::int")).await;
     relay.reports("another relay").await;
-    run(&mut old, "SELECT 'a statement of the application'").await;
+    run(&mut other, &format!("SELECT pg_advisory_unlock_shared({beat})::int")).await;
     relay.reports("relaying").await;
     relay.stop().await;
     assert!(!has_relay(&db.outbox()).await);
@@ -187,7 +189,7 @@ async fn a_relay_that_cannot_see_or_change_all_rows_is_refused() {
     let outbox = Outbox::from(PgPool::connect_lazy(&url).unwrap());
     let relay = Relay::new(client().await, outbox.clone());
     let status = outbox.status().await.unwrap();
-    assert!(status.is_upgraded && !status.is_current);
+    assert!(!status.is_current);
     assert!(outbox.unpark(1).await.unwrap_err().to_string().contains("grant this user"));
     assert!(outbox.create().await.unwrap_err().to_string().contains("run this as"));
     let hidden = Some("row-level security");
@@ -233,8 +235,7 @@ async fn a_role_that_may_not_relay_can_release_its_lease_but_cannot_hold_up_a_re
     let url = db.url.replace("postgres@", "former@");
     // The lock of a session that is no relay makes the relay take a lease.
     let mut stranger = AnyConnection::connect(&url).await.unwrap();
-    run(&mut stranger, OLD_LOCK).await;
-    run(&mut stranger, "SELECT 'no relay'").await;
+    run(&mut stranger, SESSION_LOCK).await;
     let mut relay = Running::start(PgPool::connect_lazy(&url).unwrap(), &db.name).await;
     relay.reports("relaying").await;
     let leased = "SELECT count(*) FROM quorate_outbox_relay WHERE renew_time > 'epoch'";

@@ -164,7 +164,7 @@ async fn a_url_connects_to_postgres_if_and_only_if_psql_does() {
         folder.set(&server, "ssl_cert_file", &folder.path(name)).await;
         agree(query, variables, refusal);
     }
-    // psql knows the first only from version 16 on. The second has the spellings of release 0.1.
+    // psql knows the first only from version 16 on. The second has the spellings of sqlx.
     folder.expect(&format!("{base}?sslrootcert=system"), "", "");
     folder.expect(&format!("{base}?ssl-mode=verify-full&ssl-ca=system"), "", "");
     folder.set(&server, "ssl_max_protocol_version", "TLSv1.2").await;

@@ -207,7 +207,7 @@ class History:
         return ",".join(sorted(origins))
 
     def record(self, cluster: str, request: Any, response: Any = None) -> None:
-        """Records a call that has succeeded, or waits for a view. A node of release 0.1 names no cluster."""
+        """Records a call that has succeeded, or waits for a view."""
         if not cluster:
             return
         if cluster != self.latest:

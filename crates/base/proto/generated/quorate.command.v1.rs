@@ -584,8 +584,7 @@ impl ::prost::Name for PasswordHash {
         "/quorate.command.v1.PasswordHash".into()
     }
 }
-/// Gives an administrator a token for one day, and creates one if there is none. At feature level 1
-/// that is always the user `admin`, which gets the role `admin`.
+/// Gives an administrator a token for one day, and creates one if there is none.
 /// Only a node proposes it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoverAdmin {

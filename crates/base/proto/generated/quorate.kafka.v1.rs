@@ -62,7 +62,7 @@ pub struct CreateTopicRequest {
     /// Its name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The number of partitions; 1 to 1,024, or to 256 at feature level 1.
+    /// The number of partitions; 1 to 1,024.
     #[prost(uint32, tag = "2")]
     pub partitions: u32,
     /// The limits of each partition; unset leaves them as they are.

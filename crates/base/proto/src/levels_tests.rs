@@ -117,26 +117,14 @@ fn lines(list: &str) -> impl Iterator<Item = (u32, &str)> {
     lines.filter_map(|(level, fact)| Some((level.parse().ok()?, fact)))
 }
 
-/// The facts up to a level. A constant's file, the types in its value and a timer's name may change.
-fn released(list: &str, up_to: u32) -> Vec<String> {
-    // The list of release 0.1 took the pattern `_` in a macro for a constant.
-    let lines =
-        lines(list).filter(|(level, fact)| (1..=up_to).contains(level) && !fact.contains(" _ = "));
-    let place_free = |(level, fact): (u32, &str)| {
-        // Release 0.1 had a constant for each kind of timer.
-        let is_timer = fact.starts_with("timer ") || fact.contains("/apply/timers.rs ");
-        if let Some((_, byte)) =
-            fact.split_once(" = ").filter(|_| is_timer && fact.ends_with(char::is_numeric))
-        {
-            return format!("{level} timer {byte}");
-        }
-        let is_type = |word: &&str| word.starts_with(char::is_uppercase) && word.ends_with(':');
-        let words =
-            fact.rsplit(".rs ").next().unwrap_or(fact).split_inclusive([' ', '(', '[', ':']);
-        format!("{level} {}", words.filter(|word| !is_type(word)).collect::<String>())
-    };
-    let mut facts: Vec<_> = lines.map(place_free).collect();
-    facts.sort();
+/// The facts up to a level. A constant may move to another file.
+fn released(list: &str, up_to: u32) -> Vec<(u32, &str)> {
+    let levels = level_named("FIRST_LEVEL")..=up_to;
+    let mut facts: Vec<_> = lines(list)
+        .filter(|(level, _)| levels.contains(level))
+        .map(|(level, fact)| (level, fact.rsplit(".rs ").next().unwrap_or(fact)))
+        .collect();
+    facts.sort_unstable();
     facts
 }
 

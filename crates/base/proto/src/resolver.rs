@@ -39,7 +39,7 @@ impl ResolverState {
 }
 
 impl ListResourcesResponse {
-    /// Sets `resolver` of each resource from its `scan_time`. Nodes of release 0.1 do not.
+    /// Sets `resolver` of each resource from its `scan_time`.
     pub fn judge_resolvers(&mut self) {
         let now = self.read_time.unwrap_or_default();
         for status in &mut self.resources {

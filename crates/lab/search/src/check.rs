@@ -127,9 +127,7 @@ impl Checker {
                         matches!(op, Some(Op::EraseStream(erase)) if erase.request_id.is_empty());
                     if new.erasure_id > self.last_erasure || is_no_retry {
                         self.last_erasure = self.last_erasure.max(new.erasure_id);
-                        // Level 1 misses some rows, and cannot change.
-                        let is_complete = new.erases_name && applied.feature_level >= 2;
-                        self.erasure = is_complete.then_some(new.erasure_id);
+                        self.erasure = new.erases_name.then_some(new.erasure_id);
                     }
                 }
                 _ => self.erasure = None,
@@ -164,9 +162,7 @@ impl Checker {
             let restored = checker.leader.restored()?;
             checker.tables.check_restore(&restored).map(|()| restored)
         })?;
-        self.require("restore-dismisses-members", |checker| {
-            restores::check_members(&checker.leader, restored)
-        })
+        self.require("restore-dismisses-members", |_| restores::check_members(restored))
     }
 
     fn catch_up(&mut self) -> Result<(), Error> {

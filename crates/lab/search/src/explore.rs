@@ -48,7 +48,7 @@ use quorate_proto::{
     sql::v1::{Definition, ObjectKind},
 };
 use quorate_state_machine::{
-    Applied, COMMAND_VERSION, FEATURE_LEVEL, Requirement, Requires as _, catch_refusal,
+    Applied, COMMAND_VERSION, FEATURE_LEVEL, FIRST_LEVEL, Requirement, Requires as _, catch_refusal,
 };
 use quorate_types::Rng;
 
@@ -109,8 +109,7 @@ pub struct Exploration {
 pub struct Options {
     /// Its highest feature level. A log may begin at a lower one.
     pub level: u32,
-    /// Whether it panics like release 0.1.0 if the output of a query is refused. The generator does
-    /// not know that.
+    /// Whether it panics if the output of a query is refused. The generator does not know that.
     pub has_old_bug: bool,
     /// Whether commands that free something are also tried above all quotas, which takes time.
     pub tries_freeing: bool,
@@ -207,7 +206,7 @@ impl Explorer {
         if chance(&mut self.rng, 30) {
             self.create_shards()?;
         }
-        if self.level >= 2 && chance(&mut self.rng.stream("restore"), 10) {
+        if chance(&mut self.rng.stream("restore"), 10) {
             self.restore_with_holder_and_old_events()?;
         }
         if chance(&mut self.rng.stream("query"), 20) {
@@ -216,9 +215,7 @@ impl Explorer {
         let mut view_rng = self.rng.stream("views");
         let view_percent = pick(&mut view_rng, &[0, 0, 5, 30]);
         for _ in 0..pick(&mut self.rng, &[300, 600, 1_500]) {
-            if self.checker.leader.machine.feature_level() >= 2
-                && chance(&mut view_rng, view_percent)
-            {
+            if chance(&mut view_rng, view_percent) {
                 let op = self.checker.require("state-is-readable", |checker| {
                     views::next(&checker.leader.view(), &self.offers, &mut view_rng)
                 })?;
@@ -274,7 +271,8 @@ impl Explorer {
             client_address: format!("127.0.0.1:{node_id}"),
             etcd_url: String::new(),
         };
-        let state_format = (self.rng.below(u64::from(self.level) + 3) as u32).min(self.level);
+        let state_format =
+            (self.rng.below(u64::from(self.level) + 3) as u32).clamp(FIRST_LEVEL, self.level);
         self.propose_own(Op::FoundCluster(FoundCluster {
             cluster_id: self.cluster_id().to_string(),
             members: (1..=3).map(member).collect(),
@@ -283,10 +281,7 @@ impl Explorer {
     }
 
     fn restore(&mut self, mut step: Step) -> Result<(), Failure> {
-        if self.level >= 2 {
-            step.raises_to = self.level * u32::from(chance(&mut self.rng, 70));
-            step.lock_wait_ms = pick(&mut self.rng, &[None, Some(0), Some(50), Some(2_000)]);
-        }
+        step.lock_wait_ms = pick(&mut self.rng, &[None, Some(0), Some(50), Some(2_000)]);
         self.found(Step { restores: true, ..step })
     }
 
@@ -332,9 +327,7 @@ impl Explorer {
             let token = CreateTokenRequest { user, secret: secret(number), ..Default::default() };
             self.propose_own(Op::CreateToken(token))?;
         }
-        if self.checker.leader.machine.feature_level() >= 2 {
-            subjects::setup().into_iter().try_for_each(|op| self.propose_own(op))?;
-        }
+        subjects::setup().into_iter().try_for_each(|op| self.propose_own(op))?;
         self.actors = self.checker.require("state-is-readable", |checker| {
             let view = checker.leader.view();
             (0..3).map(|number| Ok(view.rights_of_token(&token_hash(number))?.actor())).collect()
@@ -399,9 +392,7 @@ impl Explorer {
                 ..report(moving.next_session_id)
             }))?;
         }
-        if let Some(last) =
-            shards.last().filter(|_| self.checker.leader.machine.feature_level() >= 2)
-        {
+        if let Some(last) = shards.last() {
             let (shard, fencing_token) = (last.number, last.fencing_token);
             let failed = vec![FailedLoad { shard, fencing_token, error: "no disk".to_owned() }];
             self.propose_own(Op::ReportShards(ReportRequest {
@@ -492,7 +483,7 @@ impl Explorer {
         let time = self.checker.leader.machine.head();
         let now_ms = time.time.before(time.time_offset).as_millis();
         self.generator.set_cluster(self.cluster_id(), now_ms);
-        let level = self.checker.leader.machine.feature_level().max(1);
+        let level = self.checker.leader.machine.feature_level().max(FIRST_LEVEL);
         loop {
             let operation = pick(&mut self.rng, &self.weighted);
             let message =
@@ -512,7 +503,7 @@ impl Explorer {
             if needed <= level && new_level <= self.level {
                 let actor = self.actor(&op);
                 let tenant = self.actors.iter().skip(1).position(|tenant| Some(*tenant) == actor);
-                let tenant = tenant.filter(|_| level >= 2 && chance(&mut self.rng, 15));
+                let tenant = tenant.filter(|_| chance(&mut self.rng, 15));
                 let jwt = tenant
                     .and_then(|tenant| subjects::identity(&self.checker.leader.view(), tenant));
                 return Command { actor, jwt, op: Some(op), ..Command::default() };

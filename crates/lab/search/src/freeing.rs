@@ -58,7 +58,7 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
     };
     let solo = NAMES[TENANTS.len()].as_bytes();
     let is_outside = step.command.windows(solo.len()).any(|part| part == solo);
-    let is_skipped = *count >= TRIALS_MAX || is_outside || member.machine.feature_level() < 2;
+    let is_skipped = *count >= TRIALS_MAX || is_outside;
     if is_skipped || validate(op).is_err() || !frees(member)? {
         return Ok(());
     }

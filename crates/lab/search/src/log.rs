@@ -24,7 +24,7 @@ pub struct Log {
     pub(crate) scale: u64,
     #[prost(message, repeated, tag = "2")]
     pub(crate) steps: Vec<Step>,
-    /// Whether the machines panic like release 0.1.0 if the output of a query is refused.
+    /// Whether the machines panic if the output of a query is refused.
     #[prost(bool, tag = "3")]
     pub(crate) has_old_bug: bool,
     /// Set if the log tests the isolation of tenants.
@@ -74,11 +74,8 @@ pub(crate) struct Step {
     /// In a recorded log, the hash of its outcomes.
     #[prost(fixed64, tag = "9")]
     pub(crate) outcome_hash: u64,
-    /// The level to which that restore may raise the state; 0 if it keeps its level, as in release 0.1.
-    #[prost(uint32, tag = "10")]
-    pub(crate) raises_to: u32,
     /// The wait for locks after that restore, in milliseconds; absent for the default.
-    #[prost(uint64, optional, tag = "11")]
+    #[prost(uint64, optional, tag = "10")]
     pub(crate) lock_wait_ms: Option<u64>,
 }
 
@@ -146,7 +143,6 @@ impl Log {
 impl Step {
     pub(crate) fn restore_options(&self) -> quorate_state_machine::RestoreOptions {
         quorate_state_machine::RestoreOptions {
-            level_max: self.raises_to.max(1),
             lock_wait: self.lock_wait_ms.map(quorate_types::Duration::from_millis),
             revision_min: 0,
         }
@@ -191,7 +187,6 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let events = [
             (self.restores, "restore"),
-            (self.raises_to > 0, "at the newest level"),
             (self.sends_snapshot, "snapshot"),
             (self.starts_term, "new term"),
         ];

@@ -12,8 +12,7 @@ use crate::{
 use quorate_proto::command::v1::{Refusal, outcome};
 use quorate_raft::Entry;
 use quorate_state_machine::{
-    Applied, Machine, MachineConfig, RestoreOptions, SnapshotLoader, SnapshotWriter, View,
-    restore_with,
+    Applied, Machine, MachineConfig, SnapshotLoader, SnapshotWriter, View, restore, restore_with,
 };
 use quorate_store::Store as _;
 
@@ -69,14 +68,10 @@ impl Member {
         Self::open(Arc::new(HashedStore::new(self.state())), self.config.clone(), self.outcome_hash)
     }
 
-    /// The state after a restore of this member's rows. It keeps its level, because a rise changes more.
+    /// The state after a restore of this member's rows.
     pub(crate) fn restored(&self) -> Result<State, Error> {
         let store = HashedStore::new(self.state());
-        restore_with(
-            &store,
-            "another backup",
-            RestoreOptions { level_max: 1, ..Default::default() },
-        )?;
+        restore(&store, "another backup")?;
         Ok(store.state())
     }
 

@@ -1,7 +1,7 @@
-//! Logs that a release has applied, with the hashes of its state and its outcomes after each entry.
+//! The logs of a feature level, with the hashes of the state and the outcomes after each entry.
 //!
 //! Later versions must apply them in the same way, or the members of a cluster would differ during an
-//! upgrade. A recording is made once, with the code of the release, and never renewed.
+//! upgrade. Each draft of a level gets a new recording, and a released level keeps its last one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,18 +14,21 @@ use crate::{
     requests::{OPERATIONS, operation_of},
 };
 use quorate_proto::command::v1::{command::Op, outcome};
-use quorate_state_machine::FIRST_LEVEL;
+use quorate_state_machine::{FIRST_LEVEL, draft_of};
 
 /// The first bytes of the keys of some tables, which no level changes.
 const HEAD_TABLE: u8 = 0x01;
 const TIMER_TABLE: u8 = 0x50;
 const REQUEST_TABLES: core::ops::RangeInclusive<u8> = 0x60..=0x63;
 
-/// The logs of a release.
+/// The logs of a feature level.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Recording {
     #[prost(message, repeated, tag = "1")]
     logs: Vec<Log>,
+    /// The draft of the level that applied them.
+    #[prost(uint32, tag = "2")]
+    pub draft: u32,
 }
 
 /// Something that happens in a log.
@@ -75,7 +78,8 @@ impl Recording {
             (prost::Message::encoded_len(&log), log, features)
         };
         let mut candidates: Vec<_> = (0..seeds).map(candidate).collect();
-        let (mut recording, mut bytes) = (Self::default(), 0);
+        let mut recording = Self { logs: Vec::new(), draft: draft_of(level) };
+        let mut bytes = 0;
         loop {
             candidates.retain(|(size, _, new)| !new.is_empty() && bytes + size <= bytes_max);
             let gain = |at: &usize| {
@@ -110,27 +114,6 @@ impl Recording {
             }
         }
         Ok(())
-    }
-
-    /// A hash of all states and outcomes if each cluster is founded at another level.
-    ///
-    /// # Errors
-    /// If an entry cannot be applied.
-    pub fn hash_at(&self, level: u32) -> Result<u64, Error> {
-        let mut hash = 0_u64;
-        for log in &self.logs {
-            let mut member = Member::new(log.config());
-            for step in &log.steps {
-                let (mut step, mut command) = (step.clone(), step.decode_command());
-                if let Some(Op::FoundCluster(founding)) = &mut command.op {
-                    founding.state_format = level;
-                    step.command = prost::Message::encode_to_vec(&command).into();
-                }
-                member.follow(&step)?;
-                hash = hash.wrapping_add(member.state().hash).wrapping_add(member.outcome_hash);
-            }
-        }
-        Ok(hash)
     }
 
     /// What happens in the logs.

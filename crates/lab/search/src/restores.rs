@@ -1,4 +1,4 @@
-//! What a restore at level 2 holds back stays held until it is released (decision 76).
+//! What a restore holds back stays held until it is released (decision 76).
 //!
 //! The model knows only the steps and their outcomes, and none of the state machine's own records.
 
@@ -16,10 +16,10 @@ use quorate_state_machine::{Applied, ChangeKind, Keyspace, Table, View, catch_re
 use quorate_store::Store as _;
 use quorate_types::{Duration, LogTime};
 
-/// Checks that a restore of this member has left no member in a Kafka group, which would keep its lost offsets.
-pub(crate) fn check_members(member: &Member, restored: State) -> Result<(), Error> {
+/// Checks that a restore has left no member in a Kafka group, which would keep its lost offsets.
+pub(crate) fn check_members(restored: State) -> Result<(), Error> {
     let groups = View::new(HashedStore::new(restored).snapshot()).occupied_kafka_groups(1)?;
-    if member.machine.feature_level() < 2 || groups.is_empty() {
+    if groups.is_empty() {
         return Ok(());
     }
     Err(format!("{groups:?} still has members").into())
@@ -41,7 +41,7 @@ impl Holds {
     /// Checks that no lock was granted too early.
     pub(crate) fn check_locks(&mut self, step: &Step, applied: &Applied) -> Result<(), Error> {
         let now = applied.head.time;
-        if step.restores && applied.feature_level >= 2 {
+        if step.restores {
             let wait = Duration::from_millis(step.lock_wait_ms.unwrap_or(60_000));
             *self = Self { wait: Some(wait), retention: true, ..Self::default() };
         }

@@ -336,10 +336,6 @@ impl Store for SimStore {
         self.engine.commit(batch)
     }
 
-    fn allow_compression(&self) {
-        self.engine.allow_compression();
-    }
-
     fn snapshot(&self) -> Arc<dyn Reader> {
         self.engine.snapshot()
     }

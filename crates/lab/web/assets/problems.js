@@ -17,18 +17,13 @@ const FOLDED_ROWS = 3;
 /** The tone of each severity, the most urgent first. */
 export const TONES = { critical: 'bad', warning: 'warn', notice: 'info' };
 
-const OLD_NODE = 'the node that answered runs release 0.1, which has no list of problems';
-
 const codeOf = (name) => words(name, 2).replaceAll(' ', '_');
 const escaped = (name) => toAddress(encode(name));
 const sentence = (part) => part.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()).replace(/\.?$/, '.');
 
 /** Reads the problems, in the nodes' order. `call(method, request)` is as in listing.js; these methods have no field `stale`. */
 export async function readProblems(call) {
-  const answer = await call(`${SERVICE}/ListProblems`, { stale: undefined }).catch(async (error) => {
-    if (error.status !== 501) throw error;
-    return { status: await call(`${SERVICE}/Status`, { stale: undefined }), unchecked: [{ reason: OLD_NODE }] };
-  });
+  const answer = await call(`${SERVICE}/ListProblems`, { stale: undefined });
   const { problems = [], omitted = [], unchecked = [], status = {} } = answer;
   const read = (one) => ({ object: '', details: {}, summary: '', ...one, code: codeOf(one.code), severity: word(one.severity), scope: word(one.scope) });
   return {
@@ -169,7 +164,7 @@ export function problemList() {
   return element;
 }
 
-/** The badges for the problems of a node, which lead to the runbook. A node of release 0.1 has only alarms. */
+/** The badges for the problems of a node, which lead to the runbook. If none is listed, they show its alarms. */
 export function nodeBadges({ problems }, node) {
   const own = problems.filter(({ objectKind, object }) => objectKind === 'node' && object === node.nodeId);
   if (own.length) return own.map((one) => [h('a', { class: `badge ${TONES[one.severity]}`, href: addressOf(one) }, one.code), ' ']);

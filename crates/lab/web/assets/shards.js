@@ -108,15 +108,14 @@ function loadFailure(failure, excludedUntil) {
 }
 
 function setRow({ name, service, shardCount }, status) {
-  const { unownedCount, failedCount, loadingCount, failingMemberCount } = status ?? {};
+  const { unownedCount, failedCount, loadingCount, failingMemberCount } = status;
   const badges = [
     unownedCount && badge(`${unownedCount} unowned`, 'bad'),
     failedCount && badge(`${failedCount} not loaded`, 'bad'),
     failingMemberCount && badge(`${failingMemberCount} cannot load`, 'warn'),
     loadingCount && badge(`${loadingCount} loading`),
   ].filter(Boolean);
-  // A node of release 0.1 sends no status.
-  const state = badges.length ? badges.map((one) => [one, ' ']) : status && badge('served', 'good');
+  const state = badges.length ? badges.map((one) => [one, ' ']) : badge('served', 'good');
   return named(name, link('services', service), shardCount, state);
 }
 

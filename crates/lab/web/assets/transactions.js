@@ -10,9 +10,6 @@ import { badge } from './widgets.js';
 
 const SERVICE = 'transaction.v1.TransactionService';
 
-/** A node of release 0.1 does not judge resolvers. Later ones have the same limit, in milliseconds. */
-const SCAN_OVERDUE_MS = 60_000;
-
 /** The tone of each state, and what its prepared branch waits for. */
 const STATES = {
   undecided: ['warn', 'waits for its client'],
@@ -39,13 +36,12 @@ function abort(resource, transactionId) {
   });
 }
 
-const hasResolver = ({ resolver, scanTime }, readTime) =>
-  resolver ? resolver === 'RESOLVER_STATE_ACTIVE' : Boolean(scanTime) && age(scanTime, readTime) <= SCAN_OVERDUE_MS;
+const hasResolver = ({ resolver }) => resolver === 'RESOLVER_STATE_ACTIVE';
 
 /** Without a resolver, a count is only a lower bound. */
 function resourceRow(status, readTime) {
   const { resource, unfinishedCount = 0, reportedCount = 0, oldestTime, scanTime } = status;
-  const isKnown = hasResolver(status, readTime);
+  const isKnown = hasResolver(status);
   const scan = scanTime ? `${duration(age(scanTime, readTime))} ago` : 'never';
   const reported = isKnown ? reportedCount : reportedCount ? `≥\u00a0${reportedCount}` : h('span', { class: 'muted' }, 'unknown');
   const oldest = oldestTime && duration(age(oldestTime, readTime));
@@ -95,7 +91,7 @@ export const transactions = {
       // A name comes before all others that begin with it.
       const { resources: [status] = [] } = await call(`${SERVICE}/ListResources`, { prefix: decode(name), pageSize: 1 });
       if (status?.resource.name !== decode(name)) throw new Error('This resource is not registered.');
-      const summary = !hasResolver(status, readTime) && unwatched(status, readTime);
+      const summary = !hasResolver(status) && unwatched(status, readTime);
       return { rows: branches.map((one) => branchRow(one, readTime)), next: nextPageToken, summary };
     },
   },

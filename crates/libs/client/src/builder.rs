@@ -295,7 +295,7 @@ impl ClientBuilder {
     /// Default `true`. Disable it if a proxy must see each call.
     ///
     /// Unary RPCs still carry renewals, ranges of keys, long lists, calls that wait, requests above
-    /// 16 KiB, calls with metadata of your own, and all calls to nodes of release 0.1. If you drop
+    /// 16 KiB, and calls with metadata of your own. If you drop
     /// a call that has left in a batch, the node may still work on it until its deadline.
     ///
     /// ```

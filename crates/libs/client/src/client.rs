@@ -113,8 +113,8 @@ impl Client {
         Self { interceptors: self.interceptors.clone().with(interceptor), ..self.clone() }
     }
 
-    /// The id of the cluster that this client's numbers come from; `None` before the first response, and
-    /// with nodes of release 0.1. Store it with each version or position that outlives the program, and
+    /// The id of the cluster that this client's numbers come from; `None` before the first response.
+    /// Store it with each version or position that outlives the program, and
     /// pass it to [`Client::with_cluster_id`].
     ///
     /// A number may be older than the last response. So after a restore this returns the old and the new id,

@@ -69,7 +69,7 @@ impl Shards {
     /// Reports steps of moves and results of loads. Not cancel-safe; repeating it is harmless.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT for more than 256 of them; FAILED_PRECONDITION for results at feature level 1.
+    /// INVALID_ARGUMENT for more than 256 of them.
     pub async fn report(&self, request: ReportRequest) -> Result<ReportResponse, Error> {
         self.client.call(request).await
     }

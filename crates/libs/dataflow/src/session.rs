@@ -159,10 +159,4 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for SessionAggregate<K, V, A> {
         visit(&mut self.timers);
         self.function.parts(visit);
     }
-
-    fn is_consistent(&self) -> bool {
-        self.sessions.range(..).all(|((_, start), (end, emitted, _))| {
-            end.saturating_sub(*start) >= self.gap && (self.lateness > 0 || !emitted)
-        })
-    }
 }

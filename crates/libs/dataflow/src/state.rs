@@ -2,7 +2,7 @@
 //!
 //! An operator lists its parts once, in [`Stateful::parts`]. Sizes, incremental checkpoints and restores
 //! follow from that list. Checkpoints use postcard's wire format and have no checksum of their own.
-//! They begin with the operator's settings, except those of release 0.1.
+//! They begin with the operator's settings.
 
 use core::{any::type_name, fmt};
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -21,7 +21,7 @@ impl<T: Clone + Weigh + Serialize + DeserializeOwned> Data for T {}
 /// A checkpoint that does not fit the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    /// It cannot be decoded, or its state is impossible for this operator.
+    /// It cannot be decoded.
     #[error("the checkpoint is damaged, or belongs to another operator")]
     Damaged,
     /// It comes from an operator with other settings.
@@ -37,7 +37,7 @@ pub enum CheckpointError {
     },
 }
 
-/// Precedes the settings. No checkpoint of 0.1 begins so, because postcard writes no padded number.
+/// Precedes the settings. No state begins so, because postcard writes no padded number.
 const SETTINGS_MARK: &[u8] = b"\x80\0S";
 
 /// One piece of an operator's state: a [`State`], a number or a [`Setting`].
@@ -124,25 +124,24 @@ pub trait Stateful {
     /// # Errors
     /// If it has other settings; the operator is then unchanged. Or if it cannot be decoded; the
     /// operator is then unusable.
-    fn restore(&mut self, mut checkpoint: &[u8]) -> Result<(), CheckpointError> {
-        let marked = checkpoint.strip_prefix(SETTINGS_MARK);
-        if let Some(rest) = marked {
-            checkpoint = rest;
-            let (saved, own) = (read::<String>(&mut checkpoint)?, settings(self));
-            if own != saved {
-                return Err(CheckpointError::OtherSettings { saved, own });
-            }
+    fn restore(&mut self, checkpoint: &[u8]) -> Result<(), CheckpointError> {
+        let mut rest = checkpoint.strip_prefix(SETTINGS_MARK).ok_or(CheckpointError::Damaged)?;
+        let saved = read::<String>(&mut rest)?;
+        let own = settings(self);
+        if own != saved {
+            return Err(CheckpointError::OtherSettings { saved, own });
         }
-        let mut fits = true;
-        self.parts(&mut |part| fits = fits && part.load(&mut checkpoint).is_ok());
-        let fits = fits && checkpoint.is_empty() && (marked.is_some() || self.is_consistent());
-        if fits { Ok(()) } else { Err(CheckpointError::Damaged) }
+        self.load_parts(rest)
     }
 
-    /// Whether the state is possible with the operator's settings. It is the only check of a
-    /// checkpoint of release 0.1, which does not record them.
-    fn is_consistent(&self) -> bool {
-        true
+    /// Applies what [`Part::save`] wrote for all parts. The caller ensures that the settings are equal.
+    ///
+    /// # Errors
+    /// If it cannot be decoded; the operator is then unusable.
+    fn load_parts(&mut self, mut state: &[u8]) -> Result<(), CheckpointError> {
+        let mut fits = true;
+        self.parts(&mut |part| fits = fits && part.load(&mut state).is_ok());
+        if fits && state.is_empty() { Ok(()) } else { Err(CheckpointError::Damaged) }
     }
 }
 

@@ -50,10 +50,6 @@ where
         assert!(out.iter().all(|change| change.row.window.end - 1 <= watermark));
         if number % 3 == 0 {
             checkpoints.push(operator.checkpoint(number == 30));
-            assert!(
-                operator.is_consistent(),
-                "a checkpoint of 0.1 with this state would be refused"
-            );
         }
         if number % 9 == 0 {
             operator = new();

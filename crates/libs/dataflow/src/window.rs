@@ -339,18 +339,4 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for WindowAggregate<K, V, A> {
         visit(&mut self.lingering);
         self.function.parts(visit);
     }
-
-    fn is_consistent(&self) -> bool {
-        let windows = self.windows;
-        let is_window = |((end, key), ()): (&(Time, K), &())| {
-            let start = windows.ending(*end).start;
-            windows.end_after(end - 1) == *end
-                && self.panes.range(span(key, start, *end)).next().is_some()
-        };
-        let is_pane =
-            |((_, start), _): (&(K, Time), _)| windows.floor(*start, windows.pane) == *start;
-        self.open.range(..).all(is_window)
-            && self.panes.range(..).all(is_pane)
-            && (self.lateness > 0 || self.lingering.is_empty())
-    }
 }

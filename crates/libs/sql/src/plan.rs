@@ -9,7 +9,7 @@ use crate::expr::Expr;
 use crate::source::{Format, Selection, Source};
 use crate::value::{Column, Row, Type, Value};
 
-/// The latest version of the semantics. A stored query keeps the plan and the results of its version.
+/// The version of the semantics. A stored query or a resume token with another version is not run.
 pub const SEMANTICS: u32 = 2;
 
 /// A checked query, which an engine can run.
@@ -29,7 +29,6 @@ pub struct Query {
     pub(crate) notes: Vec<String>,
     pub(crate) began: Option<i64>,
     pub(crate) since: Option<i64>,
-    pub(crate) semantics: u32,
     pub(crate) key: Option<Vec<usize>>,
     pub(crate) key_is_declared: bool,
     /// Whether it is the query of a materialized view.
@@ -45,13 +44,8 @@ pub(crate) struct Table {
 }
 
 impl Query {
-    /// The version of the semantics with which it was planned, from 1.
-    pub const fn semantics(&self) -> u32 {
-        self.semantics
-    }
-
     /// The columns that identify a row of a continuous query's result, if they are known. With none,
-    /// the result has at most one row. In version 1 of the semantics, only a materialized view has them.
+    /// the result has at most one row.
     pub fn key(&self) -> Option<&[usize]> {
         self.key.as_deref()
     }
@@ -110,7 +104,7 @@ impl Query {
         self.plan.selections()
     }
 
-    /// Whether a tombstone deletes a row of one of its sources. Never in version 1 of the semantics.
+    /// Whether a tombstone deletes a row of one of its sources.
     pub fn reads_tombstones(&self) -> bool {
         self.plan.operators().any(
             |plan| matches!(&plan.step, Step::Scan { source, .. } if source.format != Format::Json),

@@ -133,7 +133,7 @@ impl Zones {
     }
 }
 
-/// The last part of a checkpoint. It is absent until a zone is used, as in older versions.
+/// The last part of a checkpoint. It is absent until a zone is used.
 impl Part for Zones {
     /// The parsed rules take up to twice the bytes of the stored ones.
     fn bytes(&self) -> usize {

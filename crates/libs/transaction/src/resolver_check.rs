@@ -12,9 +12,7 @@ use uuid::Uuid;
 
 use crate::database::Resource;
 use quorate_client::Transactions;
-use quorate_proto::transaction::v1::{
-    self as pb, ListResourcesRequest, ResolveRequest, ResolverState, ResourceStatus,
-};
+use quorate_proto::transaction::v1::{self as pb, ResolveRequest, ResolverState};
 
 #[derive(Debug)]
 pub(crate) struct ResolverCheck {
@@ -57,17 +55,5 @@ async fn resolver_of(
     resource: &pb::Resource,
 ) -> Result<ResolverState, quorate_client::Error> {
     let request = ResolveRequest { resource: Some(resource.clone()), branches: Vec::new() };
-    let state = cluster.resolve(request).await?.resolver();
-    if state != ResolverState::Unspecified {
-        return Ok(state);
-    }
-    // A node of release 0.1 reports scans only to users that may read the resource.
-    let prefix = resource.name.clone();
-    let request = ListResourcesRequest { prefix, page_size: 1, ..Default::default() };
-    let mut page = cluster.list_resources(request).await?;
-    page.judge_resolvers();
-    let is_own = |status: &&ResourceStatus| {
-        status.resource.as_ref().is_some_and(|listed| listed.name == resource.name)
-    };
-    Ok(page.resources.iter().find(is_own).map_or(state, ResourceStatus::resolver))
+    Ok(cluster.resolve(request).await?.resolver())
 }

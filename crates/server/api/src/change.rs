@@ -16,8 +16,7 @@ use quorate_proto::{
 };
 use quorate_runtime::boxed;
 use quorate_state_machine::{
-    Limits, Precheck, Rights, Scans, View, check_first_level, may_wait, only_reads, policy,
-    validate,
+    Limits, Precheck, Rights, Scans, View, may_wait, only_reads, policy, validate,
 };
 use quorate_types::{check_address, check_advertised};
 
@@ -116,7 +115,6 @@ impl Api {
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
             return boxed(self.read_txn(op, &call)).await;
         }
-        self.check_level(&op)?;
         let rights = self.authorize(&call, &op).await?;
         if let Some(scans) = Scans::of(&op) {
             boxed(self.pace_scans(scans, &rights, &call)).await?;
@@ -144,17 +142,6 @@ impl Api {
             }
         }))
         .await
-    }
-
-    /// Refuses a command that needs the limits of level 2, which a member of release 0.1 may not decode.
-    pub(crate) fn check_level(&self, op: &Op) -> Result<(), Refusal> {
-        match check_first_level(op) {
-            Err(mut refusal) if self.node.status().feature_level == 1 => {
-                refusal.message += ", until the cluster has feature level 2";
-                Err(refusal)
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Delays a write that visits more keys than an ordinary entry. Damaged rows make no delay: the

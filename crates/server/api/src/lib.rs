@@ -61,7 +61,6 @@ pub use limits::{
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
-pub use problems::cluster_problems;
 pub use read::{
     Read,
     large::{Part, Parts, Ranges, RangesResponse},

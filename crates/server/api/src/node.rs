@@ -225,7 +225,7 @@ impl Api {
         };
         set_trace_subject(subject);
         if let command::Op::AbortTransaction(abort) = &mut op {
-            // Only the rate needs it, and level 1 lacks the field.
+            // Only the rate needs it, and a retry may have another value.
             abort.prepared = false;
         }
         let caller = Some((&**rights, call.address()));

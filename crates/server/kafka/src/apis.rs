@@ -99,22 +99,17 @@ pub(crate) static APIS: &[Row] = &[
     row((60, "/kafka/DescribeCluster"), (0..=2, 0), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(cluster::describe(c, r, w)))),
 ];
 
-/// The APIs whose last versions have topic ids instead of names, each with the version before those.
-/// A node of release 0.1 gives clients no ids, so they are announced from feature level 2 on.
-const LAST_WITH_NAMES: [(i16, i16); 4] = [(0, 12), (1, 12), (8, 9), (9, 9)];
-
 /// Handles ApiVersions. A version that is too new gets an error in the layout of version 0, and the
 /// client asks again.
 pub(crate) fn announce(row: &Row, context: &Context, response: &mut Writer) {
-    let (version, has_ids) = (context.version, context.api.kafka().has_level_2());
+    let version = context.version;
     let is_known = row.versions.contains(&version);
     response.is_flexible = is_known && version >= row.flexible;
     response.code(if is_known { Code::NONE } else { Code::UNSUPPORTED_VERSION });
     response.array(APIS, |response, api| {
         response.i16(api.key);
         response.i16(*api.versions.start());
-        let limit = LAST_WITH_NAMES.iter().find(|(key, _)| *key == api.key && !has_ids);
-        response.i16(limit.map_or(*api.versions.end(), |(_, last)| *last));
+        response.i16(*api.versions.end());
         response.tags();
     });
     if is_known && version >= 1 {

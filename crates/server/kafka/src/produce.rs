@@ -214,12 +214,16 @@ impl Batches {
         offload_if(bytes > INLINE_BYTES_MAX).await;
         let (events, sequence) = (batch::events(&batch)?, batch.sequence);
         let partition = partition.cast_unsigned();
-        let mut request =
-            ProduceRequest { topic, partition, events, sequence, ..Default::default() };
-        if context.api.kafka().has_level_2() {
-            (request.codec, request.sent_bytes) = (batch::codec(records), records.len() as u32);
-            request.follows_pending = follows_pending;
-        }
+        let request = ProduceRequest {
+            topic,
+            partition,
+            events,
+            sequence,
+            codec: batch::codec(records),
+            sent_bytes: records.len() as u32,
+            follows_pending,
+            ..Default::default()
+        };
         let outcome = context.api.kafka().produce(request, call).await;
         self.proposed.push(Proposed { index: self.outcomes.len(), outcome, _held });
         Ok(())

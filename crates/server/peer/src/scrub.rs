@@ -1,7 +1,5 @@
 //! Sends the steps of a scrub over the control connection.
 
-use tonic::Code;
-
 use quorate_proto::raft::v1::{ScrubStepRequest, ScrubStepResponse, scrub_step_request::Step};
 use quorate_replica::ScrubPeers;
 use quorate_types::NodeId;
@@ -23,9 +21,6 @@ impl ScrubPeers for PeerTransport {
             ScrubStepRequest { identity: Some(self.shared.directory.identity(node)), step };
         match client(channel).scrub_step(request).await {
             Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Err("its version has no scrub".to_owned())
-            }
             Err(status) => Err(text(&status)),
         }
     }

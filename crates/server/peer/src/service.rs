@@ -37,7 +37,7 @@ use quorate_types::{Duration, NodeId, lock};
 use crate::{
     batch::Batches,
     dial::{
-        handshake::learn_client_address,
+        handshake::{learn_client_address, obsolete_peer},
         tunnel::{self, Responses},
     },
     faults::{Flow, Kind, MessagePath},
@@ -291,6 +291,7 @@ impl RaftService for PeerService {
         let (level, support) =
             (inbox.status().feature_level, quorate_replica::Support::from(request.levels));
         let checked = match directory.check(Some(&identity)) {
+            Ok(from) if support.is_obsolete() => Err(obsolete_peer(from)),
             Ok(from) if support.supported < level => Err(format!(
                 "the cluster has feature level {level}, but node {from} supports only levels up to \
                  {}: start it with a newer version of Quorate",

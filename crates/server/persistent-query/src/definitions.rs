@@ -33,8 +33,6 @@ pub struct Definitions {
     all: Vec<Definition>,
     local: Vec<Definition>,
     catalog: Catalog,
-    /// What new stored queries record: 0 below feature level 2.
-    semantics: u32,
 }
 
 impl Definitions {
@@ -54,8 +52,6 @@ impl Definitions {
                 break;
             }
         }
-        read.semantics = if view.has_level(2)? { SEMANTICS } else { 0 };
-        read.catalog.set_semantics(read.semantics);
         read.all.iter().for_each(|definition| insert(&mut read.catalog, definition));
         Ok(read)
     }
@@ -70,11 +66,6 @@ impl Definitions {
     /// Sets the present time for queries that begin, in milliseconds since 1970.
     pub const fn set_now(&mut self, millis: i64) {
         self.catalog.set_now(millis);
-    }
-
-    /// Plans a resumed query with the semantics that it began with, but no later ones than the cluster's.
-    pub fn resume_with(&mut self, semantics: u32) {
-        self.catalog.set_semantics(semantics.min(self.semantics));
     }
 
     /// Sets the values of the next statement's placeholders.
@@ -151,13 +142,9 @@ impl Definitions {
         Ok(())
     }
 
-    /// Plans a stored query with the temporary definitions and the semantics that it was created with.
+    /// Plans a stored query with the temporary definitions that it was created with.
     pub(crate) fn into_query(mut self, definition: Definition) -> Result<Query, SqlError> {
-        let Definition { sql, temporaries, semantics, create_time, .. } = definition;
-        if semantics > SEMANTICS {
-            return Err(at_start(format!("it has the later semantics {semantics}")));
-        }
-        self.catalog.set_semantics(semantics);
+        let Definition { sql, temporaries, create_time, .. } = definition;
         self.catalog.set_now(create_time.map_or(0, crate::convert::millis));
         temporaries.iter().try_for_each(|sql| self.add_local(sql).map(drop))?;
         self.catalog.query(&sql)
@@ -298,11 +285,6 @@ impl Definitions {
             Statement::Insert { if_not_exists, stream, options, query, uses, .. } => {
                 (Object::Query, if_not_exists, stream.as_str(), options, query, uses)
             }
-            Statement::CreateMaterialized { .. } if self.semantics == 0 => {
-                let message = "a materialized view needs feature level 2: upgrade all members, \
-                               and check feature_level_max";
-                return Err(refusal(Reason::FeatureLevelTooLow, message));
-            }
             Statement::CreateMaterialized { if_not_exists, options, query, uses, .. } => {
                 (Object::MaterializedView, if_not_exists, "", options, query, uses)
             }
@@ -318,7 +300,7 @@ impl Definitions {
         }
         let mut create = self.create(sql, object, name, query.columns(), uses);
         let new = create.definition.get_or_insert_default();
-        new.semantics = self.semantics;
+        new.semantics = SEMANTICS;
         if object == Object::MaterializedView {
             let (all, key) = (query.columns(), query.key().unwrap_or_default());
             new.key = key.iter().map(|&at| all[at].name.clone()).collect();
@@ -340,12 +322,8 @@ impl Definitions {
         name: &str,
         new: CreateDefinition,
     ) -> Result<Vec<CreateDefinition>, Refusal> {
-        let mut stored = Self {
-            all: self.all.clone(),
-            local: Vec::new(),
-            catalog: self.catalog.clone(),
-            ..*self
-        };
+        let mut stored =
+            Self { all: self.all.clone(), local: Vec::new(), catalog: self.catalog.clone() };
         for hidden in self.local.iter().filter_map(|local| self.get(&local.name)) {
             insert(&mut stored.catalog, hidden);
         }

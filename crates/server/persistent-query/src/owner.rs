@@ -12,7 +12,7 @@ use crate::{
     run::{Failure, Run},
 };
 use quorate_proto::command::v1::{CommitQuery, PauseQuery, command::Op};
-use quorate_sql::{Counts, Pace, Selection};
+use quorate_sql::{Counts, Pace, SEMANTICS, Selection};
 use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, Instant};
@@ -232,6 +232,11 @@ impl Owner {
 
     fn plan(&mut self, view: &View, row: &QueryRow) -> Result<(), StoreError> {
         let definition = view.definition_of_query(&self.of)?.unwrap_or_default();
+        if definition.semantics != SEMANTICS {
+            let reason = other_semantics(&self.of, definition.semantics);
+            self.failure = Some(Failure { after: 0, reason });
+            return Ok(());
+        }
         match Definitions::read(view)?.paced(self.pace.clone()).into_query(definition) {
             Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
             Err(error) => {
@@ -241,4 +246,26 @@ impl Owner {
         }
         Ok(())
     }
+}
+
+/// The reason to pause a query of other semantics, with the statements that rebuild it.
+fn other_semantics(query: &Assignment, stored: u32) -> String {
+    // A stored 0 means version 1.
+    let version = stored.max(1);
+    let name = query.name.replace('`', "``");
+    let steps = if query.is_view() {
+        format!(
+            "SHOW CREATE MATERIALIZED VIEW `{name}`, and run that with CREATE OR REPLACE \
+             MATERIALIZED VIEW"
+        )
+    } else {
+        format!(
+            "SHOW CREATE QUERY `{name}`, run DROP QUERY `{name}`, and run the statement again; the \
+             new query appends the results of all retained input, so consider another output stream"
+        )
+    };
+    format!(
+        "it was created with SQL semantics {version}, but this version of Quorate runs only \
+         semantics {SEMANTICS}; to rebuild it, get its statement with {steps}"
+    )
 }

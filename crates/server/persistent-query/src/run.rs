@@ -263,7 +263,7 @@ impl Run {
                     self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
                 if pushed == Pushed::Late && !self.of.streams.late.is_empty() {
                     // The copy of a redacted event must not be a tombstone.
-                    if event.redacted && self.query.semantics() >= 2 {
+                    if event.redacted {
                         event.data = Some(bytes::Bytes::new());
                     }
                     self.outbox.add_late(&self.of.streams.late, event);

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::*;
 use quorate_proto::{
     command::v1::{
-        AssignQueries, CommitQuery, RaiseStateFormat, Reason, Refusal, SetTimeOffset, ViewCursor,
-        command::Op, outcome,
+        AssignQueries, CommitQuery, Refusal, SetTimeOffset, ViewCursor, command::Op, outcome,
     },
     event::v1::{AppendRequest, Event},
     sql::v1::{ListQueriesRequest, QueryStatus},
 };
+use quorate_sql::SEMANTICS;
 use quorate_state_machine::{ViewState, testing::Harness};
 use quorate_types::{Duration, Instant, NodeId, Rng, SessionId};
 
@@ -42,17 +42,6 @@ fn pair(json: &[u8]) -> (u64, u64) {
 
 impl Node {
     fn new(statements: &[&str]) -> Self {
-        let mut node = Self::at_level_1();
-        node.raise_level();
-        statements.iter().for_each(|sql| drop(node.sql(sql).expect(sql)));
-        node
-    }
-
-    fn raise_level(&mut self) {
-        self.h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-    }
-
-    fn at_level_1() -> Self {
         let mut node = Self {
             h: Harness::new(),
             session: 0,
@@ -63,6 +52,7 @@ impl Node {
             commits: Vec::new(),
         };
         node.sql(SOURCE).expect("valid");
+        statements.iter().for_each(|sql| drop(node.sql(sql).expect(sql)));
         node
     }
 
@@ -433,19 +423,67 @@ fn readers_keep_a_view_until_its_replacement_has_caught_up() {
     assert_eq!(node.sql("PAUSE MATERIALIZED VIEW sums").unwrap(), "paused materialized view sums");
 }
 
+/// A node on which a query of other semantics has processed the event (1, 1), but not yet (1, 2).
+fn with_semantics(sql: &str, semantics: u32) -> Node {
+    // No owner runs such a query, so its commits come from a twin with the same ids.
+    let mut twin = Node::new(&[sql]);
+    twin.append(1, 1);
+    twin.run();
+
+    let mut node = Node::new(&[]);
+    let definitions = Definitions::read(&node.h.view()).expect("readable");
+    let change = definitions.change(sql, &definitions.statement(sql).expect(sql), "");
+    let Ok(Some(Op::CreateDefinition(mut create))) = change else { panic!("{sql}") };
+    create.definition.get_or_insert_default().semantics = semantics;
+    node.h.apply(Op::CreateDefinition(create));
+    node.append(1, 1);
+    node.assign();
+    for commit in twin.commits {
+        node.h.apply(Op::CommitQuery(commit));
+    }
+    node.append(1, 2);
+    node
+}
+
 #[test]
-fn level_1_refuses_views_and_its_queries_keep_their_semantics() {
-    let mut node = Node::at_level_1();
-    let count = "INSERT INTO STREAM 'out' SELECT COUNT(*) AS k, 0 AS v FROM t";
-    assert_eq!(node.sql(SUMS).unwrap_err().reason(), Reason::FeatureLevelTooLow);
-    node.sql(count).unwrap();
-    node.raise_level();
-    node.sql(&count.replace("'out'", "'new'")).unwrap();
+fn a_query_of_other_semantics_pauses_with_its_output_until_it_is_rebuilt() {
+    let create = "CREATE QUERY q AS INSERT INTO STREAM 'out' SELECT k, v FROM t";
+    let output = |node: &Node| {
+        let events = node.h.view().events("out", 0, usize::MAX, usize::MAX).unwrap();
+        Rows::from_iter(events.iter().map(|event| pair(event.data())))
+    };
+    let mut node = with_semantics(create, 0);
     node.run();
-    let semantics = |name| node.h.view().definition(name).unwrap().unwrap().semantics;
-    assert_eq!((semantics("out"), semantics("new")), (0, 2));
-    let results = |stream| node.h.view().events(stream, 0, 9, usize::MAX).unwrap().len();
-    assert_eq!((results("out"), results("new")), (0, 1));
+    let reason = node.status("q").reason;
+    assert!(reason.contains("SHOW CREATE QUERY `q`, run DROP QUERY `q`"), "{reason}");
+
+    assert_eq!(node.sql("RESUME QUERY q").unwrap(), "resumed query q");
+    node.run();
+    assert_eq!(node.status("q").reason, reason);
+    assert_eq!(output(&node), [(1, 1)]);
+
+    node.sql("DROP QUERY `q`").unwrap();
+    node.sql(create).unwrap();
+    node.run();
+    assert_eq!(output(&node), [(1, 1), (1, 1), (1, 2)]);
+}
+
+#[test]
+fn a_view_of_other_semantics_pauses_with_its_rows_until_it_is_rebuilt() {
+    let mut node = with_semantics(SUMS, SEMANTICS + 1);
+    node.run();
+    let reason = node.state("sums").paused.unwrap();
+    assert!(reason.contains("CREATE OR REPLACE MATERIALIZED VIEW"), "{reason}");
+
+    node.sql("RESUME MATERIALIZED VIEW sums").unwrap();
+    assert_eq!(node.state("sums").paused, None);
+    node.run();
+    assert_eq!(node.state("sums").paused, Some(reason));
+    assert_eq!(node.rows("sums"), [(1, 1)]);
+
+    node.sql(&SUMS.replace("CREATE", "CREATE OR REPLACE")).unwrap();
+    node.run();
+    assert_eq!(node.rows("sums"), [(1, 3)]);
 }
 
 #[test]

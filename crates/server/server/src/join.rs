@@ -30,6 +30,7 @@ use quorate_proto::{
     },
     status::reason,
 };
+use quorate_state_machine::{FIRST_LEVEL, UPGRADE_STEPS};
 use quorate_storage::{Bootstrap, DataDir, Identity, backup::StandbyDir};
 use quorate_types::{ClusterId, Duration, NodeId};
 
@@ -234,7 +235,18 @@ async fn request_join(
     request: &JoinRequest,
     channel: Channel,
 ) -> Result<JoinReply, String> {
-    let status = match RaftServiceClient::new(channel.clone()).join(request.clone()).await {
+    let mut peer = RaftServiceClient::new(channel.clone());
+    let joined = match peer.check_founder(CheckFounderRequest::default()).await {
+        // Its cluster would add this node as a member, and could then never talk to it.
+        Ok(response) if response.get_ref().supported_level < FIRST_LEVEL => {
+            let message =
+                format!("{address} is in a cluster of release 0.1 or 0.2: {UPGRADE_STEPS}");
+            return Ok(JoinReply::Refused(message));
+        }
+        Ok(_) => peer.join(request.clone()).await,
+        Err(status) => Err(status),
+    };
+    let status = match joined {
         Ok(response) => return Ok(JoinReply::Joined(response.into_inner())),
         Err(status) => status,
     };
@@ -252,7 +264,7 @@ async fn request_join(
             list.into_inner().members.into_iter().map(|member| member.peer_address).collect(),
         )),
         Err(status) if status.code() == Code::Unimplemented => {
-            Err(format!("{address} is another program, or a version that cannot add members"))
+            Err(format!("{address} is another program"))
         }
         Err(status) => Err(format!("{address}: {}", text(&status))),
     }

@@ -172,8 +172,7 @@ impl PersistentQueries {
         let lease = self.pool.persistent(tenant);
         let running = lease.unless_evicted(self.drive(&query, tenant, &lease));
         let Err(refusal) = for_tenant(tenant, running).await else { return };
-        let can_wait = self.node.view().has_level(2).unwrap_or(false);
-        let needed = lease.shortage().filter(|_| can_wait);
+        let needed = lease.shortage();
         drop(lease);
         let next = match needed {
             Some(bytes) => format!("the query resumes by itself when it can have {bytes} bytes"),

@@ -113,7 +113,7 @@ impl Registration {
             if let Some(member) = self.outdated_member() {
                 self.change(Op::RegisterMember(member), ATTEMPT_TIMEOUT).await;
             }
-            // A raise of the feature level is not among these changes.
+            // The timeout repeats a change that has failed.
             let _changed = timeout(RETRY_INTERVAL, members.changed()).await;
         }
     }
@@ -123,8 +123,7 @@ impl Registration {
         let (directory, etcd_url) = (self.handle.directory(), self.metadata(ETCD_URL_KEY));
         let is_outdated = directory.roster().get(directory.node_id)?.etcd_url != etcd_url;
         // The replica registers the disk, because it stops the node if that is refused.
-        let is_due =
-            is_outdated && directory.is_registered() && self.handle.status().feature_level >= 2;
+        let is_due = is_outdated && directory.is_registered();
         is_due.then(|| RegisterMember {
             node_id: directory.node_id.value(),
             incarnation: directory.incarnation.to_string(),

@@ -38,7 +38,8 @@ pub use crate::core::command::{
 };
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
-    FEATURE_LEVEL, FIRST_LEVEL, RELEASED_LEVEL, RequiredLevel, TEST_LEVEL, draft_of, required_level,
+    FEATURE_LEVEL, FIRST_LEVEL, RELEASED_LEVEL, RequiredLevel, TEST_LEVEL, UPGRADE_STEPS, draft_of,
+    required_level,
 };
 pub use crate::core::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX as SHORT_KEY_BYTES_MAX};
 pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
@@ -93,13 +94,12 @@ pub use kv::range::Reserve;
 pub use kv::txn::only_reads;
 pub use lock::{lock_event, lock_rows, revocation};
 pub use machine::authorize::Authorization;
-pub use machine::first_level::check_first_level;
+pub use machine::convert::finish_backup;
 pub use machine::restore::{
-    LEVEL_1_RESTORE, RESTORE_WAIT_MAX, RestoreOptions, restore, restore_lines, restore_with,
+    RESTORE_WAIT_MAX, RestoreOptions, restore, restore_lines, restore_with,
 };
 pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};
-pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
 pub use shard::{ShardCounts, ShardTrouble, shard_event, shard_rows};
 pub use snapshot::census::Census;
 pub use snapshot::delta::{

@@ -4,7 +4,7 @@
 //! lock        held while a process works here; says which
 //! identity    node, disk incarnation, cluster
 //! disks       the disks of other members that this node has met
-//! draft       the draft of the feature level, from level 2 on
+//! draft       the draft of the feature level
 //! joined      the members when this node joined; founders do not have it
 //! members     the peer addresses of the other members, for a repair at a start
 //! succession  this node's last request to become its own successor

@@ -1,12 +1,12 @@
 //! The `draft` file: the draft of the highest feature level that has applied entries here.
 //!
-//! The state has that number too, but it may lag the log, and opening it changes the directory. A
-//! directory at level 1 has no such file. Drafts are numbered across levels, so the file names no level.
+//! The state has that number too, but it may lag the log, and opening it changes the directory.
+//! Drafts are numbered across levels, so the file names no level.
 
 use std::path::Path;
 
 use crate::{Error, sealed};
-use quorate_state_machine::{FEATURE_LEVEL, draft_of};
+use quorate_state_machine::{FEATURE_LEVEL, FIRST_LEVEL, draft_of};
 
 const DRAFT_FILE: &str = "draft";
 
@@ -24,7 +24,7 @@ fn read(directory: &Path) -> Option<u64> {
 pub(crate) fn check(directory: &Path) -> Result<(), Error> {
     let Some(version) = read(directory) else { return Ok(()) };
     let file = directory.join(DRAFT_FILE).display().to_string();
-    if (0..=FEATURE_LEVEL).any(|level| u64::from(draft_of(level)) == version) {
+    if (FIRST_LEVEL..=FEATURE_LEVEL).any(|level| u64::from(draft_of(level)) == version) {
         Ok(())
     } else if version > u64::from(draft_of(FEATURE_LEVEL)) {
         Err(Error::UnknownVersion { file, version })

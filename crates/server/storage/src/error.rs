@@ -7,6 +7,7 @@ use std::{io, path::PathBuf};
 
 use rustix::io::Errno;
 
+use quorate_state_machine::UPGRADE_STEPS;
 use quorate_types::NodeId;
 
 /// Advice for a member whose data is missing or corrupt.
@@ -57,11 +58,11 @@ pub enum Error {
         /// The file's version.
         version: u64,
     },
-    /// A development version from before the first release wrote the data directory.
+    /// An earlier release or development version wrote the data directory.
     #[error(
-        "{file} has format version {version}, from a development version of Quorate that this \
-         program does not read; nothing was changed: start the program that wrote it to copy the \
-         data, or give this node an empty directory"
+        "{file} has format version {version}, from an earlier version of Quorate that this program \
+         does not read; nothing was changed. If the cluster is of release 0.1 or 0.2, {UPGRADE_STEPS}. \
+         Otherwise start the program that wrote it, or give this node an empty directory"
     )]
     Obsolete {
         /// The file with the directory's identity.

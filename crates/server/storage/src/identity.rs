@@ -17,8 +17,8 @@ use quorate_types::{ClusterId, Incarnation, NodeId};
 pub(crate) const IDENTITY_FILE: &str = "identity";
 /// Marks the directory of a standby, in which no node may start.
 pub(crate) const STANDBY_FILE: &str = "standby";
-/// The format of the whole directory. Earlier formats are from before the first release.
-const FORMAT_VERSION: u64 = 9;
+/// The format of the whole directory. Releases 0.1 and 0.2 have format 9.
+const FORMAT_VERSION: u64 = 10;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,13 +66,7 @@ impl Identity {
     /// If the version is unknown or the content is damaged.
     pub fn decode(text: &str, file: &str) -> Result<Self, Error> {
         let corrupt = |what: String| Error::Corrupt { file: file.into(), offset: 0, what };
-        let fields: Fields =
-            sealed::open(text, file, FORMAT_VERSION).map_err(|error| match error {
-                Error::UnknownVersion { file, version } if version < FORMAT_VERSION => {
-                    Error::Obsolete { file, version }
-                }
-                error => error,
-            })?;
+        let fields: Fields = sealed::open(text, file, FORMAT_VERSION)?;
         let cluster_id = fields.cluster_id.map(|id| {
             ClusterId::parse(&id).ok_or_else(|| corrupt("the cluster id is not a UUID".into()))
         });

@@ -34,7 +34,10 @@ pub(crate) fn open<T: DeserializeOwned>(text: &str, file: &str, format: u64) -> 
     if fields.remove("checksum").is_none_or(|stored| stored.as_str() != Some(&checksum)) {
         return Err(corrupt("the checksum does not match"));
     }
-    if version != format {
+    if version < format {
+        return Err(Error::Obsolete { file: file.into(), version });
+    }
+    if version > format {
         return Err(Error::UnknownVersion { file: file.into(), version });
     }
     T::deserialize(fields).map_err(|error| corrupt(error.message()))

@@ -83,9 +83,6 @@ pub trait Store: Reader + fmt::Debug + 'static {
         self.commit(changes.into())
     }
 
-    /// Lets the store compress what it writes from now on. Release 0.1 cannot read that. The call is cheap.
-    fn allow_compression(&self) {}
-
     /// A view of the current rows, which later batches do not change.
     fn snapshot(&self) -> Arc<dyn Reader>;
 

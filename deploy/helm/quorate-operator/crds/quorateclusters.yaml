@@ -57,7 +57,7 @@ spec:
                     - rule: self in [1, 3, 5, 7, 9]
                       message: size must be 1, 3, 5, 7 or 9
                 version:
-                  description: The version of Quorate, such as 0.1.0. Change it by one release at a time.
+                  description: The version of Quorate, such as 0.3.0. Change it by one release at a time.
                   type: string
                   pattern: '^[0-9]{1,9}\.[0-9]{1,9}\.[0-9]{1,9}$'
                 image:
@@ -67,7 +67,7 @@ spec:
                 featureLevel:
                   description: Confirms this feature level, after which there is no way back. Without it, the cluster holds its level.
                   type: integer
-                  minimum: 1
+                  minimum: 3
                   maximum: 1000000
                 storage:
                   description: The volume of each node.

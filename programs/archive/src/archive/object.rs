@@ -19,9 +19,11 @@ use crate::{
     keys::{Identities, Recipients},
     store::OBJECT_BYTES_MAX,
 };
+use quorate_state_machine::UPGRADE_STEPS;
 
 const MAGIC: &[u8; 8] = b"QRARCHIV";
-const VERSION: u32 = 1;
+/// The format of objects. Release 0.2 wrote format 1, with entries of levels that no longer exist.
+const VERSION: u32 = 2;
 
 /// The fastest level of zstd that still codes entropy.
 const COMPRESSION_LEVEL: i32 = 1;
@@ -96,6 +98,12 @@ impl<T: DeserializeOwned> Object<T> {
         }
         let (version, rest) = rest.split_first_chunk().ok_or_else(cut_short)?;
         let version = u32::from_be_bytes(*version);
+        if version < VERSION {
+            return Err(Error::Refused(format!(
+                "release 0.2 wrote this archive, and nothing was changed: give the new cluster an empty one. \
+                 To use the old data, restore it with that release's quorate-archive, {UPGRADE_STEPS}"
+            )));
+        }
         if version != VERSION {
             return Err(Error::Refused(format!(
                 "the object {name} has format {version}, and this program reads {VERSION}; upgrade quorate-archive"

@@ -55,9 +55,6 @@ pub(crate) struct PromoteArgs {
     /// How long the new cluster grants no lock [default: the holders' longest TTL, 1 to 10 minutes]
     #[arg(long, value_name = "DURATION", value_parser = wait)]
     restore_lock_wait: Option<Duration>,
-    /// The node's setting of this name, if it has one
-    #[arg(long, value_name = "LEVEL")]
-    feature_level_max: Option<u32>,
 }
 
 fn wait(text: &str) -> Result<Duration, String> {
@@ -170,9 +167,7 @@ impl PromoteArgs {
             while !standby::purge(directory, store, number)? {}
         }
         if !is_restored {
-            let level_max = self.feature_level_max.unwrap_or_default();
-            let options =
-                RestoreOptions { level_max, lock_wait: self.restore_lock_wait, revision_min: 0 };
+            let options = RestoreOptions { lock_wait: self.restore_lock_wait, revision_min: 0 };
             // It takes the place of a backup's digest. No other node has this state.
             restore_with(store, &uuid::Uuid::new_v4().simple().to_string(), options)?;
         }

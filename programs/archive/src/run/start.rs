@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use clap::Args;
-use quorate_client::{Client, Reason};
+use quorate_client::Client;
 use quorate_proto::cluster::v1::{Archive as Record, StatusRequest};
 use tokio::{
     sync::{mpsc, watch},
@@ -152,8 +152,8 @@ async fn cluster_id(client: &Client) -> Result<String, Failure> {
     let (cluster, mut warnings) = (client.cluster(), Warnings::default());
     loop {
         let status = match cluster.archives().await {
-            Err(error) if error.reason() != Some(Reason::FeatureLevelTooLow) => Err(error),
-            _ => cluster.status(StatusRequest { local: true }).await,
+            Ok(_) => cluster.status(StatusRequest { local: true }).await,
+            Err(error) => Err(error),
         };
         match status {
             Ok(status) if !status.cluster_id.is_empty() => return Ok(status.cluster_id),

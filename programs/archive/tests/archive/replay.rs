@@ -48,16 +48,15 @@ fn await_standby(rig: &Rig, field: &str, least: u64) {
 }
 
 #[test]
-fn each_moment_has_the_clusters_hash_across_an_upgrade_and_other_settings() {
+fn each_moment_has_the_clusters_hash_across_a_restart_with_other_settings() {
     let mut rig = Rig::start();
-    rig.start_node("old", &["--feature-level-max", "1"]);
+    rig.start_node("old", &[]);
     let archiver = rig.archiver("--hash-every 100ms");
     let mut samples = Vec::new();
     for round in 0..6 {
         if round == 3 {
             rig.wait_archived();
             rig.start_node("old", &["--retained-log-bytes", "64MiB", "--index-memory", "64MiB"]);
-            eventually("level 2", || call(&rig, "archive list -o json").find("\"name\""));
         }
         call(&rig, &format!("kv put key-{} {round}", round % 4));
         append(&rig, "notes", "text");
@@ -70,8 +69,6 @@ fn each_moment_has_the_clusters_hash_across_an_upgrade_and_other_settings() {
         let restored = json(&mut rig.archive(&format!("restore at.qrb --force --until {index}")));
         assert_eq!((&restored["index"], &restored["hash"]), (&(*index).into(), &hash[..].into()));
     }
-    let upgrade = succeed(&mut rig.archive("log --command RaiseStateFormat -o json"));
-    assert_eq!(lines(&upgrade).len(), 1);
     let verified = json(&mut rig.archive("verify"));
     assert!(verified["hashes"].as_u64() > Some(0) && verified["entries"].as_u64() > Some(18));
 }
@@ -257,56 +254,39 @@ fn a_standby_survives_a_kill_purges_crosses_a_gap_and_is_promoted() {
     call(&rig, "lock acquire free --wait 0s");
 }
 
-/// `level-2.sh` beside them shows what the archive of level 2 has. Never renew these fixtures.
 #[test]
-fn the_archive_of_each_released_level_is_replayed_with_its_hashes() {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let paths = fs::read_dir(fixtures).expect("it exists").map(|entry| entry.expect("read").path());
-    let archives = Vec::from_iter(paths.filter(|path| path.is_dir()));
-    assert!(archives.len() >= 2, "{archives:?}");
-    for archive in archives {
-        let expected = fs::read(archive.with_extension("json")).expect("it is beside the archive");
-        let expected: Value = serde_json::from_slice(&expected).expect("JSON");
-        let mut verify = Command::new(env!("CARGO_BIN_EXE_quorate-archive"));
-        let verified = json(verify.args(["verify", "--from"]).arg(&archive));
-        for field in ["hash", "hashes"] {
-            assert_eq!(verified[field], expected[field], "{}", archive.display());
-        }
-    }
+fn an_archive_of_release_0_2_is_refused_with_the_steps_to_take() {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.2.0");
+    let mut verify = Command::new(env!("CARGO_BIN_EXE_quorate-archive"));
+    let error = fail(verify.args(["verify", "--from"]).arg(archive), 1);
+    assert!(error.contains("release 0.2 wrote") && error.contains("2ac50b78"), "{error}");
 }
 
-/// Never renew the fixture: every later program must replay what a cluster of level 1 has written.
 #[test]
-fn an_archive_of_level_1_keeps_its_hashes_and_a_state_with_another_hash_is_not_promoted() {
-    const HASH: &str = "10c18d29893b9c014e735b9095bbd2af";
-    let copy = tempfile::tempdir().expect("a directory");
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/level-1");
-    succeed(Command::new("cp").arg("-R").arg(fixture).arg(copy.path().join("archive")));
-    let archive = |line: &str| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-archive"));
-        command.args(line.split(' ')).current_dir(copy.path()).env_remove("QUORATE_ARCHIVE");
-        command
-    };
-    let verified = json(&mut archive("verify --from archive"));
-    assert_eq!((&verified["hash"], &verified["hashes"]), (&HASH.into(), &4.into()));
-    let expiry = succeed(&mut archive("log --from archive --name shop/t --since 8"));
-    assert!(expiry.contains("ExpireSessions") && !expiry.contains("Put"), "{expiry}");
+fn a_state_with_another_hash_is_not_promoted() {
+    let rig = Rig::start();
+    let archiver = rig.archiver("--hash-every 100ms");
+    call(&rig, "kv put key value");
+    let (index, hash, path) = eventually("the hash of the last entry", || {
+        let (index, hash) = sample(&rig);
+        let path = rig.path(&format!("archive/hashes/{index:020}"));
+        path.exists().then_some((index, hash, path))
+    });
+    rig.wait_archived();
+    archiver.stop();
 
-    let name = "hashes/00000000000000000012";
-    let mut object = fs::read(copy.path().join("archive").join(name)).expect("read");
+    let mut object = fs::read(&path).expect("read");
     object.truncate(object.len() - SHA256_OUTPUT_LEN);
-    let at = object.windows(HASH.len()).position(|part| part == HASH.as_bytes()).expect("found");
-    object[at] = b'2';
+    let at = object.windows(hash.len()).position(|part| part == hash.as_bytes()).expect("found");
+    object[at] = if object[at] == b'2' { b'3' } else { b'2' };
     object.extend(digest(&SHA256, &object).as_ref());
-    fs::write(copy.path().join("archive").join(name), object).expect("written");
-    for line in ["verify --from archive", "follow --from archive --data-dir standby"] {
-        let error = fail(&mut archive(line), 1);
-        assert!(error.contains(&format!("has the hash {HASH}, but {name} has 2")), "{error}");
+    fs::write(path, object).expect("written");
+    for line in ["verify", "follow --data-dir standby"] {
+        let error = fail(&mut rig.archive(line), 1);
+        assert!(error.contains(&format!("has the hash {hash}, but hashes/")), "{error}");
     }
-    fail(&mut archive("follow --from archive --data-dir standby"), 2);
-    fail(&mut archive("promote --data-dir standby --offline"), 1);
-    assert_eq!(
-        json(&mut archive("promote --data-dir standby --offline --allow-damage"))["index"],
-        12
-    );
+    fail(&mut rig.archive("follow --data-dir standby"), 2);
+    fail(&mut rig.archive("promote --data-dir standby --offline"), 1);
+    let promoted = json(&mut rig.archive("promote --data-dir standby --offline --allow-damage"));
+    assert_eq!(promoted["index"], index);
 }

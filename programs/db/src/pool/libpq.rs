@@ -66,7 +66,7 @@ const PARAMETERS: &[Parameter] = &[
     ("statement-cache-capacity", "", &[]),
 ];
 
-/// The spellings of sqlx, which release 0.1 accepted.
+/// The spellings of sqlx, so that an application's URL works here too.
 const ALIASES: &[(&str, &str)] = &[
     ("ssl-mode", "sslmode"),
     ("ssl-root-cert", "sslrootcert"),

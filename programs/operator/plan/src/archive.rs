@@ -10,9 +10,6 @@ use crate::{
 /// The name of the archiver's user in a cluster, and of its archive.
 pub const ARCHIVER: &str = "kubernetes-archiver";
 
-/// The feature level at which a cluster keeps its log for an archive.
-const LEVEL_MIN: u32 = 2;
-
 /// The next step towards the specification, or why the archiver does not run.
 pub(crate) fn next(seen: &Observed, spec: &Spec) -> Option<Next> {
     let act = |action, message: &str| Some(Next::act(Step::Configuring, action, message));
@@ -29,10 +26,6 @@ pub(crate) fn next(seen: &Observed, spec: &Spec) -> Option<Next> {
     if seen.has_foreign_archiver {
         let message = format!("the Deployment {name}-archive has another owner; rename it");
         return Some(Next::report("NameInUse", message));
-    }
-    if view.level() < LEVEL_MIN {
-        let message = format!("archive needs feature level {LEVEL_MIN}; set featureLevel");
-        return Some(Next::report("ArchiveFailed", message));
     }
     let expires = view.tokens.as_ref()?.archive_expires;
     if !has_token || expires.is_some_and(|at| seen.now + TOKEN_VALIDITY_SECONDS / 3 > at) {

@@ -3,6 +3,7 @@
 use crate::{
     Observed, Spec, View, bytes,
     record::{FOUNDER, Record, Seat},
+    spec::FIRST_LEVEL,
 };
 
 impl Record {
@@ -44,10 +45,8 @@ impl Record {
         self.cluster_id = Some(view.id.clone());
         if view.level() > self.level {
             self.level = view.level();
-            // Every release has level 1, so only a raise rules out the earlier ones.
             let running = seen.pods.iter().filter(|(index, _)| view.has_node_at(**index));
-            self.level_version =
-                running.filter_map(|(_, pod)| pod.version).max().filter(|_| self.level > 1);
+            self.level_version = running.filter_map(|(_, pod)| pod.version).max();
         }
         if let Some(first) = seen.pods.values().next()
             && seen.pods.len() == self.seats.len()
@@ -77,13 +76,7 @@ impl Record {
     /// Returns why this cluster cannot change to `spec`.
     pub(crate) fn check(&self, seen: &Observed, spec: &Spec) -> Result<(), String> {
         let (wanted, level) = (spec.template.version, self.level);
-        // Release 0.1 starts with any limit of memory, so a template that has run stays valid.
-        let revision = spec.template.revision();
-        let has_run = self.revision.as_ref() == Some(&revision)
-            || seen.pods.values().any(|pod| pod.ready && pod.revision == revision);
-        if !has_run {
-            spec.template.check_resources()?;
-        }
+        spec.template.check_resources()?;
         if !self.founded {
             if self.restores && spec.restore.is_none() {
                 return Err("restore was removed before it succeeded; delete the resource and \
@@ -91,6 +84,12 @@ impl Record {
                     .to_owned());
             }
             return Ok(());
+        }
+        if (1..FIRST_LEVEL).contains(&level) {
+            return Err(format!(
+                "the cluster has feature level {level}; back it up with release 0.2 at level 2, and \
+                 restore that into a new resource"
+            ));
         }
         // An expansion that has not reached every claim can be taken back.
         let claims = self.seats.keys().filter_map(|index| seen.claims.get(index));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Spec, Version};
+use crate::{Spec, Version, spec::FIRST_LEVEL};
 
 /// The id of the member that founds a cluster, in pod 0.
 pub(crate) const FOUNDER: u64 = 1;
@@ -46,10 +46,9 @@ pub struct Seat {
 }
 
 impl Record {
-    /// The nodes' `feature_level_max`. Only a new cluster takes the newest level unasked. So does a
-    /// restored one, because a restore at level 1 holds back neither locks nor retention.
+    /// The nodes' `feature_level_max`. Only a new or restored cluster takes the newest level unasked.
     pub(crate) fn level_max(&self, spec: &Spec) -> Option<u32> {
-        spec.feature_level.or(self.founded.then_some(self.level.max(1)))
+        spec.feature_level.or(self.founded.then_some(self.level.max(FIRST_LEVEL)))
     }
 
     pub(crate) fn replicas(&self) -> u32 {

@@ -12,6 +12,8 @@ use serde_json::Value;
 
 use crate::{PodOptions, digest, pod::quantity};
 
+/// The lowest feature level that a node supports.
+pub(crate) const FIRST_LEVEL: u32 = 3;
 /// The default validity of the nodes' certificate: 90 days.
 const VALIDITY_DEFAULT_SECONDS: u64 = 90 * 86_400;
 /// The longest validity: far less than the third that remains of a CA when it is renewed.
@@ -176,18 +178,14 @@ impl Spec {
             let size = &self.storage.size;
             return Err(format!("storage.size is {size:?}; use a size like 10Gi, at least 512Mi"));
         }
-        if self.feature_level == Some(0) {
-            return Err("featureLevel is 0; levels begin at 1".to_owned());
+        if let Some(level) = self.feature_level.filter(|level| *level < FIRST_LEVEL) {
+            return Err(format!("featureLevel is {level}; levels begin at {FIRST_LEVEL}"));
         }
         if let Some(Backup { schedule, .. }) = &self.backup
             && never_fires(schedule)
         {
             return Err(format!("backup.schedule is {schedule:?}; these months have no such day"));
         }
-        if self.archive.is_some() && self.feature_level == Some(1) {
-            return Err("archive needs feature level 2; raise featureLevel".to_owned());
-        }
-        self.check_version()?;
         self.validity_seconds()?;
         self.template.pod.check("")?;
         self.template.pod.for_jobs(&self.jobs).check("jobs.")?;
@@ -195,24 +193,6 @@ impl Spec {
         self.template.shutdown_delay_seconds()?;
         self.template.service_accounts.as_ref().map_or(Ok(()), ServiceAccounts::check)?;
         self.template.flags().map(drop)
-    }
-
-    /// Refuses fields that become flags which the version lacks. Its pods would exit at their start.
-    fn check_version(&self) -> Result<(), String> {
-        let (backup, restore) = (self.backup.as_ref(), self.restore.as_ref());
-        let has_identity = restore.is_some_and(|restore| restore.identity_secret_name.is_some());
-        let added_in_0_2 = [
-            ("serviceAccounts", self.template.service_accounts.is_some()),
-            ("backup.encryptTo", backup.is_some_and(|backup| !backup.encrypt_to.is_empty())),
-            ("restore.identitySecretName", has_identity),
-        ];
-        let version = self.template.version;
-        match added_in_0_2.into_iter().find(|(_, is_set)| *is_set && version.release() < (0, 2)) {
-            Some((field, _)) => Err(format!(
-                "{field} needs version 0.2.0 or later, not {version}; upgrade first, or remove it"
-            )),
-            None => Ok(()),
-        }
     }
 
     /// How long a new certificate of the nodes is valid.
@@ -363,7 +343,7 @@ impl TryFrom<String> for Version {
     fn try_from(text: String) -> Result<Self, String> {
         match text.split('.').map(str::parse).collect::<Result<Vec<u32>, _>>().as_deref() {
             Ok(&[major, minor, patch]) => Ok(Self { major, minor, patch }),
-            _ => Err(format!("version is {text:?}; use a version like 0.1.0")),
+            _ => Err(format!("version is {text:?}; use a version like 0.3.0")),
         }
     }
 }

@@ -83,7 +83,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
         let hint = "--replace first deletes all its keys, or those with --prefix";
         return Err(Error::with_hint(what, hint).with_status(Code::FailedPrecondition));
     }
-    let mut plan = Plan::read(&source, head, Limits::of(&kv, &own).await?).await?;
+    let mut plan = Plan::read(&source, head, Limits { writes: kv.write_limits().await? }).await?;
     let refused = |flaw| format!("a node would refuse a client with --etcd-cert: {flaw}");
     plan.warnings.extend(source.certificate_flaw.as_ref().map(refused));
     plan.warnings.iter().for_each(|warning| say(&format!("warning: {warning}")));

@@ -1,9 +1,7 @@
 //! The limits of this cluster, and warnings of requests that work on etcd but would be refused here.
 
-use crate::cli::{Error, output::text};
-use quorate_client::Kv;
-use quorate_proto::{cluster::v1::StatusResponse, kv::v1::WriteLimits};
-use quorate_state_machine::{LEASE_KEY_BYTES_MAX, LEASE_KEYS_MAX};
+use crate::cli::output::text;
+use quorate_proto::kv::v1::WriteLimits;
 
 /// How much of a key a message shows, in bytes.
 const SHOWN_KEY_BYTES: usize = 100;
@@ -19,31 +17,16 @@ const LISTED_LEASES_MAX: usize = 1_600_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Limits {
     pub(super) writes: WriteLimits,
-    /// Whether the cluster still has the lower limits of release 0.1.
-    pub(super) is_first_level: bool,
 }
 
 impl Limits {
-    pub(super) const FIRST_LEVEL: Self = Self {
-        writes: WriteLimits { keys: LEASE_KEYS_MAX, bytes: LEASE_KEY_BYTES_MAX },
-        is_first_level: true,
-    };
-
-    pub(super) async fn of(kv: &Kv, status: &StatusResponse) -> Result<Self, Error> {
-        if status.nodes.iter().map(|node| node.feature_level).max() == Some(1) {
-            return Ok(Self::FIRST_LEVEL);
-        }
-        Ok(Self { writes: kv.write_limits().await?, is_first_level: false })
-    }
-
     /// Describes a size with these limits and the remedy; `None` if it fits.
     pub(super) fn excess(self, Size { keys, bytes }: Size) -> Option<String> {
         let WriteLimits { keys: keys_max, bytes: bytes_max } = self.writes;
-        let remedy = if self.is_first_level { "feature level 2" } else { "`quorate kv limits`" };
         (keys > keys_max || bytes > bytes_max).then(|| {
             format!(
                 "it has {keys} keys of {bytes} bytes; the limits are {keys_max} keys and {bytes_max} \
-                 bytes, and {remedy} raises them"
+                 bytes, and `quorate kv limits` raises them"
             )
         })
     }
@@ -131,7 +114,7 @@ mod tests {
 
     #[test]
     fn the_innermost_folders_that_one_request_could_not_delete_are_named() {
-        let limits = Limits { writes: WriteLimits { keys: 2, bytes: 100 }, is_first_level: false };
+        let limits = Limits { writes: WriteLimits { keys: 2, bytes: 100 } };
         let named = |keys: &str| {
             let mut folders = Folders::default();
             keys.split(' ').for_each(|key| folders.add(key.as_bytes(), limits));

@@ -16,7 +16,7 @@ use crate::cli::{
 };
 use quorate_etcd_proto::mvccpb::KeyValue;
 use quorate_proto::{command::v1::command::Op, kv::v1::PutRequest};
-use quorate_state_machine::{check_first_level, validate};
+use quorate_state_machine::validate;
 
 /// What an import copies.
 #[derive(Debug, Default)]
@@ -96,11 +96,6 @@ impl Plan {
         let put = Op::Put(PutRequest { key, value, ..PutRequest::default() });
         if let Err(refusal) = validate(&put) {
             self.add_problem(format!("{}: {}", key_name(&kv.key), refusal.message));
-        } else if let Some(refusal) =
-            check_first_level(&put).err().filter(|_| self.limits.is_first_level)
-        {
-            let name = key_name(&kv.key);
-            self.add_problem(format!("{name}: {}, and feature level 2 raises it", refusal.message));
         }
         if let Some(lease) = self.leases.get_mut(&kv.lease) {
             lease.size.add(&kv.key);
@@ -163,20 +158,20 @@ mod tests {
 
     #[test]
     fn a_key_value_or_lease_above_a_limit_is_named_before_anything_is_written() {
+        let writes = quorate_proto::kv::v1::WriteLimits { keys: 10_000, bytes: 4 << 20 };
+        let limits = Limits { writes };
         for (keys, key_bytes, value_bytes) in [(10_000, 1, 0), (512, 8_192, 0), (1, 1, 3 << 19)] {
-            assert_eq!(refusal(Limits::FIRST_LEVEL, keys, key_bytes, value_bytes), None);
+            assert_eq!(refusal(limits, keys, key_bytes, value_bytes), None);
         }
-        let writes = quorate_proto::kv::v1::WriteLimits { keys: 10_001, bytes: 4 << 20 };
-        let lifted = Limits { writes, is_first_level: false };
-        assert_eq!([refusal(lifted, 10_001, 1, 0), refusal(lifted, 1, 3 << 19, 0)], [None, None]);
-        assert!(refusal(lifted, 10_002, 1, 0).expect("it is too large").contains("kv limits"));
+        assert_eq!(refusal(limits, 1, 3 << 19, 0), None);
+        assert!(refusal(limits, 10_001, 1, 0).expect("it is too large").contains("kv limits"));
         for (keys, key_bytes, value_bytes, expected) in [
             (10_001, 1, 0, "import lease 00000000000000ff: it has 10001 keys"),
             (513, 8_192, 0, "513 keys of 4202496 bytes"),
-            (2, 8_193, 0, "2 keys or leases; the first is key \"kkk"),
+            (2, 2 << 20, 0, "2 keys or leases; the first is key \"kkk"),
             (1, 1, (3 << 19) + 1, "import key \"k\": the value has 1572865 bytes"),
         ] {
-            let error = refusal(Limits::FIRST_LEVEL, keys, key_bytes, value_bytes).expect(expected);
+            let error = refusal(limits, keys, key_bytes, value_bytes).expect(expected);
             assert!(error.contains(expected) && error.len() < 300, "{error}");
         }
     }

@@ -13,7 +13,7 @@ Callback = Literal["prepare", "acquire", "release", "discard"]
 
 _PAUSE_FIRST_SECONDS = 0.05
 _PAUSE_MAX_SECONDS = 5.0
-# A failure that the assignment does not show is reported again, because the cluster may have been upgraded.
+# A failure that the assignment does not show is reported again after this many attempts.
 _ATTEMPTS_PER_REPORT = 12
 
 

@@ -135,10 +135,7 @@ class Worker:
         return True
 
     async def send_reports(self) -> None:
-        """Sends the steps and results that are due, one report at a time, until the cluster has answered them.
-
-        They are sent apart, because a cluster at feature level 1 refuses results.
-        """
+        """Sends the steps and results that are due, one report at a time, until the cluster has answered them."""
         while await self._view.until(lambda: self._reports or self._results):
             self._reports = {slot for slot in self._reports if slot.has_report(self.is_stopping)}
             await (self._send_steps() if self._reports else self._send_results())
@@ -170,12 +167,10 @@ class Worker:
                 slot.reported_result = result
 
     async def _send(self, request: pb.shard.ReportRequest) -> bool:
-        """Returns whether the cluster has answered, or is too old for the report."""
+        """Returns whether the cluster has answered."""
         try:
             await self._core.call(request, pb.shard.ReportResponse)
         except Exception as error:
-            if as_error(error).reason == "FEATURE_LEVEL_TOO_LOW":
-                return True
             if not (self._is_cancelled or self._core.runner.is_closed):
                 log.warning("report of shards failed set=%s error=%s", self._view.name, as_error(error))
                 await asyncio.sleep(_PAUSE_SECONDS)

@@ -186,13 +186,7 @@ class Member(Scope[F]):
         request = pb.shard.JoinRequest(
             name=self._view.name, instance_id=instance.instance_id, session_id=instance.session_id, reports_loads=True
         )
-        try:
-            await self._core.call(request, pb.shard.JoinResponse)
-        except QuorateError as error:
-            if error.reason != "FEATURE_LEVEL_TOO_LOW":
-                raise
-            request.reports_loads, request.request_id = False, ""
-            await self._core.call(request, pb.shard.JoinResponse)
+        await self._core.call(request, pb.shard.JoinResponse)
 
     async def _live(self) -> None:
         worker = self._worker

@@ -28,20 +28,6 @@ _QUEUED_TRANSACTIONS_MAX = 10_000
 _RESOLVER_OVERDUE_SECONDS = 60
 
 
-def judged(page: pb.transaction.ListResourcesResponse) -> list[pb.transaction.ResourceStatus]:
-    """The resources of a page, with the `resolver` that a node of release 0.1 does not set."""
-    for status in page.resources:
-        if status.resolver:
-            continue
-        if not status.HasField("scan_time"):
-            status.resolver = pb.transaction.RESOLVER_STATE_NEVER
-        elif page.read_time.seconds - status.scan_time.seconds > _RESOLVER_OVERDUE_SECONDS:
-            status.resolver = pb.transaction.RESOLVER_STATE_OVERDUE
-        else:
-            status.resolver = pb.transaction.RESOLVER_STATE_ACTIVE
-    return list(page.resources)
-
-
 def warn_without_resolver(name: str, resolver: int) -> None:
     if resolver in (pb.transaction.RESOLVER_STATE_NEVER, pb.transaction.RESOLVER_STATE_OVERDUE):
         log.warning(
@@ -111,11 +97,6 @@ class Coordinator(Handle[Any]):
         with contextlib.suppress(QuorateError):
             check = pb.transaction.ResolveRequest(resource=resource.encoded())
             state = (await self._core.call(check, pb.transaction.ResolveResponse)).resolver
-            if not state:
-                # A node of release 0.1 reports scans only to users that may read the resource.
-                request = pb.transaction.ListResourcesRequest(prefix=resource.name, page_size=1)
-                found = judged(await self._core.call(request, pb.transaction.ListResourcesResponse))
-                state = next((status.resolver for status in found if status.resource.name == resource.name), state)
             warn_without_resolver(resource.name, state)
 
     async def begin(self, ttl: float) -> tuple[Owner, str]:

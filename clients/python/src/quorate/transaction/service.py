@@ -13,7 +13,7 @@ from .._values import as_uuid
 from ..errors import QuorateError, ResourceNotFound, WrongResource
 from ..event import Event, Filter, RecordedEvent, _append
 from ..kv import TxnResult, _entry
-from ._coordinator import judged, warn_without_resolver
+from ._coordinator import warn_without_resolver
 from ._database import Database, Resource, unfit
 
 
@@ -116,7 +116,7 @@ class Transactions(Caller[F]):
 
     def _resources(self, prefix: str) -> AsyncGenerator[Sequence[pb.transaction.ResourceStatus]]:
         request = pb.transaction.ListResourcesRequest(prefix=prefix)
-        return self._core.pages(request, pb.transaction.ListResourcesResponse, judged)
+        return self._core.pages(request, pb.transaction.ListResourcesResponse, lambda page: page.resources)
 
     @operation
     async def describe(self, transaction_id: str) -> pb.transaction.Transaction:

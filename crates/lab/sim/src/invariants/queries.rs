@@ -94,12 +94,10 @@ pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
         let complete = progress.caught_up;
         match query.name.as_str() {
             "totals" => {
-                let definition = view.definition("totals").expect(READABLE);
-                let is_keyed = definition.is_some_and(|of| of.semantics >= 2);
-                compare(view, "totals", totals(sales, is_keyed), complete)?;
+                compare(view, "totals", totals(sales), complete)?;
                 for (event, Sale { k, .. }) in self::read(view, "totals") {
-                    let key = is_keyed.then(|| format!(r#"{{"k":{k}}}"#));
-                    if event.key.as_deref() != key.as_deref().map(str::as_bytes) {
+                    let key = format!(r#"{{"k":{k}}}"#);
+                    if event.key.as_deref() != Some(key.as_bytes()) {
                         let message = format!("totals: {event:?} lacks the key {key:?}");
                         return Err(Broken::new("query-exactly-once", message));
                     }
@@ -141,7 +139,7 @@ fn check_views(view: &View, input: &[(RecordedEvent, Sale)]) -> Result<bool, Bro
         }
         finished += usize::from(read == input.len());
     }
-    Ok(finished == VIEWS.len() || !view.has_level(2).expect(READABLE))
+    Ok(finished == VIEWS.len())
 }
 
 /// Compares a stream with groups of results; those of one group may come in any order.
@@ -169,14 +167,13 @@ fn compare(
     }
 }
 
-fn totals(sales: impl Iterator<Item = Sale>, is_keyed: bool) -> Vec<Vec<Line<'static>>> {
+fn totals(sales: impl Iterator<Item = Sale>) -> Vec<Vec<Line<'static>>> {
     let (mut sums, mut lines) = (BTreeMap::new(), Vec::new());
     for Sale { k, v, .. } in sales {
         let sum = sums.get(&k).unwrap_or(&0) + v.unwrap_or(0);
         match sums.insert(k, sum) {
             None => lines.push(("INSERT", k, v)),
-            _ if is_keyed => lines.push(("UPDATE_AFTER", k, Some(sum))),
-            old => lines.extend([("UPDATE_BEFORE", k, old), ("UPDATE_AFTER", k, Some(sum))]),
+            Some(_) => lines.push(("UPDATE_AFTER", k, Some(sum))),
         }
     }
     lines.into_iter().map(|line| vec![line]).collect()

@@ -12,7 +12,7 @@ use quorate_types::LogIndex;
 /// After a change of permissions, one in this many tokens is tried on the node.
 const TOKENS_PER_CHECK: usize = 8;
 
-/// The puts that an entry's transaction lists. From level 2 on, its size bounds them (decision 63).
+/// The puts that an entry's transaction lists. Its size bounds them (decision 63).
 fn listed_puts(entry: &Entry) -> u64 {
     let Some(Op::Txn(txn)) = command_of(entry).op else { return 0 };
     let is_put = |op: &&RequestOp| matches!(op.request, Some(Request::Put(_)));

@@ -51,12 +51,12 @@ impl World {
                     && self.clients.all_done()
                     && self.analyst.is_none()
                     && self.application.is_none()
+                    && self.fleet.is_none()
                     && self.cast.is_none();
-                let done = done && self.leader().is_some() && self.members_are_settled();
-                if done && self.fleet.is_none() {
+                if done && self.leader().is_some() && self.members_are_settled() {
                     self.begin_audit();
                     self.phase = Phase::Audit { since: self.now };
-                } else if waited > HEALS && !(done && self.shards_back_off()) {
+                } else if waited > HEALS {
                     return Err(self.does_not_heal(
                         "a leader, and all answers, results and changes of members",
                     ));

@@ -150,13 +150,13 @@ fn reads_from_disk_hold_if_nothing_is_planted() {
     hold_and_reach((0..PLANS_MAX).map(plans::stored_log), &cases);
 }
 
-/// One of its shards has failed eight times when the faults stop, so it waits for 128 s and 256 s.
+/// One of its shards has failed eight times when the faults stop, so it waits for the longest back-off.
 #[test]
 #[ignore = "slow: .ci/slow runs it"]
-fn a_shard_is_served_after_a_backoff_of_minutes() {
+fn a_shard_is_served_after_the_longest_backoff() {
     let report = run(&plans::kept("long-shard-backoff"), false);
     assert_eq!(report.broken, None);
-    assert!(report.simulated > Duration::from_secs(128 + 256), "{:?}", report.simulated);
+    assert!(report.simulated > Duration::from_secs(64), "{:?}", report.simulated);
 }
 
 #[test]

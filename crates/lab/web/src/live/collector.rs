@@ -19,8 +19,8 @@ use super::{
     feed::lock,
     shared::{INTERVAL, Shared},
 };
-use quorate_client::{Client, Error};
-use quorate_proto::cluster::v1::{Member, ObserveRequest, ObserveResponse, StatusRequest};
+use quorate_client::Client;
+use quorate_proto::cluster::v1::{ObserveRequest, ObserveResponse};
 use quorate_runtime::boxed;
 use quorate_timeline::{Note, What};
 
@@ -30,7 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long sampling continues without subscribers, so that a page that reloads keeps its history.
 const LINGER: Duration = Duration::from_secs(30);
 
-/// The intervals per point of a chart, and between the samples of a second address or an old release.
+/// The intervals per point of a chart, and between the samples of a second address.
 const SLOWER: u32 = 5;
 
 /// Never returns.
@@ -92,11 +92,11 @@ async fn sample(shared: Arc<Shared>, address: String) {
         let edition = *shared.edition.borrow();
         let (asked, began) = (shared.feed.now(), Instant::now());
         let mut pause = INTERVAL;
-        match observe(&client).await {
+        match client.cluster().observe(ObserveRequest {}).await {
             Ok(seen) => {
                 is_explained = shared.is_lab;
                 let node = lock(&shared.picture).sampled(&address, asked, &seen);
-                if node.is_none() || seen.uptime_us == 0 {
+                if node.is_none() {
                     pause *= SLOWER;
                 }
                 if let Some(node) = node {
@@ -122,26 +122,6 @@ async fn sample(shared: Arc<Shared>, address: String) {
     }
 }
 
-/// A sample. That of an older release has only the status and the members, and no uptime.
-async fn observe(client: &Client) -> Result<ObserveResponse, Error> {
-    let cluster = client.cluster();
-    match cluster.observe(ObserveRequest {}).await {
-        Err(error) if error.code() == Code::Unimplemented => {
-            let status = cluster.status(StatusRequest { local: true }).await?.nodes.pop();
-            // It may not know `ListMembers` either. This call waits for silent peers.
-            let cluster = client.with_timeout(2 * INTERVAL).cluster();
-            let all = cluster.status(StatusRequest { local: false }).await.unwrap_or_default();
-            let members = all.nodes.into_iter().map(|node| Member {
-                node_id: node.node_id,
-                client_address: node.client_address,
-                ..Member::default()
-            });
-            Ok(ObserveResponse { status, members: members.collect(), ..ObserveResponse::default() })
-        }
-        other => other,
-    }
-}
-
 /// Makes a node follow the desired faults; returns whether it differed. The next sample shows what
 /// is left.
 async fn follow(shared: &Shared, client: &Client, node: u64, seen: &ObserveResponse) -> bool {
@@ -159,7 +139,7 @@ async fn follow(shared: &Shared, client: &Client, node: u64, seen: &ObserveRespo
         };
         let error = match step {
             _ if !seen.lab => {
-                fail("it was started without --lab, or is of an older release");
+                fail("it was started without --lab");
                 break;
             }
             Step::Add { rule: Rule::Link(fault), lease, .. } => {

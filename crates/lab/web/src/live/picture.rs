@@ -293,7 +293,7 @@ impl Card {
             applied: status.applied_index,
             log: if self.seen.log_omitted { self.shown.log.clone() } else { Some(log.collect()) },
             disk_ms: (responds && self.seen.sync_us > 0).then(|| self.seen.sync_us as f64 / 1e3),
-            load: self.load.filter(|_| responds && self.seen.uptime_us > 0),
+            load: self.load.filter(|_| responds),
             details: self.details(&status, state),
         }
     }
@@ -317,7 +317,6 @@ impl Card {
                 &format!("{:+.0} s", self.skew_ms / 1e3),
             );
             line("version", status.version != env!("CARGO_PKG_VERSION"), &status.version);
-            line("release", self.seen.uptime_us == 0, "older: reports only its status");
         }
         details
     }

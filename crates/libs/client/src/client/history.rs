@@ -118,7 +118,7 @@ impl History {
         Some(origins.join(",").into())
     }
 
-    /// Notes the cluster that a response names, and returns its id. A node of release 0.1 names none.
+    /// Notes the cluster that a response names, and returns its id.
     pub(crate) fn responded(&self, metadata: &MetadataMap) -> Option<Arc<str>> {
         let id = metadata.get(CLUSTER_ID_KEY)?.to_str().ok()?;
         let clusters = &mut lock(&self.0).clusters;

@@ -44,7 +44,7 @@ impl ClusterAdmin {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// UNIMPLEMENTED from release 0.1; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn problems(
         &self,
         request: ListProblemsRequest,
@@ -58,7 +58,7 @@ impl ClusterAdmin {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// UNIMPLEMENTED from older releases; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn observe(&self, request: ObserveRequest) -> Result<ObserveResponse, Error> {
         self.client.call(request).await
     }
@@ -139,7 +139,7 @@ impl ClusterAdmin {
     }
 
     /// Describes the restore that has founded the cluster, and what it still holds back; `None` if the
-    /// cluster was founded empty, or restored at feature level 1.
+    /// cluster was founded empty.
     ///
     /// Cancel-safe.
     ///
@@ -225,7 +225,7 @@ impl ClusterAdmin {
     /// Not cancel-safe: if dropped, the report may or may not be recorded. Repeating it is harmless.
     ///
     /// # Errors
-    /// FAILED_PRECONDITION for another cluster's archive, or below feature level 2;
+    /// FAILED_PRECONDITION for another cluster's archive;
     /// RESOURCE_EXHAUSTED above 16 archives.
     pub async fn report_archive(&self, request: ReportArchiveRequest) -> Result<(), Error> {
         self.client.call(request).await.map(drop)

@@ -223,8 +223,7 @@ impl Kv {
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT outside of 1,024 to 2^24 keys, or 4 MiB to 4 GiB. It needs an administrator, and
-    /// feature level 2.
+    /// INVALID_ARGUMENT outside of 1,024 to 2^24 keys, or 4 MiB to 4 GiB. It needs an administrator.
     pub async fn set_write_limits(&self, limits: WriteLimits) -> Result<WriteLimits, Error> {
         let WriteLimits { keys, bytes } = limits;
         let request = SetWriteLimitsRequest { keys, bytes, ..Default::default() };

@@ -1,4 +1,4 @@
-//! A node without the service for batches, as in release 0.1, gets unary calls.
+//! A node without the service for batches, as behind some proxies, gets unary calls.
 
 use std::collections::BTreeSet;
 

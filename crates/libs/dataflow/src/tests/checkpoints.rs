@@ -1,4 +1,4 @@
-//! Checkpoints of other settings, and those of release 0.1.
+//! Checkpoints of other settings, or without any.
 
 use super::*;
 
@@ -69,23 +69,9 @@ fn a_refusal_names_both_settings_and_leaves_the_state() {
 }
 
 #[test]
-fn checkpoints_of_release_0_1_load_unless_their_state_is_impossible() {
-    fn results(
-        mut operator: impl Stateful + Operator<Out = Change<Windowed<u8, i64>>>,
-        checkpoint: &[u8],
-    ) -> Result<Vec<(Time, i64)>, CheckpointError> {
-        let mut out = Vec::new();
-        operator.restore(checkpoint)?;
-        operator.advance(END, &mut out);
-        Ok(out.iter().map(|change| (change.row.window.end, change.row.value)).collect())
-    }
-    // The key 7 with the value 5 at time 1, at watermark 1, with a size and a gap of 60 ms.
-    let of_windows = [2, 1, 1, 7, 0, 1, 10, 0, 1, 0, 1, 1, 120, 7, 1, 0, 1, 0];
-    let of_sessions = [2, 1, 1, 7, 2, 1, 122, 0, 10, 0, 1, 1, 122, 7, 2, 1, 0];
-    let tumbling = |size| windows(Windows::tumbling(ms(size)), Sum);
-    assert_eq!(results(tumbling(60), &of_windows), Ok(vec![(60, 5)]));
-    assert_eq!(results(sessions(60, Sum), &of_sessions), Ok(vec![(61, 5)]));
-    assert_eq!(results(tumbling(10), &of_windows), Err(CheckpointError::Damaged));
-    assert_eq!(results(tumbling(120), &of_windows), Err(CheckpointError::Damaged));
-    assert_eq!(results(sessions(90, Sum), &of_sessions), Err(CheckpointError::Damaged));
+fn a_checkpoint_without_settings_is_refused() {
+    let mut operator = sessions(60, Sum);
+    let mut state = Vec::new();
+    operator.parts(&mut |part| part.save(true, &mut state));
+    assert_eq!(operator.restore(&state), Err(CheckpointError::Damaged));
 }

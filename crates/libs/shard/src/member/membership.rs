@@ -65,14 +65,7 @@ impl Membership {
             request_id: String::new(),
             reports_loads: true,
         };
-        match client.shards().join(request.clone()).await {
-            Err(error) if error.reason() == Some(Reason::FeatureLevelTooLow) => client
-                .shards()
-                .join(JoinRequest { reports_loads: false, ..request })
-                .await
-                .map(drop),
-            joined => joined.map(drop),
-        }
+        client.shards().join(request).await.map(drop)
     }
 
     /// Stays a member until the order to end or a permanent refusal, and then flushes all shards and

@@ -3,7 +3,6 @@
 use std::{convert::Infallible, sync::Arc};
 
 use quorate_balance::{BoxError, BoxFuture};
-use quorate_client::Reason;
 use quorate_proto::shard::v1::{FailedLoad, ReportRequest};
 use quorate_runtime::catch_panic_async;
 use quorate_types::Duration;
@@ -142,11 +141,11 @@ pub(super) async fn send_reports(shared: &Shared) -> Infallible {
             failed,
         };
         match shards.report(request).await {
-            Err(error) if error.reason() != Some(Reason::FeatureLevelTooLow) => {
+            Err(error) => {
                 tracing::warn!(set = &*shared.set, %error, "report of shards failed");
                 sleep(PAUSE).await;
             }
-            _ => shared.lock().machine.reported(&report),
+            Ok(_) => shared.lock().machine.reported(&report),
         }
     }
 }

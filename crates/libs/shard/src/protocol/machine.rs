@@ -23,8 +23,7 @@ const STEPS_MAX: usize = 256;
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// A failure that the assignment does not show is reported again after this many attempts, because
-/// the cluster may have been upgraded.
+/// A failure that the assignment does not show is reported again after this many attempts.
 const ATTEMPTS_PER_REPORT: u32 = 12;
 
 /// What the application must do with a shard. [`Machine::completed`] takes the result.
@@ -51,7 +50,7 @@ pub enum Admission {
     Refuse,
 }
 
-/// The steps or the results of loads for a `ReportRequest`; never both, because level 1 refuses results.
+/// The steps or the results of loads for a `ReportRequest`; never both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The reporting session.
@@ -345,7 +344,7 @@ impl Machine {
         (!report.results.is_empty()).then_some(report)
     }
 
-    /// Records that the cluster has answered a report, or that its feature level is too low for it.
+    /// Records that the cluster has answered a report.
     pub fn reported(&mut self, report: &Report) {
         for &(shard, result) in &report.results {
             self.slots[shard as usize].reported_result = Some(result);

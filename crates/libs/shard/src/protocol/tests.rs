@@ -182,7 +182,7 @@ fn the_result_of_a_load_is_reported_until_the_assignment_shows_it_or_the_cluster
     let report = machine.report_loads().unwrap();
     assert_eq!((&report.failed[..], machine.report()), (&grant[..], None));
     machine.reported(&report);
-    assert_eq!(machine.report_loads(), None, "a cluster of level 1 never shows it");
+    assert_eq!(machine.report_loads(), None, "the cluster has answered");
 
     let again = machine.next_deadline().unwrap();
     assert_eq!(due(&mut machine, again), Some(Acquire(TOKEN)));

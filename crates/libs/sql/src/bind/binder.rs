@@ -107,9 +107,7 @@ impl<'a> Binder<'a> {
         let columns = relation.columns();
         let titles = relation.names.into_iter().map(|name| name.title).collect();
         let mut plan = relation.plan;
-        if self.budget.semantics >= 2 {
-            reorder(&mut plan);
-        }
+        reorder(&mut plan);
         let plan = plan.complete();
         self.budget.charge(&plan, query.span)?;
         let is_unlimited =
@@ -131,7 +129,7 @@ impl<'a> Binder<'a> {
             .collect();
         let since = query.since.as_deref().map(|time| now::since(time, &mut self.budget));
         Ok(plan::Query {
-            key: (continuous && self.budget.semantics > 1).then(|| plan.key()).flatten(),
+            key: if continuous { plan.key() } else { None },
             key_is_declared: false,
             is_materialized: false,
             began: self.budget.now,
@@ -144,7 +142,6 @@ impl<'a> Binder<'a> {
             uses: self.uses(),
             has_subquery: self.has_subquery,
             notes,
-            semantics: self.budget.semantics,
         })
     }
 

@@ -14,7 +14,7 @@ use crate::parse::statement::{
     Insert, Materialized, Object, Options, Syntax, covered, is_stored, parse_with,
 };
 use crate::parse::{KEYWORDS, RESERVED, query as syntax};
-use crate::plan::{Query, SEMANTICS};
+use crate::plan::Query;
 use crate::source::Selection;
 use crate::value::Column;
 
@@ -120,7 +120,6 @@ pub struct Catalog {
     timed: Vec<String>,
     pace: Pace,
     now: Option<i64>,
-    semantics: Option<u32>,
     parameters: Parameters,
 }
 
@@ -133,11 +132,6 @@ impl Catalog {
     /// Sets the time at which queries begin, in milliseconds since 1970.
     pub const fn set_now(&mut self, millis: i64) {
         self.now = Some(millis);
-    }
-
-    /// Plans with an earlier version of the semantics than [`SEMANTICS`]. 0 means 1.
-    pub fn set_semantics(&mut self, version: u32) {
-        self.semantics = Some(version.max(1));
     }
 
     /// Sets the values of the next statements' placeholders: of `:name`, or with an empty name, of the
@@ -156,7 +150,6 @@ impl Catalog {
         let mut binder = Binder::new(&self.definitions, &self.timed, &self.pace, self.now);
         binder.budget.parameters = self.parameters.clone();
         binder.views = Some(&self.views);
-        binder.budget.semantics = self.semantics.unwrap_or(SEMANTICS);
         binder
     }
 

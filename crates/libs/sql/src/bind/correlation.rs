@@ -49,7 +49,7 @@ pub(super) fn filtered(
     is_part: bool,
     budget: &mut Budget,
 ) -> Plan {
-    let mut open = Vec::from_iter(filter.filter(|_| budget.semantics >= 2));
+    let mut open = Vec::from_iter(filter);
     let mut conditions = Vec::new();
     let is_certain = |n: usize| {
         !is_part || !input.names[n].implicit && !matches!(input.plan.columns[n].ty, Type::Row(_))

@@ -26,7 +26,7 @@ pub(super) fn materialize(mut query: Query, view: &Materialized) -> Result<Query
         }
     }
     if key.is_empty() {
-        let Some(derived) = query.key.take().or_else(|| query.plan.key()) else {
+        let Some(derived) = query.key.take() else {
             let advice = key_advice(&query.plan);
             return fail(
                 *span,

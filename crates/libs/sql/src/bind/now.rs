@@ -60,7 +60,7 @@ impl Scope<'_> {
         ast: Option<&ast::Expr>,
         level: Level,
     ) -> Result<(Option<Located>, Comparisons)> {
-        let Some(clause) = ast.filter(|_| !self.budget.ends && self.budget.semantics >= 2) else {
+        let Some(clause) = ast.filter(|_| !self.budget.ends) else {
             return Ok((self.condition(ast, level)?, Vec::new()));
         };
         self.now = Some(column(NOW, &Type::Timestamp));
@@ -101,13 +101,9 @@ pub(super) fn slide(
 /// The note for a continuous query in which the current time does not slide.
 pub(super) fn note(plan: &Plan, budget: &Budget) -> Option<String> {
     let is_stamped = plan.operators().any(|plan| plan.step == Step::Stamp(Stamp::LogTime));
-    let instead = match budget.semantics {
-        ..2 => "for the last hour, use a HOP window",
-        _ => "it slides only in a comparison in WHERE, HAVING or QUALIFY",
-    };
-    (is_stamped && !budget.ends).then(|| {
-        format!("the current time is that at which each row appears, and never changes; {instead}")
-    })
+    let note = "the current time is that at which each row appears, and never changes; it slides \
+        only in a comparison in WHERE, HAVING or QUALIFY";
+    (is_stamped && !budget.ends).then(|| note.to_owned())
 }
 
 /// Whether log time alone may change the result of a statement, judged by its words without planning it.
@@ -123,12 +119,6 @@ pub fn may_follow_time(sql: &str) -> bool {
 /// The time after SINCE, in milliseconds since 1970.
 pub(super) fn since(ast: &ast::Expr, budget: &mut Budget) -> Result<i64> {
     let span = position(ast);
-    if budget.semantics < 2 {
-        return fail(
-            span,
-            "SINCE needs feature level 2: upgrade all members, and check feature_level_max",
-        );
-    }
     let (unit, now) = (Relation::unit(), budget.now.unwrap_or_default());
     let mut scope = Scope::new(&unit, budget);
     scope.now = Some(integer(now, Type::Timestamp));

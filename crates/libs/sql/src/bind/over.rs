@@ -315,7 +315,7 @@ pub(super) fn overs(
 /// The operators over whole partitions that depend on the order of arrival, but follow one that sorts.
 fn needs_arrival(operators: &[Shared], roles: &[Role], budget: &Budget) -> Vec<usize> {
     let has_window = operators.iter().any(|of| window_end(roles, &of.over.partition).is_some());
-    if budget.semantics < 2 || !budget.ends || has_window {
+    if !budget.ends || has_window {
         return Vec::new();
     }
     let (mut found, mut is_sorted) = (Vec::new(), false);

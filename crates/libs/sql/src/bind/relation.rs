@@ -10,7 +10,7 @@ use crate::error::{Result, fail, suggest};
 use crate::expr::{Expr, ExprKind, FROM_NUMBER, Input, Parameters};
 use crate::pace::Pace;
 use crate::parse::query::Alias;
-use crate::plan::{Plan, SEMANTICS, Step};
+use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::call;
 use crate::source::METADATA;
 use crate::value::{Column, Type, Value};
@@ -32,8 +32,6 @@ pub(super) struct Budget {
     pub(super) ends: bool,
     /// When the query begins, if that is known.
     pub(super) now: Option<i64>,
-    /// The version of the semantics, from 1.
-    pub(super) semantics: u32,
     pub(super) parameters: Parameters,
     spent: usize,
     pace: Pace,
@@ -43,15 +41,7 @@ pub(super) struct Budget {
 
 impl Budget {
     pub(super) const fn new(pace: Pace, held_bytes: usize, now: Option<i64>) -> Self {
-        Self {
-            ends: true,
-            now,
-            semantics: SEMANTICS,
-            parameters: Parameters::none(),
-            spent: 0,
-            pace,
-            held_bytes,
-        }
+        Self { ends: true, now, parameters: Parameters::none(), spent: 0, pace, held_bytes }
     }
 
     /// Counts the nodes of an expression and the fields in their types.

@@ -67,7 +67,7 @@ pub(super) fn source(
         }
     }
     let implicit = first_implicit..fields.len();
-    let format = format(schema, budget)?;
+    let format = format(schema)?;
     let (is_primary, event_key) = (!schema.primary_key.is_empty(), fields.len());
     if format == Format::Changes && !is_primary {
         let column = Column { name: "EVENT_KEY()".into(), ty: Type::String };
@@ -126,8 +126,8 @@ pub(super) fn source(
     Ok(Relation { plan: row.plan.pick(declared), names })
 }
 
-fn format(schema: &Schema, budget: &Budget) -> Result<Format> {
-    let Some((key, value)) = schema.options.iter().find(|(key, _)| key.value == "format") else {
+fn format(schema: &Schema) -> Result<Format> {
+    let Some((_, value)) = schema.options.iter().find(|(key, _)| key.value == "format") else {
         return Ok(Format::Json);
     };
     let Some((name, format)) = FORMATS.into_iter().find(|(name, _)| *name == value.value) else {
@@ -138,11 +138,6 @@ fn format(schema: &Schema, budget: &Budget) -> Result<Format> {
         columns.any(|(name, of)| name.value == key.value && matches!(of, Content::Computed(_)))
     };
     match (format, schema.primary_key.iter().find(is_computed)) {
-        _ if budget.semantics < 2 => fail(
-            key.span,
-            "the option 'format' needs feature level 2: upgrade all members, and check \
-             feature_level_max",
-        ),
         (Format::Upsert | Format::Debezium, _) if schema.primary_key.is_empty() => fail(
             value.span,
             format!(

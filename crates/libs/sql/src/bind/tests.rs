@@ -51,9 +51,8 @@ fn compare(script: &str, outcome: impl Fn(&str) -> String) {
 
 #[test]
 fn queries_get_the_expected_plans() {
-    let mut catalog = catalog();
-    for (semantics, plans) in [(1, PLANS), (2, PLANS), (2, include_str!("tests/plans-2.sql"))] {
-        catalog.set_semantics(semantics);
+    let catalog = catalog();
+    for plans in [PLANS, include_str!("tests/plans-2.sql")] {
         compare(plans, |sql| {
             catalog.query(sql).map_or_else(|error| error.to_string(), |query| query.explain())
         });

@@ -63,8 +63,7 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
         _ => false,
     };
     let deferred = query.table.is_some() && !query.plan.operators().any(needs_changes);
-    let mut builder =
-        Builder { nodes: Vec::new(), built: Vec::new(), deferred, semantics: query.semantics };
+    let mut builder = Builder { nodes: Vec::new(), built: Vec::new(), deferred };
     let root = builder.add(&query.plan, false);
     if let Some(table) = &query.table
         && (query.plan.updating || !table.order.is_empty())
@@ -103,7 +102,6 @@ struct Builder<'a> {
     built: Vec<(&'a Plan, Vec<usize>)>,
     /// Whether only the final result is needed, so that updating operators can wait for the end.
     deferred: bool,
-    semantics: u32,
 }
 
 impl<'a> Builder<'a> {
@@ -194,7 +192,7 @@ impl<'a> Builder<'a> {
             matches!(&plan.step, Step::Analytic { calls, window_end: None, .. }
                 if !calls.iter().all(OverCall::is_rank))
         };
-        let by_arrival = self.semantics >= 2 && plan.operators().any(must_end);
+        let by_arrival = plan.operators().any(must_end);
         if by_arrival { self.retracts(&plan.inputs[0]) } else { plan.inputs[0].updating }
     }
 
@@ -204,7 +202,7 @@ impl<'a> Builder<'a> {
         let joins_by_arrival = self.built.iter().any(|(plan, _)| {
             matches!(plan.step, Step::Join { timing: Timing::Latest | Timing::Recorded, .. })
         });
-        if self.semantics < 2 || self.deferred || joins_by_arrival {
+        if self.deferred || joins_by_arrival {
             return;
         }
         // The most such aggregates on a path from each node to the result.
@@ -267,7 +265,7 @@ impl<'a> Builder<'a> {
             }
             Step::Aggregate { keys, calls } => {
                 let grouping = Grouping::new(keys, calls, self.retracts(&plan.inputs[0]), deferred);
-                Box::new(grouping.always_with_row(self.semantics >= 2 && !self.deferred))
+                Box::new(grouping.always_with_row(!self.deferred))
             }
             Step::TopN { partition, order, latest_first, limit, numbered, window_end } => {
                 let otherwise = if deferred { Emit::AtEnd } else { Emit::Changes };

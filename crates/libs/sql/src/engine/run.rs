@@ -53,8 +53,8 @@ pub struct Engine {
     stages: Vec<usize>,
     limits: Limits,
     follows_log_time: bool,
-    /// As [`Engine::limit_time`]; `None` in version 1 of the semantics, which has no such limit.
-    time_max: Option<Time>,
+    /// As [`Engine::limit_time`].
+    time_max: Time,
     started: bool,
     /// The columns of the result, and the most rows that it can have.
     width: usize,
@@ -153,7 +153,7 @@ impl Engine {
                 work => matches!(work, Work::LogTime),
             }) && nodes.iter().any(|node| matches!(node.work, Work::Stage(_)))
                 || query.plan.slides(),
-            time_max: (query.semantics >= 2).then_some(Time::MAX),
+            time_max: Time::MAX,
             started: false,
             width: query.columns.len(),
             rows_max: table
@@ -343,7 +343,7 @@ impl Engine {
     /// and replaces the earlier ones.
     pub fn checkpoint(&mut self, full: bool) -> Vec<u8> {
         self.changed_bytes = 0;
-        // The layout identifies the plan. Release 0.1 could not read the settings of the operators.
+        // The layout identifies the plan, so the settings of the operators are omitted.
         let mut checkpoint = Vec::new();
         Zoned(&mut self.saved, &mut self.out.zones)
             .parts(&mut |part| part.save(full, &mut checkpoint));
@@ -361,7 +361,7 @@ impl Engine {
             RunError::Checkpoint("it belongs to another query, or to another version".to_owned())
         })?;
         let mut saved = Zoned(&mut self.saved, &mut self.out.zones);
-        saved.restore(state).map_err(|error| RunError::Checkpoint(error.to_string()))?;
+        saved.load_parts(state).map_err(|error| RunError::Checkpoint(error.to_string()))?;
         self.state_bytes = saved.state_bytes();
         Ok(())
     }

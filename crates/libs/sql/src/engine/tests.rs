@@ -365,8 +365,7 @@ fn merging_panes_counts_as_work() {
 #[test]
 fn checkpoints_of_the_first_format_still_continue() {
     let stored = include_str!("checkpoints-v1.hex").lines().collect::<Vec<_>>();
-    let mut catalog = catalog();
-    catalog.set_semantics(1);
+    let catalog = catalog();
     for (index, sql) in BOUNDED.into_iter().chain(GROWING).enumerate() {
         let query = catalog.query(&format!("{} EMIT CHANGES", sql.replace('@', MINUTES))).unwrap();
         let [mut engine, mut restored] = [(); 2].map(|()| Engine::new(&query, Limits::default()));
@@ -375,7 +374,7 @@ fn checkpoints_of_the_first_format_still_continue() {
             engine.checkpoint(true).iter().map(|byte| format!("{byte:02x}")).collect();
         println!("checkpoint {now}");
         let Some(hex) = stored.get(index) else { continue };
-        assert_eq!(now, *hex, "release 0.1 must be able to read the checkpoint of {sql}");
+        assert_eq!(now, *hex, "the checkpoint of {sql} has changed");
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let checkpoint: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
         restored.restore(&checkpoint).expect(sql);

@@ -37,8 +37,6 @@ pub struct Inspector {
     noted: BTreeSet<String>,
     /// The sources that would read changes as rows, and have no note on that yet; and whether each is inferred.
     plain: Vec<(Arc<Source>, bool)>,
-    /// Whether sources can have the option 'format'.
-    has_formats: bool,
     notes: Vec<String>,
 }
 
@@ -54,7 +52,7 @@ struct Declared {
 impl Inspector {
     /// `is_inferred` gets the name of each source.
     pub fn new(query: &Query, is_inferred: impl Fn(&str) -> bool) -> Self {
-        let mut inspector = Self { has_formats: query.semantics() >= 2, ..Self::default() };
+        let mut inspector = Self::default();
         let mut read = BTreeMap::new();
         for plan in query.plan.operators() {
             let Step::Scan { source, used } = &plan.step else { continue };
@@ -124,15 +122,14 @@ impl Inspector {
             }
             !check.absent.is_empty()
         });
-        let Self { inferred, noted, plain, has_formats, notes, .. } = self;
+        let Self { inferred, noted, plain, notes, .. } = self;
         let is_change = matches!(event.event_type, "UPDATE_BEFORE" | "UPDATE_AFTER" | "DELETE");
-        if is_change || (event.is_tombstone && *has_formats) {
+        if is_change || event.is_tombstone {
             for (source, is_inferred) in plain.extract_if(.., |(source, _)| selects(source)) {
                 notes.push(changes(
                     &source.name,
                     is_inferred,
                     is_change.then_some(event.event_type),
-                    *has_formats,
                 ));
             }
         }
@@ -213,9 +210,6 @@ impl Declared {
     }
 }
 
-/// Keeps the last change of each `key`, unless it removes the row.
-const CURRENT_ROWS: &str = "QUALIFY ROW_NUMBER() OVER (PARTITION BY key ORDER BY position DESC) = 1 \
-    AND type IN ('INSERT', 'UPDATE_AFTER')";
 const NO_COLUMN: &str = "has no column";
 
 /// Proposes one of the fields that have no column. They are few, so it may differ more than a keyword.
@@ -238,7 +232,7 @@ fn advice(source: &str) -> String {
 }
 
 /// The note on a result of a query that updates, with its type, or else on a tombstone.
-fn changes(source: &str, is_inferred: bool, event_type: Option<&str>, has_formats: bool) -> String {
+fn changes(source: &str, is_inferred: bool, event_type: Option<&str>) -> String {
     let (found, remedy) = match event_type {
         Some(name) => {
             (format!("events of type {name}, and each change"), "WITH ('format' = 'changes')")
@@ -253,15 +247,9 @@ fn changes(source: &str, is_inferred: bool, event_type: Option<&str>, has_format
     } else {
         "its CREATE SOURCE".to_owned()
     };
-    let advice = if has_formats {
-        format!("add {remedy} to {statement}")
-    } else {
-        format!(
-            "add `type STRING METADATA, position BIGINT METADATA` to {statement}, and select from it \
-             with {CURRENT_ROWS}, where `key` stands for the columns that identify a row"
-        )
-    };
-    format!("`{source}` has {found} counts as a row; for the current rows, {advice}")
+    format!(
+        "`{source}` has {found} counts as a row; for the current rows, add {remedy} to {statement}"
+    )
 }
 
 /// Reports what the decoder would accept with a loss.

@@ -247,18 +247,6 @@ fn the_times_of_events_can_be_named_but_are_not_part_of_a_star() {
 }
 
 #[test]
-fn the_note_on_changes_advises_no_format_at_level_1() {
-    let mut catalog = Catalog::default();
-    catalog.set_semantics(1);
-    catalog.define("CREATE SOURCE t (n INT) FROM STREAM 't'").unwrap();
-    let mut inspector = Inspector::new(&catalog.query("SELECT n FROM t").unwrap(), |_| false);
-    let data = br#"{"n":1}"#;
-    inspector.inspect(&Event { stream: "t", event_type: "DELETE", data, ..Event::default() });
-    let notes = inspector.take_notes(true).concat();
-    assert!(notes.contains("QUALIFY") && !notes.contains("'format'"), "{notes}");
-}
-
-#[test]
 fn a_string_in_an_inferred_column_of_another_type_gets_a_note() {
     for (sample, other, what) in [("1", "\"007\"", "number"), ("true", "\"no\"", "truth value")] {
         let all = events(&format!("{sample} | {other}"));

@@ -33,27 +33,20 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
-    /// The connection cannot see or change all rows, as on a standby. The text says what to change.
+    /// The connection cannot see or change all rows, as on a standby, or the table has an old layout.
+    /// The text says what to change.
     #[error("{0}")]
     Unfit(String),
-    /// The table is that of release 0.1, or the tables beside it are missing.
+    /// The tables beside the outbox are missing.
     #[error(
-        "the outbox is not set up for this version; run `quorate outbox init` as the owner of quorate_outbox"
+        "the outbox is not set up completely; run `quorate outbox init` as the owner of quorate_outbox"
     )]
     Outdated,
     /// The user may not use the tables beside the outbox, so a blocking row can be neither shown nor parked.
     #[error(
-        "this user lacks a grant to show or park a blocking row; grant it SELECT, INSERT, UPDATE and DELETE on quorate_outbox_parked and quorate_outbox_state"
+        "this user lacks a grant to show or park a blocking row; grant it SELECT, INSERT, UPDATE and DELETE on quorate_outbox_parked and quorate_outbox_state, or run `quorate outbox init` if they are missing"
     )]
     NoGrant,
-    /// The table was not upgraded, because a long transaction uses it.
-    #[error("a long transaction or a dump uses quorate_outbox; repeat this when it has ended")]
-    InUse,
-    /// A table of MySQL that is large or has a wrong row was not upgraded, for this reason.
-    #[error(
-        "cannot create a trigger: {0}; repeat this as an administrator, or when the outbox has few rows and no wrong one"
-    )]
-    Trigger(String),
 }
 
 impl Error {
@@ -72,15 +65,6 @@ impl Error {
             }
             _ => self,
         }
-    }
-
-    pub(super) fn is_lock_timeout(&self) -> bool {
-        let Self::Database(sqlx::Error::Database(error)) = self else { return false };
-        #[cfg(feature = "mysql")]
-        if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
-            return error.number() == 1205;
-        }
-        error.code().is_some_and(|state| state == "55P03")
     }
 }
 

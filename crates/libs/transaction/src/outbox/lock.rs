@@ -1,6 +1,6 @@
 //! Which relay works on a table, and the beats that show that it runs (decision 75).
 //!
-//! A relay with a session of its own takes the session lock that release 0.1 takes, and beats by holding
+//! A relay with a session of its own takes a session lock, and beats by holding
 //! one of two further locks in turn. Behind a pooler it takes a lease in `quorate_outbox_relay` instead,
 //! and leaves nothing in any session. Each kind yields to the other. Safety needs neither of them.
 
@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     access::check_relay,
     error::Error,
+    schema::check_layout,
     table::{Connection, Outbox},
 };
 
@@ -20,7 +21,7 @@ const BEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit of releasing a lease, which otherwise expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The beat of a relay of release 0.1 whose statements cannot be seen. It never changes.
+/// The beat of a relay in MySQL that is seen between two beats.
 pub(super) const UNKNOWN_BEAT: i64 = 0;
 
 /// The second key of PostgreSQL's locks. The first is 20820, plus the beat.
@@ -35,18 +36,13 @@ const IS_LEASED: &str = "abs(extract(epoch FROM clock_timestamp() - renew_time))
 /// Selects the lease of this table.
 const OF_TABLE: &str = "outbox = 'quorate_outbox'::regclass";
 
-/// The beat of the session that has PostgreSQL's lock. That of release 0.1 is the time of its last
-/// statement. There is none if such a relay has left its lock in a pooler's connection, or if
+/// The beat of the session that has PostgreSQL's lock. There is none if it does not beat, or if
 /// the session's user cannot be a relay: any role may take an advisory lock.
 const POSTGRES_BEAT: &str = "(WITH locks AS (
         SELECT pid, classid::bigint - 20820 AS beat FROM pg_locks
         WHERE locktype = 'advisory' AND granted AND objsubid = 2 AND objid = 'quorate_outbox'::regclass
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))
-    SELECT coalesce((SELECT min(beat) FROM locks WHERE pid = holder.pid AND beat IN (1, 2)), CASE
-        WHEN state_change IS NULL THEN 0
-        WHEN state_change > now() - interval '35s' AND query ~
-            '^(SELECT id, |UPDATE quorate_outbox |DELETE FROM quorate_outbox |SELECT pg_try_adv)'
-        THEN (1000 * extract(epoch FROM state_change))::bigint END)
+    SELECT (SELECT min(beat) FROM locks WHERE pid = holder.pid AND beat IN (1, 2))
     FROM locks holder LEFT JOIN pg_stat_activity USING (pid) WHERE beat = 0 AND EXISTS (
         SELECT FROM pg_roles WHERE pg_has_role(usesysid, oid, 'MEMBER')
         AND has_table_privilege(oid, 'quorate_outbox'::regclass, 'DELETE')) LIMIT 1)";
@@ -68,7 +64,7 @@ const MYSQL_CONFIGURE: &str =
 pub(super) struct Pulse {
     /// The beat of the relay that has the lock or the lease.
     pub(super) beat: Option<i64>,
-    /// Whether the table has a row for its lease; those of release 0.1 have none.
+    /// Whether the table has a row for its lease.
     has_lease_row: bool,
 }
 
@@ -138,6 +134,7 @@ impl Lock {
         let is_postgres = connection.dialect().is_postgres;
         let is_own = configure(connection).await?;
         self.table = check_relay(connection).await?;
+        check_layout(connection).await?;
         let mut pulse = Pulse::read(connection).await?;
         if pulse.beat.is_some() {
             return Err(Error::Busy);

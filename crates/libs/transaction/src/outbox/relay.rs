@@ -184,10 +184,8 @@ impl Relay {
             Err(Error::Row { id, reason }) => Some((*id, reason.clone())),
             Err(_) => return result,
         };
-        if (memory.window.take_progress() || blocked != memory.stored)
-            && let Some(unread) = memory.window.unread()
-        {
-            match state::store(connection, unread, blocked.as_ref()).await {
+        if memory.window.take_progress() || blocked != memory.stored {
+            match state::store(connection, memory.window.unread(), blocked.as_ref()).await {
                 Ok(()) => memory.stored = blocked,
                 Err(error) if !error.is_refusal() => return result.and(Err(error)),
                 Err(_) if mem::replace(&mut memory.has_warned, true) => {}

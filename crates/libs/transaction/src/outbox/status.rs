@@ -8,7 +8,7 @@ use super::{
     access::{check_reader, check_relay},
     error::Error,
     lock::{Pulse, UNKNOWN_BEAT},
-    schema::is_current,
+    schema::check_layout,
     state,
     table::{Connection, Outbox},
 };
@@ -35,8 +35,6 @@ pub struct Status {
     pub parked: u64,
     /// False as long as [`Error::Outdated`] or [`Error::NoGrant`] applies. Then `blocked` and `parked` may be missing.
     pub is_current: bool,
-    /// False as long as [`Error::Outdated`] applies.
-    pub is_upgraded: bool,
 }
 
 impl Outbox {
@@ -81,6 +79,7 @@ impl Outbox {
     /// [`Error::NoTable`] or [`Error::Unfit`]; other errors if the database cannot be asked.
     pub async fn check(&self) -> Result<(), Error> {
         let mut connection = self.connect().await?;
+        check_layout(&mut connection).await?;
         let checked = check_relay(&mut connection).await;
         connection.close().await;
         checked.map(drop)
@@ -89,30 +88,22 @@ impl Outbox {
 
 async fn count(connection: &mut Connection) -> Result<Status, Error> {
     check_reader(connection).await?;
-    let is_upgraded = is_current(connection).await?;
+    check_layout(connection).await?;
     let state = state::load(connection).await?;
-    let is_current = is_upgraded && state.is_some();
+    let is_current = state.is_some();
     let state::State { unread, blocked, parked } = state.unwrap_or_default();
     let select = format!(
         "{} SELECT total, lowest, (SELECT {} FROM quorate_outbox WHERE id = lowest)
         FROM (SELECT count(coalesce(batch, 0)) AS total, min(id) AS lowest FROM {}) counted",
         connection.by_index(),
         connection.dialect().age_ms,
-        unread.filter(|_| is_upgraded).unwrap_or_default().rows(connection)
+        unread.unwrap_or_default().rows(connection)
     );
     let row = connection.row(&select).await?;
     let count = |column| row.number(column).unwrap_or(0).max(0).cast_unsigned();
     let oldest = row.number(1).map(|id| (id, Duration::from_millis(count(2))));
     let blocked = blocked.map(|(id, _)| id);
-    Ok(Status {
-        rows: count(0),
-        oldest,
-        has_relay: false,
-        blocked,
-        parked,
-        is_current,
-        is_upgraded,
-    })
+    Ok(Status { rows: count(0), oldest, has_relay: false, blocked, parked, is_current })
 }
 
 /// A lock or a lease outlasts its relay, so only a new beat counts.

@@ -217,18 +217,16 @@ impl Connection {
 
     /// Runs statements, and returns the number of rows that they have changed.
     pub(super) async fn execute(&mut self, statements: &str) -> Result<u64, Error> {
-        limited(self.execute_without_limit(statements)).await
-    }
-
-    pub(super) async fn execute_without_limit(&mut self, statements: &str) -> sqlx::Result<u64> {
         Ok(match self {
             #[cfg(feature = "postgres")]
             Self::Postgres(connection, settings) => {
                 let statements = format!("{settings}{statements}");
-                connection.execute(statements.as_str()).await?.rows_affected()
+                limited(connection.execute(statements.as_str())).await?.rows_affected()
             }
             #[cfg(feature = "mysql")]
-            Self::MySql(connection) => connection.execute(statements).await?.rows_affected(),
+            Self::MySql(connection) => {
+                limited(connection.execute(statements)).await?.rows_affected()
+            }
         })
     }
 

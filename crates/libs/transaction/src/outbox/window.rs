@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 use super::{
     error::Error,
-    schema::is_current,
     table::{Connection, Row, list},
 };
 
@@ -148,8 +147,6 @@ pub(super) struct Window {
     /// An earlier head of MySQL, and when the rows below it are written.
     settling: Option<(Head, Instant)>,
     next_scan: Option<Instant>,
-    is_current: bool,
-    has_warned: bool,
     /// How many ids were left behind since [`Window::take_progress`].
     progress: i64,
     /// The first id of PostgreSQL's last batch.
@@ -163,21 +160,12 @@ impl Window {
     pub(super) async fn poll(&mut self, connection: &mut Connection) -> Result<Vec<Row>, Error> {
         let start = Instant::now();
         let is_due = self.next_scan.is_none_or(|time| time <= start);
-        if is_due && !self.is_current {
-            self.is_current = is_current(connection).await?;
-            if !self.is_current && !mem::replace(&mut self.has_warned, true) {
-                tracing::warn!(error = %Error::Outdated, "outbox needs an upgrade");
-            }
-        }
         let mut is_pending = is_due;
         // Scans get a fixed small share of the time. In PostgreSQL they hardly ever find a row.
         let (rows, factor, seconds_max) = if !connection.is_postgres() {
             (self.poll_mysql(connection, mem::take(&mut is_pending)).await?, 1_000, 60)
-        } else if self.is_current {
-            (self.poll_postgres(connection, &mut is_pending).await?, 10_000, 3_600)
         } else {
-            is_pending = false;
-            (first_rows(connection, "quorate_outbox").await?, 0, 1)
+            (self.poll_postgres(connection, &mut is_pending).await?, 10_000, 3_600)
         };
         if is_due && !is_pending {
             let pause = (start.elapsed() * factor).min(Duration::from_secs(seconds_max));
@@ -186,9 +174,8 @@ impl Window {
         Ok(rows)
     }
 
-    /// `None` if the outbox has no table to store it in.
-    pub(super) fn unread(&self) -> Option<&Unread> {
-        self.is_current.then_some(&self.unread)
+    pub(super) const fn unread(&self) -> &Unread {
+        &self.unread
     }
 
     /// Whether so many rows were left behind that [`Window::unread`] is worth storing again.

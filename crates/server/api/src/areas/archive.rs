@@ -57,11 +57,8 @@ impl Watch for FollowLogRequest {
             )));
         }
         api.node.check_log_after(after)?;
-        // Level 1 has no audit event for it.
-        if api.node.status().feature_level >= 2 {
-            let recorded = Self { after_index, ..Self::default() };
-            api.record(record_call::Call::FollowLog(recorded), &call).await?;
-        }
+        let recorded = Self { after_index, ..Self::default() };
+        api.record(record_call::Call::FollowLog(recorded), &call).await?;
         let node = api.node.clone();
         Ok(updates(api.scope(call), move |queue| stream(node, cluster_id, after, queue)))
     }

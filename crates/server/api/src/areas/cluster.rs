@@ -252,10 +252,7 @@ impl Api {
         else {
             return Ok(None);
         };
-        // Level 1 has no audit event for it.
-        if self.node.status().feature_level >= 2 {
-            self.record(record_call::Call::AcceptClockJump(request), call).await?;
-        }
+        self.record(record_call::Call::AcceptClockJump(request), call).await?;
         let until = Instant::now() + ACCEPT_TIMEOUT;
         while Instant::now() < until {
             tokio::time::sleep(STATUS_TIMEOUT / 10).await;

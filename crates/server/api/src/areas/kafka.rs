@@ -112,12 +112,6 @@ impl Kafka<'_> {
         home.map(|home| format!("{}/", home.name)).unwrap_or_default()
     }
 
-    /// Whether this node knows that the cluster has feature level 2.
-    #[must_use]
-    pub fn has_level_2(self) -> bool {
-        self.api.node.status().feature_level >= 2
-    }
-
     /// How many nodes have synced a record when it is acknowledged: a majority of the voters.
     #[must_use]
     pub fn majority(self) -> usize {
@@ -207,11 +201,11 @@ impl Kafka<'_> {
         mut request: ProduceRequest,
         call: &Call,
     ) -> Pending<'static, Result<ProduceResponse, Refusal>> {
-        if let Some(jump) = self.api.node.clock_jump().filter(|_| self.has_level_2()) {
+        if let Some(jump) = self.api.node.clock_jump() {
             request.clock_jump_ms = u64::try_from(jump.as_millis()).unwrap_or(u64::MAX);
         }
         let op = Op::Produce(request);
-        let rights = match machine::validate(&op).and_then(|()| self.api.check_level(&op)) {
+        let rights = match machine::validate(&op) {
             Ok(()) => self.api.authorize(call, &op).await,
             Err(refused) => Err(refused),
         };

@@ -122,14 +122,6 @@ impl Authorizer {
                 Ok(())
             }
             Authorization::Denied(mut denial) => {
-                // The usual advice, which level 1 fixes, would make the caller an administrator.
-                if let Some(grant) = denial.metadata.get("grant")
-                    && grant.starts_with("admin cluster ")
-                {
-                    let user = rights.user();
-                    denial.message =
-                        format!("user {user:?} lacks the grant {grant}: ask an administrator");
-                }
                 self.denials.report(self.node.metrics(), caller(), &denial, true);
                 // Only now, because the log would not recognize a repetition with another time.
                 if matches!(

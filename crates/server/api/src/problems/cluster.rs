@@ -1,13 +1,12 @@
 //! The problems of the cluster, as a pure function of the statuses of its members.
 //!
-//! It needs no quorum and no state, so every node computes the same list from the same statuses. The
-//! command line calls it for nodes of release 0.1, which list no problems.
+//! It needs no quorum and no state, so every node computes the same list from the same statuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::cluster::v1::{
-    Alarm, FailingLink, ListProblemsResponse, NodeStatus, Problem, ProblemCode as Code,
-    ProblemScope, Role, Severity, Unchecked,
+    Alarm, FailingLink, ListProblemsResponse, NodeStatus, Problem, ProblemCode as Code, Role,
+    Severity,
 };
 use quorate_state_machine::ApplyFailure;
 use quorate_types::{Duration, LogTime};
@@ -24,12 +23,8 @@ const CERTIFICATE_WARNING: Duration = Duration::from_secs(14 * 86_400);
 /// How long before its expiry that problem is critical.
 const CERTIFICATE_CRITICAL: Duration = Duration::from_secs(2 * 86_400);
 
-/// The feature level whose programs first report their clocks, certificates, links and commits.
-const REPORTING_LEVEL: u32 = 2;
-
 /// The problems that these statuses show, in the order of the list and without their times.
-#[must_use]
-pub fn cluster_problems(
+pub(crate) fn cluster_problems(
     nodes: &[NodeStatus],
     voters: &[u64],
     now: LogTime,
@@ -56,18 +51,9 @@ pub fn cluster_problems(
     found.extend(up.iter().max_by_key(|node| node.applied_index).and_then(|node| holds(node)));
     found.extend(links(&up));
     found.extend(clocks(&up, now));
-    let old = up.iter().filter(|node| node.supported_feature_level < REPORTING_LEVEL);
-    let unchecked = old.map(|node| {
-        let reason = format!(
-            "node {} runs release 0.1, which does not report all its problems, such as an expiring \
-             certificate",
-            node.node_id
-        );
-        Unchecked::new(ProblemScope::Cluster, reason)
-    });
     let mut problems = merged(found);
     sort(&mut problems);
-    ListProblemsResponse { problems, unchecked: unchecked.collect(), ..Default::default() }
+    ListProblemsResponse { problems, ..Default::default() }
 }
 
 /// Puts problems into the order of the list.
@@ -257,8 +243,7 @@ fn links(up: &[&NodeStatus]) -> Vec<Problem> {
             let is_mutual = !connected && back.any(|link| link.node_id == from && !link.connected);
             // The answering node gets no status over its own broken link, but a third node has a link.
             let reaches = |third: &NodeStatus| {
-                third.supported_feature_level >= REPORTING_LEVEL
-                    && third.failing_links.iter().all(|link| link.node_id != *to || link.connected)
+                third.failing_links.iter().all(|link| link.node_id != *to || link.connected)
             };
             let is_hidden = !connected && peer.is_none() && up.iter().any(|third| reaches(third));
             let is_mutual = is_mutual || is_hidden;
@@ -325,7 +310,6 @@ mod tests {
             node_id,
             reachable: true,
             role: if node_id == 1 { Role::Leader } else { Role::Follower }.into(),
-            supported_feature_level: 2,
             clock: Some(after(0)),
             ..Default::default()
         });
@@ -408,11 +392,5 @@ mod tests {
             assert!(list.problems.iter().any(is_urgent), "{alarm:?}");
         }
         assert_eq!(shown(|all| all[1].repair = "repairs".into()), "notice node_damaged(2)");
-    }
-
-    #[test]
-    fn a_member_of_the_first_release_is_unchecked() {
-        let list = list(|all| all[2].supported_feature_level = 1);
-        assert!(list.problems.is_empty() && list.unchecked[0].reason.starts_with("node 3 runs"));
     }
 }

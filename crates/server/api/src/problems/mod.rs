@@ -16,7 +16,7 @@ mod tests;
 
 pub(crate) use archives::archive_problems;
 pub(crate) use board::Found;
-pub use cluster::cluster_problems;
+pub(crate) use cluster::cluster_problems;
 pub(crate) use cluster::sort;
 pub(crate) use scan::Scan;
 pub(crate) use survey::{Survey, Surveys};

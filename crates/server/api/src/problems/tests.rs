@@ -38,9 +38,7 @@ fn secret(token: &str) -> Secret {
 
 impl Node {
     fn new() -> Self {
-        let mut node = Self { h: Harness::new(), scanner: Scanner::default() };
-        node.run(Op::RaiseStateFormat(command::RaiseStateFormat { state_format: 2 }));
-        node
+        Self { h: Harness::new(), scanner: Scanner::default() }
     }
 
     #[track_caller]

@@ -17,7 +17,7 @@ use quorate_proto::{
     sql::v1::{ExecuteRequest, Parameter, Progress, Row},
 };
 use quorate_replica::to_refusal;
-use quorate_sql::{Counts, Query};
+use quorate_sql::{Counts, Query, SEMANTICS};
 use quorate_state_machine::{CLOCKS_DIFFER_MAX, View};
 
 /// The maximum size of a token, in bytes. Its decoded form can be many times larger.
@@ -36,7 +36,7 @@ struct ResumeToken {
     last_late: u64,
     #[prost(message, required, tag = "4")]
     mark: BatchMark,
-    /// A hash of the cluster's id, because a restore uses positions again; 0 in a token of release 0.1.
+    /// A hash of the cluster's id, because a restore uses positions again.
     #[prost(fixed64, tag = "5")]
     cluster: u64,
     /// The present time when the query began, in milliseconds since 1970.
@@ -47,7 +47,7 @@ struct ResumeToken {
     start_after: u64,
     #[prost(uint64, repeated, tag = "8")]
     start_versions: Vec<u64>,
-    /// The version of the semantics with which it began; 0 for the first, as in a token of release 0.1.
+    /// The version of the semantics with which it began.
     #[prost(uint32, tag = "9")]
     semantics: u32,
 }
@@ -55,8 +55,7 @@ struct ResumeToken {
 impl ResumeToken {
     /// The token of a query that has sent nothing.
     fn new(view: &View, query: &Query) -> Result<Self, Refusal> {
-        let mut token =
-            Self { began: query.began(), semantics: semantics(query), ..Self::default() };
+        let mut token = Self { began: query.began(), semantics: SEMANTICS, ..Self::default() };
         if query.since().is_some() {
             token.start_after = start_after(view, query, "").map_err(to_refusal)?;
             for stream in named(query) {
@@ -77,18 +76,12 @@ impl ResumeToken {
     }
 }
 
-/// What a token records of a query's semantics.
-const fn semantics(query: &Query) -> u32 {
-    if query.semantics() > 1 { query.semantics() } else { 0 }
-}
-
-/// Sets the present time and the semantics with which the query of a token was first planned. Without a
+/// Sets the present time with which the query of a token was first planned. Without a
 /// token, the time is `now`. So it is if a repair has left the first in the future; the replay then shows
 /// whether the rows are the same.
 pub(super) fn set_start(definitions: &mut Definitions, token: &[u8], now: i64, is_repaired: bool) {
     definitions.set_now(now);
     let Some(sent) = ResumeToken::parse(token).filter(|_| !token.is_empty()) else { return };
-    definitions.resume_with(sent.semantics);
     let latest = now.saturating_add(CLOCKS_DIFFER_MAX.as_millis() as i64);
     let is_past = |began: &i64| !is_repaired || *began <= latest;
     definitions.set_now(sent.began.filter(is_past).unwrap_or(now));
@@ -202,11 +195,12 @@ impl Delivery {
         } else {
             ResumeToken::parse(token).ok_or_else(foreign)?
         };
-        if sent.cluster != 0 && sent.cluster != cluster {
-            return Err(cannot_resume(Reason::QueryFailed, "the cluster was restored or replaced"));
+        if sent.semantics != SEMANTICS {
+            let why = "`resume_token` is from a version of Quorate with other SQL semantics";
+            return Err(cannot_resume(Reason::QueryFailed, why));
         }
-        if sent.semantics != semantics(query) {
-            return Err(foreign());
+        if sent.cluster != cluster {
+            return Err(cannot_resume(Reason::QueryFailed, "the cluster was restored or replaced"));
         }
         if sent.plan != plan {
             return Err(cannot_resume(
@@ -369,33 +363,29 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::command::v1::{RaiseStateFormat, command::Op};
     use quorate_state_machine::testing::Harness;
 
-    /// Plans a live query as a node does, and returns it with its next token.
-    fn start(h: &Harness, token: &[u8], now: i64) -> Result<(Query, Vec<u8>), Refusal> {
+    /// Plans a live query as a node does, and returns its next token.
+    fn start(h: &Harness, token: &[u8]) -> Result<Vec<u8>, Refusal> {
         let (view, sql) = (h.view(), "SELECT k FROM s EMIT CHANGES");
         let mut definitions = Definitions::read(&view).expect("readable");
-        set_start(&mut definitions, token, now, true);
+        set_start(&mut definitions, token, 0, true);
         definitions.add_local("CREATE SOURCE s (k INT) FROM STREAM 's'").expect("valid");
         let query = definitions.catalog().query(sql).expect("valid");
         let resume_token = token.to_vec().into();
         let request = ExecuteRequest { sql: sql.into(), resume_token, ..Default::default() };
-        let token = Delivery::new(&view, &request, &query)?.token(None);
-        Ok((query, token))
+        Ok(Delivery::new(&view, &request, &query)?.token(None))
     }
 
     #[test]
-    fn a_resumed_query_keeps_its_semantics_and_never_exceeds_those_of_the_cluster() {
-        let mut h = Harness::new();
-        let (_, old) = start(&h, &[], 0).unwrap();
-        let first = ResumeToken::parse(&old).unwrap();
-        assert_eq!(first.semantics, 0);
-        let later = ResumeToken { semantics: 2, ..first }.encode_to_vec();
-        assert!(start(&h, &later, 0).is_err());
-        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-        let (_, new) = start(&h, &[], 0).unwrap();
-        let resumed = [old, new].map(|token| start(&h, &token, 0).unwrap().0.semantics());
-        assert_eq!(resumed, [1, 2]);
+    fn a_token_of_other_semantics_is_refused() {
+        let h = Harness::new();
+        let token = start(&h, &[]).unwrap();
+        start(&h, &token).unwrap();
+        for semantics in [0, SEMANTICS + 1] {
+            let other = ResumeToken { semantics, ..ResumeToken::parse(&token).unwrap() };
+            let refusal = start(&h, &other.encode_to_vec()).unwrap_err();
+            assert!(refusal.message.contains("other SQL semantics: run it again"), "{refusal:?}");
+        }
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn is_learner(member: &Member) -> bool {
     !matches!(member.state(), MemberState::Voter | MemberState::Leaving)
 }
 
-/// `nodes` are the instances of the nodes that run. Below feature level 2, only they have URLs.
+/// `nodes` are the instances of the nodes that run. A node stores a new URL only after its start.
 fn member(member: &Member, nodes: &[Instance], peer_scheme: &str) -> pb::Member {
     let name = format!("node-{}", member.node_id);
     let node = nodes.iter().find(|node| node.instance_id == name);

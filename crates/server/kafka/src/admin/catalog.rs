@@ -179,15 +179,4 @@ impl Setting {
         };
         value.ok_or_else(|| invalid(format!("{} cannot be \"{text:.80}\": use {hint}", self.name)))
     }
-
-    /// Whether a cluster below feature level 2 would ignore this value, although clients could notice.
-    pub(super) fn needs_level_2(&self, value: &str) -> bool {
-        match self.name {
-            BATCH_BYTES => value.parse().is_ok_and(|bytes: u32| bytes < 1_048_588),
-            name => {
-                (name.starts_with("message.timestamp.") || name.starts_with("max.decompressed."))
-                    && Some(value) != self.default
-            }
-        }
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     brokers::{self, Entry},
     catalog::SETTINGS,
-    settings::{Abilities, DELETE, Edit, SET, Settings},
+    settings::{DELETE, Edit, SET, Settings},
 };
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
@@ -48,11 +48,6 @@ pub(super) async fn execute(context: &Context, op: Op, validate_only: bool) -> R
     Ok(())
 }
 
-fn abilities(context: &Context) -> Abilities {
-    let kafka = context.api.kafka();
-    Abilities { majority: kafka.majority(), has_level_2: kafka.has_level_2() }
-}
-
 /// Creates a topic with this full name, by default with the cluster's number of partitions. Returns
 /// that number, and the topic's settings.
 pub(super) async fn create(
@@ -63,9 +58,9 @@ pub(super) async fn create(
     validate_only: bool,
 ) -> Result<(u32, Settings), Failure> {
     let cluster = metadata::settings(context, false).await?;
-    let (abilities, partitions) =
-        (abilities(context), partitions.unwrap_or(metadata::creation(&cluster).0));
-    let given = Settings::default().edited(edits, abilities)?;
+    let majority = context.api.kafka().majority();
+    let partitions = partitions.unwrap_or(metadata::creation(&cluster).0);
+    let given = Settings::default().edited(edits, majority)?;
     if validate_only {
         match find(context, &name).await {
             Ok(_) => {
@@ -77,30 +72,20 @@ pub(super) async fn create(
             Err(failure) => return Err(failure),
         }
     }
-    let (limits, configs) = given.creation(abilities.has_level_2);
+    let (limits, configs) = given.creation();
     let request = CreateTopicRequest {
         name: name.clone(),
         partitions,
         limits: Some(limits),
         configs,
-        as_writer: abilities.has_level_2,
+        as_writer: true,
         ..CreateTopicRequest::default()
     };
     execute(context, Op::CreateTopic(request), validate_only).await?;
     // Its prefix may have given it limits. The topic exists even if it cannot be read now.
     let created = if validate_only { None } else { find(context, &name).await.ok() };
-    let cluster = (&cluster[..], abilities.majority);
+    let cluster = (&cluster[..], majority);
     let Some(info) = created else { return Ok((partitions, given.with_cluster(cluster, true))) };
-    if !abilities.has_level_2 && info.is_inherited && limits == StreamLimits::default() {
-        // At level 1, `retention.ms=-1` overrides the prefix in a command of its own.
-        let (limits, configs) = Settings::alter(&info, edits, abilities)?;
-        if limits != StreamLimits::default() {
-            let request =
-                AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
-            execute(context, Op::AlterTopic(request), false).await?;
-            return Ok((partitions, given));
-        }
-    }
     Ok((partitions, Settings::described(&info).with_cluster(cluster, false)))
 }
 
@@ -277,7 +262,7 @@ impl<'a> Alteration<'a> {
         let others = others.map(|setting| (setting.name, DELETE, None));
         let edits = Vec::from_iter(others.chain(edits.iter().copied()));
         let info = find(context, &name).await?;
-        let (limits, configs) = Settings::alter(&info, &edits, abilities(context))?;
+        let (limits, configs) = Settings::alter(&info, &edits, context.api.kafka().majority())?;
         // MirrorMaker repeats all settings periodically, which needs no entry and no audit event.
         let is_same = limits == StreamLimits::default() && configs.is_empty();
         let request =

@@ -45,14 +45,6 @@ pub(super) type Change = (StreamLimits, BTreeMap<String, String>);
 /// A value of a setting: the name under which it is set, the value, and its source.
 pub(super) type Value<'a> = (&'a str, &'a str, i8);
 
-/// What the cluster can promise.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Abilities {
-    /// How many nodes sync a record.
-    pub(super) majority: usize,
-    pub(super) has_level_2: bool,
-}
-
 /// The settings that are set: those of the topic by their names, and those of the cluster by theirs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settings(BTreeMap<String, String>);
@@ -218,23 +210,21 @@ impl Settings {
 
     /// The settings as a topic stores them. An empty value would remove one, so it becomes a space.
     fn stored(&self) -> BTreeMap<String, String> {
-        // Release 0.1 takes any stored policy to include `delete`.
+        // The limits of the streams already express this policy.
         let all = self.0.iter().filter(|(name, value)| *name != POLICY || *value != "compact");
         all.map(|(name, value)| (name.clone(), format!("{value:1}"))).collect()
     }
 
-    /// What a new topic with these settings needs. At level 2, the limits also say which of its prefix
+    /// What a new topic with these settings needs. The limits also say which of its prefix
     /// or the cluster it does without.
-    pub(super) fn creation(&self, has_level_2: bool) -> Change {
+    pub(super) fn creation(&self) -> Change {
         let all = self.limits();
         let mut limits = difference(all, StreamLimits::default());
-        if has_level_2 {
-            let is_given = |name| self.get(name).is_some() || !self.has_policy("delete");
-            limits.max_age = all.max_age.filter(|_| is_given(AGE));
-            limits.max_bytes = all.max_bytes.filter(|_| is_given(BYTES));
-            limits.compact = all.compact.filter(|_| self.get(POLICY).is_some());
-            limits.max_count = (all.compact() || !self.has_policy("delete")).then_some(0);
-        }
+        let is_given = |name| self.get(name).is_some() || !self.has_policy("delete");
+        limits.max_age = all.max_age.filter(|_| is_given(AGE));
+        limits.max_bytes = all.max_bytes.filter(|_| is_given(BYTES));
+        limits.compact = all.compact.filter(|_| self.get(POLICY).is_some());
+        limits.max_count = (all.compact() || !self.has_policy("delete")).then_some(0);
         (limits, self.stored())
     }
 
@@ -243,10 +233,10 @@ impl Settings {
     pub(super) fn alter(
         info: &TopicInfo,
         edits: &[Edit<'_>],
-        abilities: Abilities,
+        majority: usize,
     ) -> Result<Change, Failure> {
         let old = Self::of(info);
-        let new = old.edited(edits, abilities)?;
+        let new = old.edited(edits, majority)?;
         let mut stored = new.stored();
         for name in info.topic.configs.keys() {
             stored.entry(name.clone()).or_default();
@@ -270,10 +260,10 @@ impl Settings {
         Ok((limits, stored))
     }
 
-    /// The settings after these edits.
-    pub(super) fn edited(&self, edits: &[Edit<'_>], abilities: Abilities) -> Result<Self, Failure> {
+    /// The settings after these edits. `majority` is the number of nodes that sync a record.
+    pub(super) fn edited(&self, edits: &[Edit<'_>], majority: usize) -> Result<Self, Failure> {
         let mut next = self.clone();
-        edits.iter().try_for_each(|edit| next.edit(*edit, abilities))?;
+        edits.iter().try_for_each(|edit| next.edit(*edit, majority))?;
         let is_edited = |names: &[&str]| edits.iter().any(|(name, ..)| names.contains(name));
         if let (Some(min), Some(max)) = (next.number(LAG_MIN), next.number(LAG_MAX))
             && min > max
@@ -281,18 +271,10 @@ impl Settings {
         {
             return Err(invalid(format!("{LAG_MIN} is {min}: use at most {LAG_MAX}, {max}")));
         }
-        let limits = next.limits();
-        if !abilities.has_level_2 && limits.compact() && limits.max_bytes() > 0 {
-            return Err(needs_upgrade(&format!("{BYTES} of a compacted topic")));
-        }
         Ok(next)
     }
 
-    fn edit(
-        &mut self,
-        (name, operation, text): Edit<'_>,
-        abilities: Abilities,
-    ) -> Result<(), Failure> {
+    fn edit(&mut self, (name, operation, text): Edit<'_>, majority: usize) -> Result<(), Failure> {
         let setting = Setting::named(name);
         if operation == DELETE {
             // Any other name is that of no setting, or of the cluster's.
@@ -321,24 +303,15 @@ impl Settings {
                 return Err(Failure::new(Code::INVALID_REQUEST, message));
             }
         };
-        let Abilities { majority, has_level_2 } = abilities;
         if name == REPLICAS && value.parse().is_ok_and(|count: usize| count > majority) {
             let hint = format!("use at most {majority}, a majority of the voters");
             return Err(invalid(format!("{name} cannot be {value}: {hint}")));
         } else if name == REMOTE && value == "true" {
             return Err(invalid(format!("{name} cannot be true: there is no tiered storage")));
-        } else if !has_level_2 && setting.needs_level_2(&value) {
-            return Err(needs_upgrade(&format!("{name}={value}")));
         }
         self.set(name, &value);
         Ok(())
     }
-}
-
-fn needs_upgrade(what: &str) -> Failure {
-    invalid(format!(
-        "{what} needs feature level 2: upgrade all members, and check feature_level_max"
-    ))
 }
 
 #[cfg(test)]
@@ -346,44 +319,42 @@ mod tests {
     use super::*;
     use quorate_proto::kafka::v1::Topic;
 
-    const CURRENT: Abilities = Abilities { majority: 2, has_level_2: true };
+    const MAJORITY: usize = 2;
 
-    fn given(configs: &[(&str, &str)], abilities: Abilities) -> Result<Settings, Failure> {
+    fn given(configs: &[(&str, &str)], majority: usize) -> Result<Settings, Failure> {
         let edits = configs.iter().map(|(name, value)| (*name, SET, Some(*value)));
-        Settings::default().edited(&Vec::from_iter(edits), abilities)
+        Settings::default().edited(&Vec::from_iter(edits), majority)
     }
 
     /// A topic that was created with these settings.
     fn topic(settings: &Settings) -> TopicInfo {
-        let (limits, configs) = settings.creation(false);
+        let (limits, configs) = settings.creation();
         TopicInfo { topic: Topic { configs, ..Topic::default() }, limits, ..TopicInfo::default() }
     }
 
     #[test]
-    fn each_default_is_accepted_at_both_levels_and_reported_as_set() {
+    fn each_default_is_accepted_and_reported_as_set() {
         let defaults = SETTINGS.iter().filter_map(|setting| Some((setting.name, setting.default?)));
         let defaults = Vec::from_iter(defaults);
-        for has_level_2 in [false, true] {
-            let settings = given(&defaults, Abilities { has_level_2, ..CURRENT }).unwrap();
-            let reported = Settings::of(&topic(&settings));
-            for (name, default) in &defaults {
-                let value = reported.values(Setting::named(name).unwrap()).next();
-                assert_eq!(value, Some((*name, *default, SOURCE_TOPIC)));
-            }
+        let settings = given(&defaults, MAJORITY).unwrap();
+        let reported = Settings::of(&topic(&settings));
+        for (name, default) in &defaults {
+            let value = reported.values(Setting::named(name).unwrap()).next();
+            assert_eq!(value, Some((*name, *default, SOURCE_TOPIC)));
         }
     }
 
     #[test]
     fn retention_is_suspended_while_a_topic_is_only_compacted() {
-        let info = topic(&given(&[(AGE, "1500"), (POLICY, "compact")], CURRENT).unwrap());
+        let info = topic(&given(&[(AGE, "1500"), (POLICY, "compact")], MAJORITY).unwrap());
         assert_eq!(info.limits, StreamLimits { compact: Some(true), ..StreamLimits::default() });
-        let (limits, _) = Settings::alter(&info, &[(POLICY, DELETE, None)], CURRENT).unwrap();
+        let (limits, _) = Settings::alter(&info, &[(POLICY, DELETE, None)], MAJORITY).unwrap();
         assert_eq!((limits.max_age, limits.compact), (span(1_500), Some(false)));
     }
 
     #[test]
     fn the_lag_is_the_minimum_or_else_within_the_maximum() {
-        let lag = |configs: &[_]| given(configs, CURRENT).unwrap().limits().compaction_lag;
+        let lag = |configs: &[_]| given(configs, MAJORITY).unwrap().limits().compaction_lag;
         assert_eq!(lag(&[(LAG_MAX, "4000")]), span(2_000));
         assert_eq!(lag(&[(LAG_MAX, "4000"), (LAG_MIN, "3000")]), span(3_000));
         assert_eq!(lag(&[(LAG_MAX, "86400000")]), span(0));
@@ -391,7 +362,7 @@ mod tests {
 
     #[test]
     fn native_limits_override_the_stored_settings() {
-        let mut info = topic(&given(&[(AGE, "1500"), (BYTES, "9")], CURRENT).unwrap());
+        let mut info = topic(&given(&[(AGE, "1500"), (BYTES, "9")], MAJORITY).unwrap());
         info.topic.configs.insert("log.retention.ms".into(), "7".into());
         info.limits =
             StreamLimits { max_bytes: Some(5), compact: Some(true), ..Default::default() };
@@ -413,20 +384,8 @@ mod tests {
             &[(REPLICAS, "3")],
             &[(REMOTE, "TRUE")],
         ] {
-            let message = given(configs, CURRENT).unwrap_err().message;
+            let message = given(configs, MAJORITY).unwrap_err().message;
             assert!(message.contains(configs[0].0), "{message}");
-        }
-    }
-
-    #[test]
-    fn level_1_refuses_what_it_would_ignore() {
-        for configs in [
-            &[("message.timestamp.type", "LogAppendTime")][..],
-            &[("max.message.bytes", "1000")],
-            &[(BYTES, "1"), (POLICY, "delete, compact")],
-        ] {
-            let refused = given(configs, Abilities { has_level_2: false, ..CURRENT }).unwrap_err();
-            assert!(refused.message.contains("level 2") && given(configs, CURRENT).is_ok());
         }
     }
 }

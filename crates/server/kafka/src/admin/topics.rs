@@ -67,28 +67,24 @@ fn named_once<'a>(names: impl Iterator<Item = &'a str>) -> impl Fn(&str) -> Resu
     }
 }
 
-fn check_count(context: &Context, count: i32) -> Result<u32, Failure> {
-    let (limit, until) = match context.api.kafka().has_level_2() {
-        true => (PARTITIONS_MAX, ""),
-        false => (256, ", until the cluster has feature level 2"),
-    };
-    let legal = u32::try_from(count).ok().filter(|count| (1..=limit).contains(count));
+fn check_count(count: i32) -> Result<u32, Failure> {
+    let legal = u32::try_from(count).ok().filter(|count| (1..=PARTITIONS_MAX).contains(count));
     legal.ok_or_else(|| {
-        let message = format!("{count} partitions: use 1 to {limit}{until}");
+        let message = format!("{count} partitions: use 1 to {PARTITIONS_MAX}");
         Failure::new(Code::INVALID_PARTITIONS, message)
     })
 }
 
 impl NewTopic<'_> {
     /// The number of partitions; `None` leaves it to the cluster.
-    fn partitions(&self, context: &Context) -> Result<Option<u32>, Failure> {
+    fn partitions(&self) -> Result<Option<u32>, Failure> {
         if self.assignments.is_empty() {
             if self.replicas == 0 || self.replicas < -1 {
                 let message = format!("a replication factor of {}: leave it out", self.replicas);
                 return Err(Failure::new(Code::INVALID_REPLICATION_FACTOR, message));
             }
             let is_given = self.partitions != -1;
-            return is_given.then(|| check_count(context, self.partitions)).transpose();
+            return is_given.then(|| check_count(self.partitions)).transpose();
         }
         if (self.partitions, self.replicas) != (-1, -1) {
             let message = "give either an assignment, or the numbers of partitions and replicas";
@@ -100,7 +96,7 @@ impl NewTopic<'_> {
             let message = format!("give replicas to each of the partitions 0 to {}", count - 1);
             return Err(Failure::new(Code::INVALID_REPLICA_ASSIGNMENT, message));
         }
-        check_count(context, count).map(Some)
+        check_count(count).map(Some)
     }
 
     /// Returns the topic's id if the response has a field for it, its partitions and its settings.
@@ -109,7 +105,7 @@ impl NewTopic<'_> {
         context: &Context,
         validate_only: bool,
     ) -> Result<([u8; 16], u32, Settings), Failure> {
-        let (name, partitions) = (context.topic(self.name)?, self.partitions(context)?);
+        let (name, partitions) = (context.topic(self.name)?, self.partitions()?);
         let (partitions, settings) =
             configs::create(context, name.clone(), partitions, &self.edits, validate_only).await?;
         let has_id = context.version >= 7 && !validate_only;
@@ -182,7 +178,7 @@ impl Growth<'_> {
     async fn apply(&self, context: &Context, validate_only: bool) -> Result<(), Failure> {
         let name = context.topic(self.name)?;
         let count = find(context, &name).await?.topic.bases.len();
-        let partitions = check_count(context, self.partitions)?;
+        let partitions = check_count(self.partitions)?;
         let added = (partitions as usize).saturating_sub(count);
         if added == 0 {
             let message = format!("the topic has {count} partitions: ask for more than that");
@@ -244,7 +240,7 @@ pub(crate) fn old_topic<'a>(
 /// Deletes a topic by its full name. With an id, it spares a successor of that topic.
 async fn delete_one(context: &Context, name: String, id: [u8; 16]) -> Result<(), Failure> {
     let mut request = DeleteTopicRequest { name, ..DeleteTopicRequest::default() };
-    if id != NO_ID && context.api.kafka().has_level_2() {
+    if id != NO_ID {
         request.id = id.to_vec().into();
     }
     execute(context, Op::DeleteTopic(request), false).await

@@ -94,8 +94,6 @@ async fn store(
         member_id: commit.member_id.to_owned(),
         ..CommitOffsetsRequest::default()
     };
-    // Older nodes would refuse an epoch. Without one, a consumer only skips a check.
-    let stores_epochs = api.kafka().has_level_2();
     // For each offset of the command, the index of its code.
     let (mut codes, mut indexes) = (Vec::new(), Vec::new());
     for (name, (_, offsets)) in names.iter().zip(&mut commit.topics) {
@@ -107,8 +105,7 @@ async fn store(
                 }
                 Ok(name) => {
                     let (topic, metadata) = (name.clone(), take(&mut offset.metadata));
-                    let leader_epoch = offset.leader_epoch.filter(|_| stores_epochs);
-                    request.offsets.push(Offset { topic, metadata, leader_epoch, ..*offset });
+                    request.offsets.push(Offset { topic, metadata, ..*offset });
                     indexes.push(codes.len());
                     Code::NONE
                 }

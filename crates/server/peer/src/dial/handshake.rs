@@ -4,6 +4,8 @@ use tokio::time::timeout;
 use tonic::{Code, Status, transport::Channel};
 
 use quorate_proto::raft::v1::HandshakeRequest;
+use quorate_replica::Support;
+use quorate_state_machine::UPGRADE_STEPS;
 use quorate_types::{Duration, NodeId, lock};
 
 use crate::{
@@ -29,6 +31,13 @@ impl From<String> for Failure {
     fn from(reason: String) -> Self {
         Self { reason, refusal: None }
     }
+}
+
+/// Why a peer of an earlier release is refused.
+pub(crate) fn obsolete_peer(peer: NodeId) -> String {
+    format!(
+        "node {peer} runs release 0.1 or 0.2, whose cluster moves only by a backup: {UPGRADE_STEPS}"
+    )
 }
 
 /// Introduces this node and checks the peer's identity.
@@ -58,11 +67,15 @@ pub(crate) async fn introduce(
         }
         Err(_) => return Err("no response to the handshake".to_owned().into()),
     };
+    let support = Support::from(response.levels);
+    if support.is_obsolete() {
+        return Err(obsolete_peer(peer).into());
+    }
     shared.expect(peer, response.identity.as_ref())?;
     // A handshake that the peer has sent meanwhile may be newer than this response.
     let announcements = lock(&link.announcements);
     if *announcements == announced_before {
-        inbox.announced(peer, response.levels.into());
+        inbox.announced(peer, support);
     }
     drop(announcements);
     shared.identity_accepted(peer);

@@ -5,7 +5,7 @@
 //! bytes of the tunnel are an ordinary HTTP/2 connection in the other direction. So every RPC works
 //! over it, with the same checks and the same faults of the lab (decision 61).
 
-use std::{convert::Infallible, future::pending, sync::Arc};
+use std::{convert::Infallible, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use tokio::{
@@ -15,7 +15,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
-use tonic::{Code, Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, transport::Channel};
 use tracing::debug;
 
 use quorate_net::Caller;
@@ -120,16 +120,12 @@ pub(crate) async fn serve_callbacks(
 ) -> Infallible {
     loop {
         let identity = Some(shared.directory.identity(link.peer));
-        match client(control.clone()).await_callbacks(AwaitCallbacksRequest { identity }).await {
-            Ok(callbacks) => {
-                let mut callbacks = callbacks.into_inner();
-                while let Ok(Some(callback)) = callbacks.message().await {
-                    spawn_tunnel(shared, link, callback.token);
-                }
+        let request = AwaitCallbacksRequest { identity };
+        if let Ok(callbacks) = client(control.clone()).await_callbacks(request).await {
+            let mut callbacks = callbacks.into_inner();
+            while let Ok(Some(callback)) = callbacks.message().await {
+                spawn_tunnel(shared, link, callback.token);
             }
-            // Release 0.1 asks for none.
-            Err(status) if status.code() == Code::Unimplemented => return pending().await,
-            Err(_) => {}
         }
         sleep(REOPEN_DELAY).await;
     }

@@ -458,7 +458,7 @@ impl Summaries for Receiver {
                 match client(channel).summarize_state(request.clone()).await {
                     Ok(summary) => return Ok(summary.into_inner()),
                     Err(status) => match status.code() {
-                        Code::Unimplemented | Code::FailedPrecondition => {
+                        Code::FailedPrecondition => {
                             return Err(text(&status));
                         }
                         _ => self.channel = None,

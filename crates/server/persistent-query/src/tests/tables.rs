@@ -1,7 +1,7 @@
 //! The events of a query whose result updates.
 
 use quorate_proto::{
-    command::v1::{AdvanceTime, RaiseStateFormat},
+    command::v1::AdvanceTime,
     event::v1::{SetStreamLimitsRequest, StreamLimits},
 };
 
@@ -20,43 +20,27 @@ fn lines(node: &mut Node, stream: &str) -> Vec<String> {
     parts.map(|(kind, key, data)| format!("{kind} {} {}", text(key), text(data))).collect()
 }
 
-fn raised(select: &str) -> Node {
-    let mut node = Node::new("", select);
-    node.h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-    node.restart();
-    node
-}
-
 fn create_again(node: &mut Node, select: &str) {
     node.sql("DROP QUERY q").unwrap();
     node.sql(&format!("CREATE QUERY q AS INSERT INTO STREAM 'new' {select}")).unwrap();
 }
 
 #[test]
-fn results_have_keys_and_tombstones_unless_the_query_was_created_at_level_1() {
-    let mut node = raised(COUNTS);
+fn results_have_keys_and_tombstones() {
+    let mut node = Node::new("", COUNTS);
     node.append("in", [7, 7, 7]);
-    let old = [
-        "INSERT - {n:7,c:1}",
-        "UPDATE_BEFORE - {n:7,c:1}",
-        "UPDATE_AFTER - {n:7,c:2}",
-        "UPDATE_BEFORE - {n:7,c:2}",
-    ];
-    assert_eq!(lines(&mut node, "out"), old);
-    create_again(&mut node, COUNTS);
-    let new = ["INSERT {n:7} {n:7,c:1}", "UPDATE_AFTER {n:7} {n:7,c:2}", "DELETE {n:7} -"];
-    assert_eq!(lines(&mut node, "new"), new);
+    let expected = ["INSERT {n:7} {n:7,c:1}", "UPDATE_AFTER {n:7} {n:7,c:2}", "DELETE {n:7} -"];
+    assert_eq!(lines(&mut node, "out"), expected);
 }
 
 #[test]
 fn a_key_that_no_event_can_hold_pauses_the_query() {
     let select = "SELECT REPEAT('x', n) AS x, COUNT(*) AS c FROM t GROUP BY REPEAT('x', n)";
-    let mut node = raised(select);
-    create_again(&mut node, select);
+    let mut node = Node::new("", select);
     node.append("in", [20_000, 1]);
-    assert!(lines(&mut node, "new").is_empty());
+    assert!(lines(&mut node, "out").is_empty());
     node.follow_advice("more than the 16384 bytes");
-    assert_eq!(lines(&mut node, "new"), ["INSERT {x:x} {x:x,c:1}"]);
+    assert_eq!(lines(&mut node, "out"), ["INSERT {x:x} {x:x,c:1}"]);
 }
 
 #[test]
@@ -78,7 +62,7 @@ fn a_removed_tombstone_pauses_only_a_query_that_may_have_its_row() {
     };
     for (source, is_created_later) in [("u", false), ("u", true), ("t", false)] {
         let select = format!("SELECT n FROM {source}");
-        let mut node = raised(COUNTS);
+        let mut node = Node::new("", COUNTS);
         node.sql(upsert).unwrap();
         create_again(&mut node, &select);
         append(&mut node, 1, true);

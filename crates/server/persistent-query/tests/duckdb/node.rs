@@ -5,7 +5,7 @@ use std::iter;
 use crate::run::{Checked, Table, fold};
 use quorate_persistent_query::{Batch, Definitions, EntrySize, Owner, OwnerStep};
 use quorate_proto::{
-    command::v1::{AssignQueries, RaiseStateFormat, command::Op, outcome::Result as Answer},
+    command::v1::{AssignQueries, command::Op, outcome::Result as Answer},
     event::v1::{AppendRequest, Event},
 };
 use quorate_sql::{Engine, Limits};
@@ -22,9 +22,7 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new() -> Self {
-        let mut harness = Harness::new();
-        harness.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-        Self { harness, owner: None }
+        Self { harness: Harness::new(), owner: None }
     }
 
     fn apply(&mut self, op: Op) -> Checked<Option<Answer>> {

@@ -33,7 +33,7 @@ impl Raft {
         if let Role::Leader(leading) = &self.role {
             return self.needs_of(leading).collect();
         }
-        // A leader of an earlier release does not announce which entries are needed.
+        // The leader may not have noticed yet that a member is absent.
         let absent = self.lost.keys().any(|&peer| self.membership.contains(peer));
         let unknown = absent
             || self.leader().is_none()

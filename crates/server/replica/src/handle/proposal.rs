@@ -74,8 +74,7 @@ impl Handle {
         let (rights, address) = caller.unzip();
         let (actor, jwt) =
             (rights.map(Rights::actor), rights.and_then(Rights::carried_jwt).cloned());
-        let level = self.shared.feature_level.load(Ordering::Relaxed);
-        let caller_address = encode_caller_address(&op, address.flatten(), level);
+        let caller_address = encode_caller_address(&op, address.flatten());
         Command { version: 1, actor, jwt, origin, caller_address, op: Some(op) }
             .encode_to_vec()
             .into()

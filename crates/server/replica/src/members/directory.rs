@@ -460,6 +460,7 @@ impl Directory {
             taken: self.cluster_id().is_some() && (is_other || self.is_removed(node)),
             reserved_id: reserved.map_or(0, |member| member.node_id),
             member_id: there().last().map_or(0, |member| member.node_id),
+            supported_level: super::program::supported_level(),
         }
     }
 
@@ -494,8 +495,7 @@ impl Directory {
             )),
             _ if ours.split(' ').next() == theirs.split(' ').next() => Err(format!(
                 "node {from} has restored backup {theirs}, node {own_id} has restored {ours}: give every \
-                 founding node an empty directory, the same release, and the same feature_level_max, \
-                 restore_lock_wait and restore_revision_min"
+                 founding node an empty directory, and the same restore_lock_wait and restore_revision_min"
             )),
             _ => Err(format!(
                 "node {from} was restored from backup {theirs}, node {own_id} from another one, {ours}: \

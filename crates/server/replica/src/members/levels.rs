@@ -26,16 +26,21 @@ impl Support {
     /// The levels of a program with `--feature-level-max`; 0 is no limit.
     #[must_use]
     pub fn new(supported: u32, max: u32) -> Self {
-        let allowed = if max == 0 { supported } else { max };
-        Some(FeatureLevels { supported, allowed }).into()
+        let allowed = if max == 0 { supported } else { max.min(supported) };
+        Self { supported, allowed }
+    }
+
+    /// Whether the node runs release 0.1 or 0.2, which has no level in common with this program.
+    #[must_use]
+    pub const fn is_obsolete(self) -> bool {
+        self.supported < FIRST_LEVEL
     }
 }
 
 impl From<Option<FeatureLevels>> for Support {
     fn from(announced: Option<FeatureLevels>) -> Self {
         let announced = announced.unwrap_or_default();
-        let supported = announced.supported.max(FIRST_LEVEL);
-        Self { supported, allowed: announced.allowed.clamp(FIRST_LEVEL, supported) }
+        Self::new(announced.supported, announced.allowed.max(FIRST_LEVEL))
     }
 }
 

@@ -10,7 +10,6 @@ use super::{
 };
 use quorate_proto::raft::v1::repair_request::{Condition, Signal};
 use quorate_raft::quorum;
-use quorate_state_machine::FIRST_LEVEL;
 use quorate_types::{Duration, Instant, LogIndex, NodeId, plant};
 
 /// After this time a quorum is enough. A member that lags further then needs a snapshot for a repair.
@@ -159,10 +158,6 @@ impl Retention {
         let Context { now, levels, .. } = *context;
         let durable = |id: NodeId| match reports.0.get(&id) {
             Some((_, peer)) if counts(peer) => LogIndex::new(peer.durable_index),
-            // Release 0.1 neither reports nor fetches rows.
-            None if levels.announced.get(&id).is_some_and(|peer| peer.supported == FIRST_LEVEL) => {
-                self.durable
-            }
             None if id == context.own_id => self.durable,
             Some(_) | None => LogIndex::ZERO,
         };

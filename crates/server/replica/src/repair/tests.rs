@@ -18,7 +18,7 @@ use quorate_proto::raft::v1::{
     repair_request::{self as wire, Condition, Content, Page, Part, Row, page::Outcome},
 };
 use quorate_proto::{
-    command::v1::{RaiseStateFormat, command::Op},
+    command::v1::command::Op,
     kv::v1::{DeleteRangeRequest, PutRequest},
 };
 use quorate_raft::Membership;
@@ -174,7 +174,6 @@ fn a_range_comes_in_pieces_from_the_members_that_can_read_them() {
 fn the_rows_of_a_pending_deletion_of_long_keys_are_repaired() {
     let mut group = Group::of(2);
     let mark = |index: u64| format!("LONG-{index}");
-    group.replace(101, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     // Together they exceed what one entry deletes itself.
     for index in 102..107 {
         let key = format!("long-{index}{}{}", "k".repeat(1_000_000), mark(index)).into();

@@ -61,7 +61,7 @@ impl Handle {
             {
                 tracing::warn!(reason = refusal.message, "scrub failed");
             }
-            // The files need no quorum, and a scrub by release 0.1 does not ask for them.
+            // The check of the files needs no quorum, so it does not wait for a scrub.
             state.files.send_modify(|check| check.is_pending |= is_due(check.ended_at));
         }
     }

@@ -433,7 +433,7 @@ fn replica_config(shared: &NodeShared) -> ReplicaConfig {
             incarnation: directory.incarnation.to_string(),
             peer_address: directory.peer_address.clone(),
             client_address: directory.client_address.clone(),
-            // It needs feature level 2, so the server adds it later.
+            // Only the server knows its listeners, and adds this later.
             etcd_url: String::new(),
         },
     }

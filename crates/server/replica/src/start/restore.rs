@@ -25,9 +25,9 @@ pub(crate) fn open_state(
     if data.has_state() || data.identity().log_begun {
         check_restored(data, file)
     } else {
-        let (level_max, lock_wait) = (tuning.feature_level_max, tuning.restore_lock_wait);
+        let lock_wait = tuning.restore_lock_wait;
         let revision_min = tuning.restore_revision_min;
-        restore(data, file, RestoreOptions { level_max, lock_wait, revision_min })
+        restore(data, file, RestoreOptions { lock_wait, revision_min })
     }
 }
 
@@ -84,8 +84,7 @@ fn restore(data: &DataDir, file: &Path, options: RestoreOptions) -> Result<Arc<d
         index = head.index.value(), revision = loaded.header.revision, "restored from a backup"
     );
     let report = View::new(store.snapshot()).restore_report(Clock::start().wall())?;
-    let lines = report.as_ref().map(machine::restore_lines);
-    for line in lines.unwrap_or_else(|| vec![machine::LEVEL_1_RESTORE.to_owned()]) {
+    for line in report.iter().flat_map(machine::restore_lines) {
         // `quorate up` prints this field.
         tracing::warn!(restore_report = %line, "restored");
     }

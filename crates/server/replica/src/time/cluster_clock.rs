@@ -110,7 +110,7 @@ impl ClusterClock {
         *self = Self { reading: Some((clocks, now)), ..Self::new(self.delay) };
     }
 
-    /// The leader has sent its report. One of release 0.1 sends none.
+    /// The leader has sent its report. Its time is zero if it has none.
     pub(crate) fn hear_leader(&mut self, now: Instant, report: TimeReport) {
         let TimeReport { time, jump: size, jump_age } = report;
         if time == LogTime::ZERO {

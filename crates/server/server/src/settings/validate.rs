@@ -114,6 +114,12 @@ impl Config {
         if self.restore_revision_min > 1 << 53 {
             return refuse("--restore-revision-min", "must be at most 2^53");
         }
+        if (1..quorate_state_machine::FIRST_LEVEL).contains(&self.feature_level_max) {
+            return refuse(
+                "--feature-level-max",
+                "must be 0, or at least 3: lower levels no longer exist",
+            );
+        }
         let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?;
         let own = peer_advertise.clone().unwrap_or_else(|| peer_listen.to_string());
         let (id, founds) = self.founder(&initial_cluster, &own)?;

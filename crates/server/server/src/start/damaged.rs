@@ -64,7 +64,6 @@ impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::NotFound => Self::Fatal(Error::Refused(status.message().to_owned())),
-            Code::Unimplemented => Self::Transient("it runs a version without repairs".to_owned()),
             _ => Self::Transient(text(&status)),
         }
     }

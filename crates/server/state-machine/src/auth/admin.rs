@@ -26,7 +26,7 @@ pub(super) fn changed(
     response: impl Into<Outcome>,
 ) -> Result<Option<Outcome>, Error> {
     // Each new version makes all nodes read the rights of all their callers again.
-    if !buffer.has_level(2) || buffer.has_changed()? {
+    if buffer.has_changed()? {
         buffer.head.auth.version = buffer.entry_number();
     }
     Ok(Some(response.into()))
@@ -130,15 +130,11 @@ pub(crate) fn require_in_any_mode<'a>(requirement: Requirement<'a>, require: Req
 }
 
 /// Lists each change once. No share refuses a removal, so its event must not exceed what it removes.
-pub(crate) fn changes_detail<T: Display>(
-    buffer: &WriteBuffer<'_>,
-    added: &[&Vec<T>],
-    removed: &[&Vec<T>],
-) -> String {
+pub(crate) fn changes_detail<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>]) -> String {
     let removed = removed.iter().copied().flatten().map(|item| format!("-{item}"));
     let all = removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}")));
     let mut listed = BTreeSet::new();
-    list(all.filter(|change| listed.insert(change.clone()) || !buffer.has_level(2)))
+    list(all.filter(|change| listed.insert(change.clone())))
 }
 
 pub(crate) fn token_detail(response: &Answer) -> String {

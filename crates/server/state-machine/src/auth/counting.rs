@@ -1,5 +1,4 @@
-//! Counts the rows that a namespace already has, a part in each entry: all of them when it is created,
-//! and their overhead when the cluster reaches level 2.
+//! Counts the rows that a new namespace already has, a part in each entry.
 //!
 //! Meanwhile, a change counts only if its row is behind that count (`core/tenant/usage.rs`).
 
@@ -12,15 +11,9 @@ use crate::{
         access::names::namespace_of,
         decode, miscounted,
         rows::{keyspace::current_key, sizes::Size},
-        tenant::{
-            payers,
-            rows::{NamespaceRow, namespace_key, user_key},
-            share::prefix_namespace,
-        },
+        tenant::rows::{NamespaceRow, namespace_key, user_key},
         text,
     },
-    group,
-    sql::roster,
 };
 use quorate_proto::{ELECTION_PREFIX, SHARD_PREFIX, auth::v1::Kind};
 use quorate_store::{Reader, StoreError};
@@ -32,7 +25,7 @@ const COUNTED_PER_ENTRY: usize = 64;
 /// How many older rows are counted when a namespace is created, and by an entry for pending work.
 const COUNTED_PER_TIMER: usize = 2_048;
 
-/// From level 2 on, this many bytes of a row count as one more row.
+/// This many bytes of a row count as one more row.
 const BYTES_PER_ROW: usize = 4_096;
 
 /// The length of a table's byte with an id.
@@ -54,7 +47,7 @@ pub(crate) fn continue_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), Stor
     let row = NamespaceRow::load(buffer, name.as_bytes())?;
     let mut row = row.ok_or_else(|| miscounted("namespaces"))?;
     let rows_max = if buffer.timed { COUNTED_PER_TIMER } else { COUNTED_PER_ENTRY };
-    count(buffer, (&name, &mut row), rows_max, buffer.has_level(2))?;
+    count(buffer, (&name, &mut row), rows_max)?;
     if row.counted_to.is_none() {
         buffer.delete(key);
         buffer.counters.counting_namespaces -= 1;
@@ -69,32 +62,10 @@ pub(crate) fn start_counting(
     name: &str,
     row: &mut NamespaceRow,
 ) -> Result<(), StoreError> {
-    count(buffer, (name, row), COUNTED_PER_TIMER, buffer.has_level(2))?;
+    count(buffer, (name, row), COUNTED_PER_TIMER)?;
     if row.counted_to.is_some() {
         buffer.put(counting_key(name), Bytes::new());
         buffer.counters.counting_namespaces += 1;
-    }
-    Ok(())
-}
-
-/// Starts to count the overhead of all namespaces, in the entry that reaches level 2. The limits of
-/// namespaces, groups and queries bound its work. The quotas limit the data meanwhile, as before.
-pub(crate) fn start_recounts(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    group::quota::record_payers(buffer)?;
-    for query in roster::all(buffer)? {
-        payers::record(buffer, Table::QueryState, query.id, prefix_namespace(&query.name));
-    }
-    for (key, row) in buffer.scan_prefix(namespace_key(b"")).collect::<Result<Vec<_>, _>>()? {
-        let mut row: NamespaceRow = decode(row)?;
-        row.is_recounting = row.counted_to.replace(Bytes::new()).is_none();
-        if row.is_recounting {
-            buffer.put(counting_key(&text(&key[1..])?), Bytes::new());
-            buffer.counters.counting_namespaces += 1;
-        } else {
-            // One position serves both counts, so an unfinished count of level 1 starts again.
-            (row.usage.bytes, row.usage.keys) = (0, 0);
-        }
-        buffer.save(key, &row);
     }
     Ok(())
 }
@@ -104,12 +75,11 @@ fn count(
     reader: &dyn Reader,
     (name, row): (&str, &mut NamespaceRow),
     mut rows_max: usize,
-    has_overhead: bool,
 ) -> Result<(), StoreError> {
     let from = row.counted_to.take().unwrap_or_default();
     for (prefix, counted) in counted_prefixes(name) {
         let KeyRange { start, end } = KeyRange::prefix(&prefix);
-        let mut next = (has_overhead || counted.has_data).then(|| start.max(from.clone()));
+        let mut next = Some(start.max(from.clone()));
         while let Some(start) =
             next.take().filter(|start| end.as_ref().is_none_or(|end| start < end))
         {
@@ -124,19 +94,17 @@ fn count(
                     row.counted_to = Some(key);
                     return Ok(());
                 }
-                let more = if has_overhead { value.len() / BYTES_PER_ROW } else { 0 };
-                rows_max = rows_max.saturating_sub(1 + more);
+                rows_max = rows_max.saturating_sub(1 + value.len() / BYTES_PER_ROW);
                 if counted.is_by_id
                     && payer(reader, counted.table, &key)?.is_none_or(|payer| payer != name)
                 {
                     next = KeyRange::prefix(&key[..ID_KEY_BYTES]).end;
                     break;
                 }
-                add(reader, row, (counted, has_overhead), (key, value))?;
+                add(reader, row, counted, (key, value))?;
             }
         }
     }
-    row.is_recounting = false;
     Ok(())
 }
 
@@ -168,7 +136,7 @@ fn counted_prefixes(namespace: &str) -> Vec<(Bytes, Counted)> {
 fn add(
     reader: &dyn Reader,
     row: &mut NamespaceRow,
-    (counted, has_overhead): (Counted, bool),
+    counted: Counted,
     (mut key, mut value): (Bytes, Bytes),
 ) -> Result<(), StoreError> {
     // The locks of a shard set with the namespace's own name have its prefix too.
@@ -181,21 +149,14 @@ fn add(
         value = reader.get(&key)?.ok_or_else(|| miscounted("users"))?;
     }
     let (data, overhead) = counted.measure(&key, &value)?;
-    if !row.is_recounting {
-        row.usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
-        row.usage.bytes += data;
-    }
-    if has_overhead {
-        row.overhead = Some(row.overhead.unwrap_or_default().plus(overhead));
-    }
+    row.usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
+    row.usage.bytes += data;
+    row.overhead = Some(row.overhead.unwrap_or_default().plus(overhead));
     Ok(())
 }
 
 /// Compares the usage of each namespace with what a new one would count.
-pub(crate) fn recount(
-    recount: &crate::core::rows::recount::Recount<'_>,
-    has_overhead: bool,
-) -> Result<(), StoreError> {
+pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let sessions = recount.rows(Key::of(Table::Session))?.into_iter().map(|(_, row)| decode(row));
     let sessions = sessions.collect::<Result<Vec<crate::session::SessionRow>, _>>()?;
     for (key, row) in recount.rows(namespace_key(b""))? {
@@ -203,10 +164,10 @@ pub(crate) fn recount(
         let own = sessions.iter().filter(|session| session.namespace == name).count();
         recount.equal(&format!("the sessions of {name:?}"), stored.usage.sessions, own as u64)?;
         let mut new = NamespaceRow::default();
-        count(recount.reader, (&name, &mut new), usize::MAX, has_overhead)?;
+        count(recount.reader, (&name, &mut new), usize::MAX)?;
         // What is counted so far and what is still to count must add up.
         if stored.counted_to.is_some() {
-            count(recount.reader, (&name, &mut stored), usize::MAX, has_overhead)?;
+            count(recount.reader, (&name, &mut stored), usize::MAX)?;
         }
         let [old, counted] = [&stored, &new].map(|row| row.overhead.unwrap_or_default());
         for (what, stored, counted) in [

@@ -97,11 +97,8 @@ impl Command for CreateNamespaceRequest {
         let numbers = numbers.map(|row| decode::<NamespaceRow>(row?.1).map(|row| row.number));
         let numbers: BTreeSet<u32> = numbers.collect::<Result<_, _>>()?;
         check_count("the list of namespaces", numbers.len() + 1, NAMESPACES_MAX)?;
-        let mut defaults = DEFAULT_QUOTAS;
-        if buffer.has_level(2) {
-            // Their defaults depend on what is set later, so `NamespaceRow::quotas` adds them.
-            (defaults.bytes, defaults.writes_per_second) = (None, None);
-        }
+        // The defaults of these two depend on what is set later, so `NamespaceRow::quotas` adds them.
+        let defaults = Quotas { bytes: None, writes_per_second: None, ..DEFAULT_QUOTAS };
         let mut row = NamespaceRow {
             number: (1..).find(|number| !numbers.contains(number)).expect("they are few"),
             chosen: merge(defaults, self.quotas),

@@ -1,4 +1,4 @@
-//! Counts the overhead of rows as their tables declare it, from level 2 on (decision 56).
+//! Counts the overhead of rows as their tables declare it (decision 56).
 //!
 //! The write buffer reports each change here, and `counting.rs` measures older rows with the same
 //! function. So an area calls nothing, and no path that changes a row can miss the count.
@@ -43,8 +43,8 @@ pub(super) struct Counted {
     pub(super) size: Size,
     /// The kind of the name with which a key starts.
     pub(super) kind: Kind,
-    /// Whether a part is data, which level 1 counts too.
-    pub(super) has_data: bool,
+    /// Whether a part is data.
+    has_data: bool,
     pub(super) is_by_id: bool,
 }
 

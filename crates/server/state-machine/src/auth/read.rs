@@ -162,12 +162,10 @@ impl View {
         };
         let rows = self.reader().scan(&start, range.end.as_deref());
         let rows = rows.filter(|row| row.as_ref().map_or(true, |(key, _)| is_visible(&key[1..])));
-        let has_reserves = self.has_level(2)?;
         let describe = |(key, row): Row| -> Result<Namespace, StoreError> {
             let row: NamespaceRow = decode(row)?;
             let [all, _] = row.byte_quotas();
-            let is_full = all.free_for_events() == 0 || row.awaited_bytes > 0;
-            let rejects_events = has_reserves && is_full;
+            let rejects_events = all.free_for_events() == 0 || row.awaited_bytes > 0;
             Ok(Namespace { rejects_events, ..row.describe(&text(&key[1..])?) })
         };
         let (namespaces, next_page_token) = page(rows, request.page_size, describe)?;

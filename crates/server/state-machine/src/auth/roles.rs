@@ -160,12 +160,8 @@ impl Command for CreateRoleRequest {
         require_grants(&self.grants, require);
     }
 
-    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        vec![Record::new(
-            "CreateRole",
-            &self.name,
-            changes_detail::<Grant>(buffer, &[&self.grants], &[]),
-        )]
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        vec![Record::new("CreateRole", &self.name, changes_detail::<Grant>(&[&self.grants], &[]))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -202,11 +198,11 @@ impl Command for UpdateRoleRequest {
         require_grants(&self.add_grants, require);
     }
 
-    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         vec![Record::new(
             "UpdateRole",
             &self.name,
-            changes_detail(buffer, &[&self.add_grants], &[&self.remove_grants]),
+            changes_detail(&[&self.add_grants], &[&self.remove_grants]),
         )]
     }
 

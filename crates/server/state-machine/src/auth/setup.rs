@@ -67,11 +67,11 @@ fn prepare_administration(buffer: &mut WriteBuffer<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// The user that gets the token of a recovery. From level 2 on, no existing user and no usual common
+/// The user that gets the token of a recovery. No existing user and no usual common
 /// name gains a right by it: in etcd, `admin` is an ordinary name (decision 64).
 fn recovered_user(buffer: &WriteBuffer<'_>) -> Result<String, StoreError> {
     let admin = UserRow::named(buffer, ADMIN)?;
-    if !buffer.has_level(2) || admin.as_ref().is_some_and(has_admin_role) {
+    if admin.as_ref().is_some_and(has_admin_role) {
         return Ok(ADMIN.to_owned());
     }
     if let Some(row) = buffer.scan_prefix(members_key(ADMIN)).next()
@@ -264,7 +264,7 @@ impl Command for SetModeRequest {
         if self.mode() != Mode::Unspecified {
             buffer.head.auth.mode = self.mode();
         }
-        match self.common_names.filter(|_| buffer.has_level(2)) {
+        match self.common_names {
             Some(true) if common_names_id(buffer)?.is_none() => {
                 let credential_id = next_id(buffer);
                 buffer.save(common_names_key(), &Actor { user_id: 0, credential_id });

@@ -104,14 +104,6 @@ fn check_alternative_name(identity: &str) -> Result<(), Refusal> {
     )))
 }
 
-/// Level 1 has no common names.
-fn check_level(buffer: &WriteBuffer<'_>, identities: &[String]) -> Result<(), Refusal> {
-    if buffer.has_level(2) {
-        return Ok(());
-    }
-    identities.iter().try_for_each(|identity| check_alternative_name(identity))
-}
-
 pub(super) fn next_id(buffer: &mut WriteBuffer<'_>) -> u64 {
     buffer.counters.auth_id += 1;
     buffer.counters.auth_id
@@ -257,11 +249,11 @@ impl Command for CreateUserRequest {
         require_roles(&self.roles, &self.identities, require);
     }
 
-    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         vec![Record::new(
             "CreateUser",
             &self.name,
-            changes_detail(buffer, &[&self.roles, &self.identities], &[]),
+            changes_detail(&[&self.roles, &self.identities], &[]),
         )]
     }
 
@@ -274,12 +266,11 @@ impl Command for CreateUserRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        check_level(buffer, &self.identities)?;
         if UserRow::named(buffer, &self.name)?.is_some() {
             return Err(exists("user", &self.name).into());
         }
         let (shares, users_max) = (buffer.config.shares, buffer.config.users_max);
-        let is_scarce = buffer.has_level(2) && buffer.counters.users as usize >= users_max / 2;
+        let is_scarce = buffer.counters.users as usize >= users_max / 2;
         plant!(UsersWithoutShare => let is_scarce = false);
         let limit = ("users", if is_scarce { shares.users_guaranteed } else { shares.users });
         admit_to_namespace(buffer, &self.name, limit, user_name_key)?;
@@ -312,11 +303,11 @@ impl Command for UpdateUserRequest {
         require_roles(&self.add_roles, &self.add_identities, require);
     }
 
-    fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+    fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         let added = [&self.add_roles, &self.add_identities];
         let password = Vec::from_iter(self.remove_password.then(|| PASSWORD.to_owned()));
         let removed = [&self.remove_roles, &self.remove_identities, &password];
-        vec![Record::new("UpdateUser", &self.name, changes_detail(buffer, &added, &removed))]
+        vec![Record::new("UpdateUser", &self.name, changes_detail(&added, &removed))]
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -326,8 +317,6 @@ impl Command for UpdateUserRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        check_level(buffer, &self.add_identities)?;
-        check_level(buffer, &self.remove_identities)?;
         let old = find(buffer, &self.name)?;
         let has = old.describe(Duration::ZERO);
         let role = self.remove_roles.iter().find(|role| !has.roles.contains(role));

@@ -64,18 +64,11 @@ fn narrow(epoch: u64) -> i32 {
     epoch.try_into().unwrap_or(i32::MAX)
 }
 
-/// Stores the last restore, unless it is stored. The backup may have level 1 although the old cluster
-/// has reached level 2, so this also runs when the level is raised.
+/// Stores the restore whose first command is being applied.
 pub(crate) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let id_base = buffer.counters.id_base;
-    if id_base == 0 || !buffer.has_level(2) {
-        return Ok(());
-    }
     let mut restores = buffer.load::<Restores>(&key())?.unwrap_or_default();
     let previous = restores.all.last().copied().unwrap_or_default();
-    if previous.id_base == id_base {
-        return Ok(());
-    }
     let (term, position) = (buffer.head.term.value(), buffer.head.position.value());
     let clock = (buffer.now.as_millis() / 1_000).saturating_sub(ORIGIN_SECONDS);
     let is_usable = (previous.epoch.max(1)..=CLOCK_EPOCH_MAX).contains(&clock);
@@ -97,14 +90,14 @@ pub(crate) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreEr
 
 /// Whether the entry with this number preceded the last restore, in the backup or after it.
 pub(crate) fn precedes_restore(buffer: &WriteBuffer<'_>, number: u64) -> Result<bool, StoreError> {
-    if buffer.counters.id_base == 0 || !buffer.has_level(2) {
+    if buffer.counters.id_base == 0 {
         return Ok(false);
     }
     let restores = buffer.load::<Restores>(&key())?.unwrap_or_default();
     Ok(restores.all.last().is_some_and(|last| number < last.entry_number))
 }
 
-/// The leader epochs of a state. Below feature level 2, each is [`Epochs::NONE`].
+/// The leader epochs of a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Epochs {
     current: i32,
@@ -171,8 +164,7 @@ impl View {
         let (head, counters) = head::load(reader)?;
         let stored = if counters.id_base == 0 { None } else { load::<Restores>(reader, &key())? };
         let restores = stored.unwrap_or_default();
-        let epoch = narrow(epoch_in(&restores.all, head.term.value()));
-        let current = if counters.format >= 2 { epoch } else { Epochs::NONE };
+        let current = narrow(epoch_in(&restores.all, head.term.value()));
         Ok(Epochs { current, restores: restores.all, awaits_leap: counters.restored })
     }
 }

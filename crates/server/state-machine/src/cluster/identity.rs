@@ -8,10 +8,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    cluster::{
-        epochs::record_restore,
-        roster::{Roster, roster_key},
-    },
+    cluster::roster::{Roster, roster_key},
     core::{
         CHECKED, Command, Error, Key, Keyspace, Policy, Record, Require, Requirement, Table, View,
         WriteBuffer, done, invalid,
@@ -93,7 +90,7 @@ impl Command for FoundCluster {
         }
         // A cluster without keys has revision 1, because 0 means the newest to readers.
         buffer.head.kv.revision = buffer.head.kv.revision.max(Revision::new(1));
-        raise_format(buffer, self.state_format)?;
+        raise_format(buffer, self.state_format);
         done(Done {})
     }
 }
@@ -117,7 +114,7 @@ impl Command for RaiseStateFormat {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        raise_format(buffer, self.state_format)?;
+        raise_format(buffer, self.state_format);
         done(Done {})
     }
 }
@@ -260,9 +257,8 @@ impl View {
     }
 }
 
-fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) -> Result<(), StoreError> {
+fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) {
     buffer.counters.format = buffer.counters.format.max(format);
-    record_restore(buffer)
 }
 
 #[cfg(test)]

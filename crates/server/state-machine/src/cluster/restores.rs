@@ -1,6 +1,6 @@
 //! What a restored state remembers of its restore, and of the clusters that it descends from (decision 76).
 //!
-//! Only a restore at feature level 2 writes this row. `machine/restore.rs` does that.
+//! `machine/restore.rs` writes this row.
 
 use crate::core::{Key, Table, View, WriteBuffer, rows::write_buffer::load};
 use quorate_store::{Reader, StoreError};
@@ -51,8 +51,6 @@ pub(crate) struct RestoreRow {
     pub(crate) ancestors: Vec<Ancestor>,
     #[prost(string, tag = "2")]
     pub(crate) digest: String,
-    #[prost(bool, tag = "3")]
-    pub(crate) raised_level: bool,
     /// The longest TTL among the holders in the backup, in milliseconds.
     #[prost(uint64, tag = "4")]
     pub(crate) longest_ttl_ms: u64,
@@ -91,7 +89,7 @@ pub(crate) fn ancestors(reader: &dyn Reader) -> Result<Vec<Ancestor>, StoreError
 }
 
 impl View {
-    /// The last 64 clusters that this one descends from, oldest first. A restore at feature level 1 adds none.
+    /// The last 64 clusters that this one descends from, oldest first.
     pub fn ancestors(&self) -> Result<Vec<Ancestor>, StoreError> {
         ancestors(self.reader().as_ref())
     }

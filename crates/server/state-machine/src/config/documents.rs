@@ -41,7 +41,7 @@ use quorate_types::{KeyRange, SessionId, plant, planted_helper};
 
 /// How many versions of a document are kept.
 const VERSIONS_MAX: u64 = 100;
-/// How many deleted names a namespace remembers, from level 2 on.
+/// How many deleted names a namespace remembers.
 const DELETED_NAMES_MAX: usize = 1_000;
 /// The longest name of a document or author, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -344,8 +344,8 @@ fn deleted_key(name: &[u8]) -> Key {
 }
 
 /// The namespace of a document, if its deleted names are limited, and the row of their highest version.
-fn floor_of<'a>(buffer: &WriteBuffer<'_>, name: &'a [u8]) -> Option<(&'a [u8], Key)> {
-    let namespace = namespace_of(Kind::Document, name).filter(|_| buffer.has_level(2))?;
+fn floor_of(name: &[u8]) -> Option<(&[u8], Key)> {
+    let namespace = namespace_of(Kind::Document, name)?;
     Some((namespace, Key::of(Table::DocumentFloor).raw(namespace)))
 }
 
@@ -355,7 +355,7 @@ fn record_deletion(
     name: &[u8],
     version: u64,
 ) -> Result<(), StoreError> {
-    if let Some((namespace, floor)) = floor_of(buffer, name)
+    if let Some((namespace, floor)) = floor_of(name)
         && NamespaceRow::load(buffer, namespace)?.is_some()
         && has_all_deleted_names(buffer, namespace)?
     {
@@ -375,7 +375,7 @@ fn has_all_deleted_names(buffer: &WriteBuffer<'_>, namespace: &[u8]) -> Result<b
 
 /// Makes a new document continue after all versions that its name may have had.
 fn begin_after_floor(buffer: &mut WriteBuffer<'_>, name: &[u8]) -> Result<(), StoreError> {
-    if let Some((_, floor)) = floor_of(buffer, name)
+    if let Some((_, floor)) = floor_of(name)
         && let Some(highest) = buffer.get(&floor)?
         && deleted_at(buffer, name)? == 0
     {

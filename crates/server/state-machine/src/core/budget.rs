@@ -25,7 +25,7 @@ pub(crate) struct Budget {
     limits: Limits,
     keys: u64,
     bytes: u64,
-    /// For a write of keys from level 2 on: how much more its own entry may delete.
+    /// For a write of keys: how much more its own entry may delete.
     direct: Option<Limits>,
     /// What a pending deletion counts for such a write.
     keys_per_pending: u64,

@@ -151,10 +151,10 @@ pub fn validate(op: &Op) -> Result<(), Refusal> {
     command.check()
 }
 
-/// The field `caller_address` of a command that a node proposes at this feature level.
+/// The field `caller_address` of a command. Only commands that may be audited carry one.
 #[must_use]
-pub fn encode_caller_address(op: &Op, address: Option<IpAddr>, level: u32) -> Bytes {
-    match address.filter(|_| level >= 2 && of(op).may_audit()) {
+pub fn encode_caller_address(op: &Op, address: Option<IpAddr>) -> Bytes {
+    match address.filter(|_| of(op).may_audit()) {
         Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
         Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
         None => Bytes::new(),

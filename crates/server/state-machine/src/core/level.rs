@@ -9,20 +9,24 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 use quorate_proto::command::v1::command::Op;
-use quorate_store::Store;
 
 /// The newest feature level that this program supports. The level is also the format of the state.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
-/// The newest level that a release has. No level up to it changes; CONTRIBUTING.md shows how to open the next.
+/// The newest level that a release has. Higher ones may change in place, as CONTRIBUTING.md shows.
 pub const RELEASED_LEVEL: u32 = 2;
 
-/// The draft of each level from 0 on. Each change of an unreleased level takes the next number, and a
+/// The draft of each level from [`FIRST_LEVEL`] on. Each change of an unreleased level takes the next number, and a
 /// released level keeps its last one. Data of another draft is refused: its entries were applied differently.
-const DRAFTS: [u32; FEATURE_LEVEL as usize + 1] = [0, 0, 16];
+const DRAFTS: [u32; (FEATURE_LEVEL - FIRST_LEVEL + 1) as usize] = [17];
 
-/// The level that every node supports.
-pub const FIRST_LEVEL: u32 = 1;
+/// The lowest level that this program applies. Data of level 2 comes along only by a backup.
+pub const FIRST_LEVEL: u32 = 3;
+
+/// The steps for the owner of a data directory, an archive or a member of release 0.1 or 0.2.
+pub const UPGRADE_STEPS: &str = "run it with release 0.2 (git commit 2ac50b78) until it has \
+    feature level 2, save a backup with `quorate backup save`, and start this release with --restore \
+    on empty directories (docs/operations/upgrade-from-0.2.md)";
 
 /// A level that stands for a later release in tests and in the simulator. It adds `TestCommand`. No
 /// node of a released program supports it.
@@ -67,13 +71,6 @@ pub(crate) const fn level_set_by(op: &Op) -> Option<u32> {
     }
 }
 
-/// Lets the store of a state at this level compress, unless release 0.1 may still have to open it.
-pub(crate) fn allow_compression(store: &dyn Store, level: u32) {
-    if level > FIRST_LEVEL {
-        store.allow_compression();
-    }
-}
-
 /// Why a program cannot use a state.
 pub(crate) fn too_old(level: u32, supported: u32) -> String {
     format!(
@@ -82,11 +79,14 @@ pub(crate) fn too_old(level: u32, supported: u32) -> String {
     )
 }
 
-/// The draft of a level in this program; 0 for level 1. The level for tests has that of the newest.
+/// The draft of a level in this program; 0 before the founding. The level for tests has that of the newest.
 #[must_use]
 pub const fn draft_of(level: u32) -> u32 {
+    if level < FIRST_LEVEL {
+        return 0;
+    }
     let level = if level < FEATURE_LEVEL { level } else { FEATURE_LEVEL };
-    DRAFTS[level as usize]
+    DRAFTS[(level - FIRST_LEVEL) as usize]
 }
 
 /// Messages and enums; the first is `Command`.

@@ -8,7 +8,7 @@ use quorate_proto::{
     refusal,
 };
 
-/// The longest key at level 1, in bytes. A longer one leaves less space for its value.
+/// The longest key that may have the largest value, in bytes. A longer one leaves less space for its value.
 pub const KEY_BYTES_MAX: usize = 8_192;
 
 /// The longest key in a request, in bytes: the largest request that etcd receives.
@@ -47,36 +47,27 @@ const METADATA_ENTRIES_MAX: usize = 64;
 const METADATA_BYTES_MAX: usize = 16 * 1024;
 
 /// Checks the length of a key.
-pub(crate) fn check_key(what: &str, key: &[u8], bytes_max: usize) -> Result<(), Refusal> {
+pub(crate) fn check_key(what: &str, key: &[u8]) -> Result<(), Refusal> {
     match key.len() {
         0 => Err(invalid(format!("the {what} is empty"))),
-        bytes if bytes > bytes_max => {
-            Err(invalid(format!("the {what} has {bytes} bytes; the limit is {bytes_max}")))
-        }
+        bytes if bytes > NAMED_KEY_BYTES_MAX => Err(invalid(format!(
+            "the {what} has {bytes} bytes; the limit is {NAMED_KEY_BYTES_MAX}"
+        ))),
         _ => Ok(()),
     }
 }
 
 /// Checks the keys of a range; an empty end stands for one key.
 pub(crate) fn check_range(what: &str, start: &[u8], end: &[u8]) -> Result<(), Refusal> {
-    check_bounds(what, (start, end), NAMED_KEY_BYTES_MAX)
-}
-
-/// The same with another limit for each key.
-pub(crate) fn check_bounds(
-    what: &str,
-    (start, end): (&[u8], &[u8]),
-    bytes_max: usize,
-) -> Result<(), Refusal> {
     // The next page starts at the last key with a zero byte, also after the longest key.
     let last = start.strip_suffix(&[0]).filter(|last| !end.is_empty() && !last.is_empty());
-    check_key(&format!("{what}'s key"), last.unwrap_or(start), bytes_max)?;
-    if end.is_empty() { Ok(()) } else { check_key(&format!("{what}'s end"), end, bytes_max) }
+    check_key(&format!("{what}'s key"), last.unwrap_or(start))?;
+    if end.is_empty() { Ok(()) } else { check_key(&format!("{what}'s end"), end) }
 }
 
 /// Checks the sizes of a key and of its new value.
 pub(crate) fn check_put(key: &[u8], value: &[u8]) -> Result<(), Refusal> {
-    check_key("key", key, NAMED_KEY_BYTES_MAX)?;
+    check_key("key", key)?;
     check_size("the value", value.len(), VALUE_BYTES_MAX)?;
     check_size("the key with its value", key.len() + value.len(), KEY_BYTES_MAX + VALUE_BYTES_MAX)
 }

@@ -22,7 +22,7 @@ const NAMESPACE_USERS_MAX: usize = 10_000;
 const NAMESPACE_USERS_GUARANTEED: usize = 500;
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
-/// From level 2 on, until a command changes them.
+/// The limits of a write of keys, until a command changes them.
 pub(crate) const WRITE_LIMITS: WriteLimits = WriteLimits { keys: 1 << 20, bytes: 256 << 20 };
 
 /// The settings of the state machine.
@@ -140,7 +140,7 @@ pub enum PlantedPanic {
     Timer(String),
     /// In the entry with this index, whatever it is.
     Entry(LogIndex),
-    /// In the commit of a query whose output is refused, as in release 0.1.0.
+    /// In the commit of a query whose output is refused.
     RefusedOutput,
 }
 
@@ -164,7 +164,7 @@ impl PlantedPanic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum number of keys that a command reads and changes; a key that is read and deleted
-    /// counts twice. From level 2 on, a write of keys may exceed it: later entries carry out its deletions.
+    /// counts twice. A write of keys may exceed it: later entries carry out its deletions.
     pub keys: u64,
     /// The maximum size of the keys and values that a command reads, in bytes.
     pub bytes: u64,

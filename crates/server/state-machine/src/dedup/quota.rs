@@ -1,4 +1,4 @@
-//! What the quota of a namespace allows its remembered requests, from level 2 on.
+//! What the quota of a namespace allows its remembered requests.
 //!
 //! A tenant cannot delete the outcomes of UUIDs, so they have a share as large as the quota. Those of
 //! sequence numbers count against the quota itself.

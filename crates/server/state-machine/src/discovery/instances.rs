@@ -60,8 +60,7 @@ fn is_lookup_denied(buffer: &WriteBuffer<'_>, address: &str) -> bool {
     let probes =
         RequiredAccess::new(Access::Write, GrantKind::Cluster, Names::exact(cluster_names::PROBES));
     let host = address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
-    buffer.has_level(2)
-        && host.parse::<core::net::IpAddr>().is_err()
+    host.parse::<core::net::IpAddr>().is_err()
         && buffer
             .rights
             .as_ref()

@@ -4,8 +4,8 @@ use super::{lost::KEPT_FOR, maintenance::IDS_MAX};
 use crate::{Table, testing::Harness};
 use quorate_proto::{
     command::v1::{
-        AdvanceTime, ExpireSessions, ExpiredSession, RaiseStateFormat, Reason, ReportProbe,
-        command::Op, outcome::Result as Answer,
+        AdvanceTime, ExpireSessions, ExpiredSession, Reason, ReportProbe, command::Op,
+        outcome::Result as Answer,
     },
     discovery::v1::{
         DeregisterRequest, Health, Instance,
@@ -180,8 +180,6 @@ fn a_service_is_lost_from_the_expiry_of_its_last_instance_until_it_returns_or_is
         h.apply(h.expiry(session));
         h.view().lost_services(b"", 9).unwrap().0.len()
     };
-    assert_eq!(lose(&mut h, "one"), 0, "level 1 records nothing");
-    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     let empty = h.state();
     let ends: [fn(&mut Harness); 3] = [
         |h| {

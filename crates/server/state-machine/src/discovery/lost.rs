@@ -1,4 +1,4 @@
-//! Records the services that have lost their last instance, from level 2 on.
+//! Records the services that have lost their last instance.
 //!
 //! Without its instances, a service has no rows that could show that it is missing. An instance is lost
 //! if its session expires or its probe removes it, never if a client removes it. The record ends with a
@@ -49,8 +49,7 @@ pub(crate) fn record_loss(
 ) -> Result<(), StoreError> {
     let mut names = row.splitn(2, |byte| *byte == 0);
     let (service, id) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
-    if !buffer.has_level(2) || service == NODE_SERVICE.as_bytes() || has_instances(buffer, service)?
-    {
+    if service == NODE_SERVICE.as_bytes() || has_instances(buffer, service)? {
         return Ok(());
     }
     let due = buffer.now.after(KEPT_FOR);
@@ -63,9 +62,7 @@ pub(crate) fn record_loss(
 
 /// Ends the record of a service, if it has one.
 pub(crate) fn forget_loss(buffer: &mut WriteBuffer<'_>, service: &[u8]) -> Result<(), StoreError> {
-    if buffer.has_level(2)
-        && let Some(row) = buffer.load::<LostRow>(&key(service))?
-    {
+    if let Some(row) = buffer.load::<LostRow>(&key(service))? {
         buffer.clear_timer(LogTime::from_millis(row.due_ms), TimerKind::LostService, service);
         buffer.delete(key(service));
     }

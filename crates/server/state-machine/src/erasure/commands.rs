@@ -83,7 +83,6 @@ impl Command for RedactEventRequest {
                         audit::check(buffer, name, Use::Overdrawn)?;
                     }
                     save_stream(buffer, name, &row)?;
-                    crate::event::removals::record_level_1_position(buffer)?;
                     notices::note(buffer, name, version, true)?;
                     outdate_copies(buffer, position);
                 }
@@ -166,15 +165,13 @@ impl Command for EraseStreamRequest {
             trimmed: stream.trimmed,
             outcomes_until_ms: buffer.now.as_millis(),
             namespace,
+            removed_bytes: stream.bytes_end.saturating_sub(stream.bytes()),
             ..ErasureRow::default()
         };
         let mut repeated = None;
-        if buffer.has_level(2) {
-            row.removed_bytes = stream.bytes_end.saturating_sub(stream.bytes());
-            if let Some(id) = last_id {
-                let last = buffer.load(&ErasureRow::key(read_number(&id)?))?;
-                repeated = last.filter(|last| repeats(&row, last, &stream));
-            }
+        if let Some(id) = last_id {
+            let last = buffer.load(&ErasureRow::key(read_number(&id)?))?;
+            repeated = last.filter(|last| repeats(&row, last, &stream));
         }
         let id = share::admit(buffer, &row.namespace, repeated.as_ref())?;
         row.summary.erasure_id = id;
@@ -189,9 +186,7 @@ impl Command for EraseStreamRequest {
         if erases_name {
             LimitsRow::default().assign(&mut stream);
         }
-        if erases_name || buffer.has_level(2) {
-            buffer.put_copy(erased_key(&row.summary.stream_hash), &id.to_be_bytes());
-        }
+        buffer.put_copy(erased_key(&row.summary.stream_hash), &id.to_be_bytes());
         save_stream(buffer, name, &stream)?;
         buffer.save(ErasureRow::key(id), &row);
         outdate_copies(buffer, stream.last_position);

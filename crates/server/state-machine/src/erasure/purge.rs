@@ -86,9 +86,7 @@ pub(crate) fn finish_erasures(
         }
         row.summary.set_state(ErasureState::Done);
         row.summary.end_time = Some(buffer.time_of_day().to_timestamp());
-        if buffer.has_level(2) {
-            row.summary.end_index = buffer.index.value();
-        }
+        row.summary.end_index = buffer.index.value();
         buffer.save(key, &row);
         if !row.is_unaudited {
             let detail = format!("erasure {id}");

@@ -51,12 +51,12 @@ pub(crate) fn continue_erasure(
         (row.next_key, row.next_number) = (Bytes::new(), 0);
         // The later stages only remove the name.
         let continues = row.summary.erases_name || row.stage() != Stage::Objects;
-        match row.stage().next(buffer.has_level(2)).filter(|_| continues) {
+        match row.stage().next().filter(|_| continues) {
             Some(next) => row.set_stage(next),
             None => finish(buffer, &mut row)?,
         }
         // A group, role or rule that was removed before the list may have left outcomes until now.
-        if row.stage() == Stage::Requests && buffer.has_level(2) {
+        if row.stage() == Stage::Requests {
             row.outcomes_until_ms = buffer.now.as_millis();
         }
     }
@@ -84,8 +84,7 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
                 row.next_number = buffer.entry_number();
             }
             let is_counting = buffer.counters.counting_namespaces > 0;
-            Ok(!buffer.has_level(2)
-                || !(is_counting || sql::has_dropped_rows(buffer, row.next_number)?))
+            Ok(!is_counting && !sql::has_dropped_rows(buffer, row.next_number)?)
         }
         Stage::Roles => visit(buffer, row, Table::Role),
         Stage::Requests => visit(buffer, row, Table::Request),
@@ -146,7 +145,7 @@ fn visit(
 fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool, StoreError> {
     let (name, hash) = (&row.stream, &row.summary.stream_hash);
     // A prefix such as `shop/` or `order-` names a kind of streams, even if a stream has that name.
-    let may_be_prefix = !buffer.has_level(2) || name.ends_with(char::is_alphanumeric);
+    let may_be_prefix = name.ends_with(char::is_alphanumeric);
     let (is_left, is_edited) = (Cell::new(false), Cell::new(false));
     let namespace = row.namespace.as_str();
     plant!(ForeignAuditEventEdited => let namespace = "");

@@ -32,9 +32,6 @@ pub(super) struct Erasures {
     /// How many of `running` count for namespaces.
     #[prost(uint64, tag = "6")]
     pub(super) running_in_namespaces: u64,
-    /// Whether each erasure is in the queue of its share, as from the first one of level 2 on.
-    #[prost(bool, tag = "7")]
-    pub(super) are_queued: bool,
 }
 
 impl Erasures {
@@ -68,8 +65,8 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// The stage after this one, at level 1 or from level 2 on; `None` after the last.
-    pub(super) const fn next(self, has_level_2: bool) -> Option<Self> {
+    /// The stage after this one; `None` after the last.
+    pub(super) const fn next(self) -> Option<Self> {
         Some(match self {
             Self::Events => Self::Groups,
             Self::Groups => Self::Objects,
@@ -77,9 +74,9 @@ impl Stage {
             Self::Roles => Self::Requests,
             Self::Requests => Self::Sequences,
             Self::Sequences => Self::Notices,
-            Self::Notices if has_level_2 => Self::Decisions,
+            Self::Notices => Self::Decisions,
             Self::Decisions => Self::Erasures,
-            Self::Notices | Self::Erasures => Self::Audit,
+            Self::Erasures => Self::Audit,
             Self::Audit => return None,
         })
     }
@@ -100,7 +97,7 @@ pub(super) struct ErasureRow {
     /// The last version that was trimmed when the erasure started.
     #[prost(uint64, tag = "4")]
     pub(super) trimmed: u64,
-    /// The newest outcomes that may have the name, in milliseconds of log time; at level 1 the erasure's start.
+    /// The newest outcomes that may have the name, in milliseconds of log time.
     #[prost(uint64, tag = "5")]
     pub(super) outcomes_until_ms: u64,
     #[prost(enumeration = "Stage", tag = "6")]
@@ -117,7 +114,7 @@ pub(super) struct ErasureRow {
     /// The namespace of its user, in whose share it counts; empty without one.
     #[prost(string, tag = "10")]
     pub(super) namespace: String,
-    /// The size of all that the stream had lost when the erasure started, from level 2 on.
+    /// The size of all that the stream had lost when the erasure started.
     #[prost(uint64, tag = "11")]
     pub(super) removed_bytes: u64,
     /// Whether its end needs no audit event: it repeats one that was done, and has edited no event.
@@ -135,8 +132,7 @@ impl ErasureRow {
     }
 }
 
-/// The row with the id of the last erasure of a name, as long as that is kept. Level 1 has none for a
-/// stream that keeps its name.
+/// The row with the id of the last erasure of a name, as long as that is kept.
 pub(super) fn erased_key(hash: &str) -> Key {
     Key::of(Table::ErasedName).raw(hash.as_bytes())
 }

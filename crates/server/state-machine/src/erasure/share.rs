@@ -1,6 +1,6 @@
 //! Which erasures may start, which are kept, and when they may cause a purge.
 //!
-//! From level 2 on each namespace has these limits for itself, and all other callers share one set. The
+//! Each namespace has these limits for itself, and all other callers share one set. The
 //! erasures of a namespace remove their rows one after the other, so that many of them do not delay
 //! those of others.
 
@@ -15,10 +15,6 @@ use crate::{
 use quorate_proto::{command::v1::Reason, refusal};
 use quorate_store::StoreError;
 use quorate_types::LogTime;
-
-/// At level 1: how many erasures are kept, and how many may follow the oldest that is not done.
-const KEPT_MAX: u64 = 1_000;
-const RUNNING_MAX: u64 = 256;
 
 /// Once namespaces run this many erasures, each may run only the guaranteed number. That bounds the
 /// work of the entry that ends them.
@@ -51,17 +47,8 @@ pub(super) fn admit(
     let id = repeated.map_or(all.last_id + 1, |last| last.summary.erasure_id);
     if all.running.contains(&id) {
         all.running.retain(|running| *running != id);
-    } else if buffer.has_level(2) {
-        admit_to_share(buffer, &mut all, namespace, repeated.is_none())?;
     } else {
-        if let Some(oldest) = all.running.first().filter(|oldest| id - **oldest >= RUNNING_MAX) {
-            let message = format!(
-                "erasure {oldest} is not done, and at most {RUNNING_MAX} run at once: wait, or \
-                 remove a member that is down"
-            );
-            return Err(refusal(Reason::ErasureRunning, message).with("erasure_id", oldest).into());
-        }
-        drop_erasure(buffer, id.saturating_sub(KEPT_MAX))?;
+        admit_to_share(buffer, &mut all, namespace, repeated.is_none())?;
     }
     all.last_id = all.last_id.max(id);
     all.running.push(id);
@@ -83,12 +70,6 @@ fn admit_to_share(
     namespace: &str,
     is_new: bool,
 ) -> Result<(), Error> {
-    if !core::mem::replace(&mut all.are_queued, true) {
-        let mut earlier = Queue::load(buffer, Shared::Erasures, "")?;
-        for id in all.last_id.saturating_sub(KEPT_MAX) + 1..=all.last_id {
-            earlier.push(buffer, &id, 0);
-        }
-    }
     let shares = buffer.config.shares;
     let (running, limit) = if namespace.is_empty() {
         let running = (all.running.len() as u64).saturating_sub(all.running_in_namespaces);
@@ -212,10 +193,8 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
         running.extend(row.map(|row| row.namespace).filter(|namespace| !namespace.is_empty()));
     }
     recount.equal("running erasures", all.running_in_namespaces, running.len() as u64)?;
-    if all.are_queued {
-        let queued = recount.rows(Key::of(Table::ShareQueue).u8(Shared::Erasures as u8))?;
-        recount.equal_rows("kept erasures", queued.len() as u64, Key::of(Table::Erasure))?;
-    }
+    let queued = recount.rows(Key::of(Table::ShareQueue).u8(Shared::Erasures as u8))?;
+    recount.equal_rows("kept erasures", queued.len() as u64, Key::of(Table::Erasure))?;
     let queues = [Shared::Erasures, Shared::Removals, Shared::Notices];
     share::recount(recount, &queues, vec![(Shared::RunningErasures, running)])
 }

@@ -39,7 +39,6 @@ pub(crate) fn append_for(
     let [user, object, detail] = [user, &name, &detail].map(serde_json::Value::from);
     let time = buffer.time_of_day().to_timestamp();
     let address = match buffer.caller_address {
-        _ if !buffer.has_level(2) => String::new(),
         Some(address) => format!(r#","address":"{address}""#),
         None => r#","address":"""#.to_owned(),
     };
@@ -68,7 +67,7 @@ fn namespace_field(namespace: &str) -> String {
 /// escaped, so no value can imitate a field.
 pub(crate) fn is_of_namespace(data: &[u8], namespace: &str) -> bool {
     let data = String::from_utf8_lossy(data);
-    // Level 1 has recorded neither the address nor the namespace.
+    // Events are never converted, and the oldest have neither an address nor a namespace.
     data.contains(&namespace_field(namespace))
         || (!data.contains(r#","address":"#) && data.contains(&format!(r#","user":"{namespace}/"#)))
 }

@@ -93,20 +93,19 @@ impl LimitsRow {
     }
 
     /// Checks that the limits of a stream or prefix agree with each other.
-    pub(crate) fn check(self, buffer: &WriteBuffer<'_>, name: &str) -> Result<(), Refusal> {
+    pub(crate) fn check(self, name: &str) -> Result<(), Refusal> {
         if self.compact && name == AUDIT_STREAM {
             return Err(invalid("`$audit` has no keys and cannot be compacted; set `max_age`"));
         }
-        let max_bytes = if buffer.has_level(2) { 0 } else { self.max_bytes };
-        for (field, limit) in [("max_count", self.max_count), ("max_bytes", max_bytes)] {
-            if self.compact && limit > 0 {
-                let limit =
-                    if limit == u64::MAX { "\"keep all\"".into() } else { limit.to_string() };
-                return Err(invalid(format!(
-                    "`compact` excludes `{field}`, which would be {limit}; set it to 0 in the same \
-                     request, or turn compaction off"
-                )));
-            }
+        if self.compact && self.max_count > 0 {
+            let limit = match self.max_count {
+                u64::MAX => "\"keep all\"".to_owned(),
+                count => count.to_string(),
+            };
+            return Err(invalid(format!(
+                "`compact` excludes `max_count`, which would be {limit}; set it to 0 in the same \
+                 request, or turn compaction off"
+            )));
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ const STEP_MAX: u64 = if cfg!(test) { 2 } else { 2_000 };
 /// Follows a [`Deletion`] in its row once the stream's name is erased.
 #[derive(Clone, PartialEq, Message)]
 struct Erased {
-    /// The stream's namespace; empty without one, and below level 2.
+    /// The stream's namespace; empty without one.
     #[prost(string, tag = "100")]
     namespace: String,
 }
@@ -68,7 +68,7 @@ fn load(
 }
 
 /// The position of a notice that is kept; 0 for the number 0.
-pub(super) fn position_of(reader: &dyn Reader, number: u64) -> Result<u64, StoreError> {
+pub(crate) fn position_of(reader: &dyn Reader, number: u64) -> Result<u64, StoreError> {
     Ok(write_buffer::load::<Deletion>(reader, &key(number))?.map_or(0, |notice| notice.position))
 }
 
@@ -91,10 +91,6 @@ pub(crate) fn note(
 
 /// Moves a notice that is no longer among the latest into the share of its namespace, or drops it.
 fn retire(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<(), StoreError> {
-    if !buffer.has_level(2) {
-        buffer.delete(key(number));
-        return Ok(());
-    }
     let (notice, erased) = load(buffer, number, 1)?.pop().ok_or_else(|| miscounted("notices"))?;
     let (of_any, position) = (Shared::DroppedNotice.key(""), notice.position);
     if buffer.get(&of_any)?.is_none() {
@@ -144,7 +140,7 @@ pub(crate) fn erase_name(
     hash: &str,
     from: u64,
 ) -> Result<Option<u64>, StoreError> {
-    let namespace = existing_namespace(buffer, stream)?.filter(|_| buffer.has_level(2));
+    let namespace = existing_namespace(buffer, stream)?;
     let erased = Erased { namespace: namespace.unwrap_or_default().to_owned() }.encode_to_vec();
     let mut next = None;
     for (mut notice, _) in load(&*buffer, from, STEP_MAX)? {

@@ -86,7 +86,7 @@ impl Command for SetPrefixLimitsRequest {
         let (prefix, key) = (&self.prefix, rule_key(self.prefix.as_bytes()));
         let before = buffer.load::<LimitsRow>(&key)?;
         let limits = before.unwrap_or_default().changed(self.limits);
-        limits.check(buffer, prefix)?;
+        limits.check(prefix)?;
         if limits == LimitsRow::default() {
             buffer.delete(key);
             buffer.counters.prefix_rules -= u64::from(before.is_some());

@@ -1,7 +1,7 @@
 //! When the streams of each kind last lost events, so that a reader can check for gaps with one read.
 //!
 //! A kind is a prefix of a name that ends with `/`, or with the first `-` after one or after the start:
-//! `shop/order-7-a` has the kinds `shop/` and `shop/order-`. The rows begin at feature level 2. Their keys
+//! `shop/order-7-a` has the kinds `shop/` and `shop/order-`. The rows' keys
 //! are hashes, so they keep no part of an erased name.
 //!
 //! These rows are never deleted, so the kinds of one namespace share a fixed number of them. A shared
@@ -9,11 +9,9 @@
 
 use ring::digest::{SHA256, digest};
 
-use super::{notices, stream::StreamRow};
+use super::stream::StreamRow;
 use crate::core::{
-    Key, Names, Table, View, WriteBuffer,
-    access::names::namespace_of,
-    rows::{head, write_buffer},
+    Key, Names, Table, View, WriteBuffer, access::names::namespace_of, rows::write_buffer,
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
@@ -48,8 +46,8 @@ fn key(kind: &str) -> Key {
     table.raw(&digest(&SHA256, namespace).as_ref()[..12]).u8(depth).raw(&slot.to_be_bytes())
 }
 
-/// The row for the deletions before level 2, which may have been of any kind.
-fn earlier_key() -> Key {
+/// The row for deletions whose kind is unknown. Only the conversion of a backup writes it.
+pub(crate) fn unknown_kind_key() -> Key {
     Key::of(Table::Removals)
 }
 
@@ -59,9 +57,6 @@ pub(crate) fn note(
     stream: &str,
     deleted_position: u64,
 ) -> Result<(), StoreError> {
-    if !buffer.has_level(2) {
-        return Ok(());
-    }
     for key in kinds(stream).map(key) {
         let mut row = buffer.load::<Removals>(&key)?.unwrap_or_default();
         // The row stores a time, because a count would repeat after a restore.
@@ -78,40 +73,27 @@ pub(super) fn record_deletion(
     stream: &str,
     row: &mut StreamRow,
 ) -> Result<(), StoreError> {
-    if buffer.has_level(2) {
-        row.deleted_version = row.version;
-    }
+    row.deleted_version = row.version;
     note(buffer, stream, row.last_position)
 }
 
-/// Keeps the position of the last notice of level 1. Call it before each new notice.
-pub(crate) fn record_level_1_position(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    if buffer.has_level(2) && buffer.get(&earlier_key())?.is_none() {
-        let last_deletion_position = notices::position_of(buffer, buffer.head.notices)?;
-        buffer.save(earlier_key(), &Removals { last_deletion_position, stamp: 1 });
-    }
-    Ok(())
-}
-
 impl View {
-    /// The removals of the longest kind of a prefix; `None` if it has no kind, if the viewer may not read
-    /// all streams of that kind, or below level 2.
+    /// The removals of the longest kind of a prefix; `None` if it has no kind, or if the viewer may not read
+    /// all streams of that kind.
     pub(super) fn removals(&self, prefix: &str) -> Result<Option<Removals>, StoreError> {
         let Some(kind) = kinds(prefix).last() else { return Ok(None) };
         let restricted = self.viewer().filter(|rights| rights.is_restricted());
         let readable = restricted.and_then(|rights| rights.set(Access::Read, Kind::Stream));
         let is_hidden = readable.is_some_and(|names| !names.covers(&Names::prefix(kind)));
-        let reader = &**self.reader();
-        let (head, counters) = head::load(reader)?;
-        if is_hidden || counters.format < 2 {
+        if is_hidden {
             return Ok(None);
         }
-        let earlier = match write_buffer::load::<Removals>(reader, &earlier_key())? {
-            Some(earlier) => earlier.last_deletion_position,
-            None => notices::position_of(reader, head.notices)?,
-        };
+        let reader = &**self.reader();
         let mut removals = write_buffer::load::<Removals>(reader, &key(kind))?.unwrap_or_default();
-        removals.last_deletion_position = removals.last_deletion_position.max(earlier);
+        if let Some(unknown) = write_buffer::load::<Removals>(reader, &unknown_kind_key())? {
+            removals.last_deletion_position =
+                removals.last_deletion_position.max(unknown.last_deletion_position);
+        }
         Ok(Some(removals))
     }
 }
@@ -121,7 +103,7 @@ mod tests {
     use super::*;
     use crate::testing::Harness;
     use quorate_proto::{
-        command::v1::{RaiseStateFormat, command::Op},
+        command::v1::command::Op,
         event::v1::{AppendRequest, DeleteStreamRequest, Event},
     };
 
@@ -136,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_counts_for_its_kinds_and_one_of_level_1_for_all() {
+    fn a_deletion_counts_only_for_its_kinds() {
         let mut h = Harness::new();
         let delete = |h: &mut Harness, stream: &str| {
             let events = vec![Event { r#type: "T".to_owned(), ..Event::default() }];
@@ -153,13 +135,9 @@ mod tests {
         let last = |h: &Harness, prefix| {
             h.view().removals(prefix).unwrap().map(|removals| removals.last_deletion_position)
         };
-        let old = delete(&mut h, "old-1");
-        assert_eq!(last(&h, "order-"), None);
-        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-        assert_eq!(last(&h, "order-"), Some(old));
         let new = delete(&mut h, "shop/cart-1");
         let prefixes = ["order-", "shop/", "shop/cart-", "shop/cart-2", "shop/order-", "shop"];
-        let expected = [Some(old), Some(new), Some(new), Some(new), Some(old), None];
+        let expected = [Some(0), Some(new), Some(new), Some(new), Some(0), None];
         assert_eq!(prefixes.map(|prefix| last(&h, prefix)), expected);
     }
 }

@@ -89,7 +89,7 @@ impl Command for SetStreamLimitsRequest {
         let mut row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
         let was_unswept = row.has_unswept_rows();
         let own = LimitsRow::own(&row).changed(self.limits);
-        own.check(buffer, name).and(row.check_not_erasing(name))?;
+        own.check(name).and(row.check_not_erasing(name))?;
         // Limits from before the topic can still be removed.
         if !(row.is_limited() && self.limits.is_some_and(only_removes)) {
             check_not_beside_topic(buffer, name, &row)?;
@@ -247,7 +247,6 @@ impl Command for DeleteStreamRequest {
         row.deleted = true;
         removals::record_deletion(buffer, name, &mut row)?;
         sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)?;
-        removals::record_level_1_position(buffer)?;
         super::notices::note(buffer, name, last, false)?;
         done(DeleteStreamResponse { stream: name.clone(), last_version: last, deleted_count })
     }
@@ -332,7 +331,7 @@ pub(crate) fn expire_by_age(
 pub(crate) fn trims_by_size(buffer: &WriteBuffer<'_>, name: &str) -> Result<bool, StoreError> {
     let Some(row) = buffer.load::<StreamRow>(&stream_key(name))? else { return Ok(false) };
     let limits = LimitsRow::of(buffer, name, &row)?;
-    Ok(compact::measures(buffer, &row, limits) && compact::is_too_large(&row, limits))
+    Ok(compact::measures(&row, limits) && compact::is_too_large(&row, limits))
 }
 
 /// Handles the timer of the sweep: deletes the rows of some removed events.
@@ -366,7 +365,7 @@ fn trim_point_by_size(
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
-    if compact::measures(buffer, row, limits) {
+    if compact::measures(row, limits) {
         return compact::trim_point(buffer, row, limits);
     }
     let buffer = &*buffer;
@@ -416,9 +415,7 @@ fn trim_to(
         buffer.observer.events_trimmed(buffer, name, row.trimmed + 1..=version, position)?;
         row.bytes_trimmed = row.bytes_trimmed.max(span.bytes_through(buffer, version)?);
         row.trimmed = version;
-        if buffer.has_level(2) {
-            row.trimmed_position = position.value();
-        }
+        row.trimmed_position = position.value();
         removals::note(buffer, name, 0)?;
     }
     Ok(())
@@ -439,7 +436,7 @@ fn arm_age_timer(
     row: &mut StreamRow,
     limits: LimitsRow,
 ) -> Result<(), StoreError> {
-    if compact::measures(buffer, row, limits) && compact::is_too_large(row, limits) {
+    if compact::measures(row, limits) && compact::is_too_large(row, limits) {
         let due = buffer.now.after(10 * SWEEP_INTERVAL);
         let may_be_aside =
             buffer.counters.holds.has_timers && row.age_due_ms <= buffer.now.as_millis();

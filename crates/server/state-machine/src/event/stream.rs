@@ -114,10 +114,10 @@ pub(crate) struct StreamRow {
     /// Whether an event ever had a derived id.
     #[prost(bool, tag = "31")]
     pub(crate) derived_ids: bool,
-    /// The position of the last trimmed event, from level 2 on.
+    /// The position of the last trimmed event.
     #[prost(uint64, tag = "32")]
     pub(crate) trimmed_position: u64,
-    /// The stream's version at its last deletion, from level 2 on.
+    /// The stream's version at its last deletion.
     #[prost(uint64, tag = "33")]
     pub(crate) deleted_version: u64,
     /// How many of its events, including trimmed ones, the limits of count and bytes ignore: those of
@@ -127,7 +127,7 @@ pub(crate) struct StreamRow {
     /// The total size of those events, in bytes.
     #[prost(uint64, tag = "51")]
     pub(crate) exempt_bytes: u64,
-    /// Kafka's number for the codec of the last batch that was produced with one, from level 2 on.
+    /// Kafka's number for the codec of the last batch that was produced with one.
     #[prost(uint32, tag = "60")]
     pub(crate) codec: u32,
     /// The last version of that batch.
@@ -310,7 +310,7 @@ pub(crate) fn check_not_beside_topic(
     stream: &str,
     row: &StreamRow,
 ) -> Result<(), Error> {
-    if row.exists() || !buffer.has_level(2) {
+    if row.exists() {
         return Ok(());
     }
     let (name, digits) = split_partition(stream);

@@ -120,7 +120,7 @@ impl Command for SeekRequest {
         };
         let through = start(buffer, &old.settings, self.from, self.from_end, self.from_time)? - 1;
         let held = [old.open_count, old.parked_count, old.swept_count, old.consumer_count];
-        if buffer.has_level(2) && old.through == through && held == [0; 4] {
+        if old.through == through && held == [0; 4] {
             return respond(buffer, old, 0);
         }
         discard_rows(buffer, &old);

@@ -1,4 +1,4 @@
-//! Records which consumers receive the events of a group, from level 2 on.
+//! Records which consumers receive the events of a group.
 //!
 //! The records only inform an operator: no delivery depends on them. A consumer never leaves a group,
 //! so a new consumer replaces the least recent one once the list is full.
@@ -44,7 +44,7 @@ impl Group {
         name: &str,
         count: usize,
     ) -> Result<u64, StoreError> {
-        if count == 0 || !buffer.has_level(2) {
+        if count == 0 {
             return Ok(0);
         }
         let (names, order) = (self.row.list(List::Consumers), self.row.list(List::ConsumerOrder));

@@ -18,7 +18,7 @@ use crate::core::{
 };
 use quorate_store::{Reader, StoreError};
 
-use super::rows::{EntryRow, GroupRow, List, group_key};
+use super::rows::{EntryRow, GroupRow, List};
 
 /// What a group counts beside its settings, in bytes.
 const GROUP_BYTES: u64 = 1_024;
@@ -70,15 +70,6 @@ pub(super) fn fit_reason(reason: &str, free: &mut u64) -> String {
         }
         None => format!("{}...", &reason[..reason.floor_char_boundary(SHORT_REASON_BYTES - 3)]),
     }
-}
-
-/// Records the payers of the groups of level 1.
-pub(crate) fn record_payers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let rows = buffer.scan_prefix(group_key("")).map(|row| decode(row?.1));
-    for row in rows.collect::<Result<Vec<GroupRow>, _>>()? {
-        row.record_payer(buffer);
-    }
-    Ok(())
 }
 
 impl GroupRow {

@@ -130,7 +130,7 @@ pub(super) struct EntryRow {
     /// Once the event is swept, a hash of its stream's name, by which an erasure finds it.
     #[prost(fixed64, optional, tag = "13")]
     pub(super) swept_from: Option<u64>,
-    /// The consumer of the last delivery, from level 2 on.
+    /// The consumer of the last delivery.
     #[prost(uint64, tag = "14")]
     pub(super) consumer_id: u64,
 }

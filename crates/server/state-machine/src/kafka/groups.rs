@@ -221,10 +221,7 @@ impl Command for CommitOffsetsRequest {
         if has_grown {
             offsets::check_group(buffer, &self.group)?;
             // A first commit in a topic is an acknowledgement too.
-            if is_new
-                || !buffer.has_level(2)
-                || offsets::bytes_of(buffer, &self.group)? > GROUP_BYTES_FREE
-            {
+            if is_new || offsets::bytes_of(buffer, &self.group)? > GROUP_BYTES_FREE {
                 usage::enforce(buffer)?;
             }
         }

@@ -17,7 +17,7 @@ fn id(stream_id: u64, name: &str, seed: u64) -> [u8; 16] {
 }
 
 /// The id of a topic that the entry with this number creates.
-pub(super) fn of_created(name: &str, entry_number: u64) -> [u8; 16] {
+pub(crate) fn of_created(name: &str, entry_number: u64) -> [u8; 16] {
     plant!(RecreatedTopicKeepsId => return id(0, name, 1));
     id(0, name, entry_number)
 }
@@ -27,9 +27,9 @@ pub(super) fn of_stream(name: &str, row: &StreamRow) -> [u8; 16] {
     id(row.id, name, row.deleted_version)
 }
 
-/// The id of a topic, also of one that was stored at feature level 1.
+/// The id that a topic stores.
 pub(super) fn of_topic(topic: &Topic) -> [u8; 16] {
-    topic.id[..].try_into().unwrap_or_else(|_| id(0, &topic.name, 0))
+    topic.id[..].try_into().unwrap_or_default()
 }
 
 /// The id of the stream that a topic's id was made of; 0 if there is none.

@@ -1,8 +1,7 @@
 //! The rows of committed offsets: one for each topic and group, and one that leads there from the group.
 //!
-//! Both sides are bounded, so one entry can delete the offsets of a topic or of a group. From level 2 on, a
-//! topic has the totals of its groups, so a commit reads no other group's offsets. Offsets of level 1 join
-//! the totals at their next commit. Until then the limits of level 1 bound them, so nothing is migrated.
+//! Both sides are bounded, so one entry can delete the offsets of a topic or of a group. A topic has the
+//! totals of its groups, so a commit reads no other group's offsets.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +20,16 @@ use crate::{
 use quorate_proto::kafka::v1::Offset;
 use quorate_store::{Reader, StoreError};
 
-/// The maximum number of groups with offsets in one topic, at level 1 and from level 2 on.
-const TOPIC_GROUPS_MAX: usize = 1_000;
-const MORE_TOPIC_GROUPS_MAX: usize = 10_000;
-/// The largest size of a group's offsets in one topic at level 1, and in all topics, in bytes.
-const TOPIC_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of groups with offsets in one topic.
+const TOPIC_GROUPS_MAX: usize = 10_000;
+/// The number of groups that a topic's guests share. A guest is a group of another namespace.
+const GUESTS_MAX: usize = 1_000;
+/// The largest size of a guest's offsets in one topic, in bytes.
+const GUEST_BYTES_MAX: usize = 64 << 10;
+/// The largest size of a group's offsets in all topics, in bytes.
 const ALL_BYTES_MAX: usize = 2 << 20;
-/// The largest size of the offsets of all groups in one topic, in bytes: that of level 1.
-const ALL_GROUPS_BYTES_MAX: usize = TOPIC_GROUPS_MAX * TOPIC_BYTES_MAX;
+/// The largest size of the offsets of all groups in one topic, in bytes.
+const ALL_GROUPS_BYTES_MAX: usize = GUESTS_MAX * GUEST_BYTES_MAX;
 /// Sizes are rounded up to this many bytes, so that a commit seldom has to check the limits.
 const STEP_BYTES: usize = 1 << 10;
 
@@ -51,25 +52,18 @@ struct Committed {
 
 /// The value of the row that leads from a group to its offsets in a topic.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Subscription {
+pub(crate) struct Subscription {
     /// The rounded size of the offsets at their last commit.
     bytes: usize,
-    /// Whether they are in the topic's [`Totals`]. A byte after the size marks that.
-    is_counted: bool,
 }
 
 impl Subscription {
-    fn decode(value: &[u8]) -> Result<Self, StoreError> {
-        let mut fields = Fields::of_value(value);
-        Ok(Self { bytes: fields.u32()? as usize, is_counted: !fields.rest().is_empty() })
+    pub(crate) fn decode(value: &[u8]) -> Result<Self, StoreError> {
+        Ok(Self { bytes: Fields::of_value(value).u32()? as usize })
     }
 
     fn totals(self) -> Totals {
-        if self.is_counted {
-            Totals { groups: 1, bytes: self.bytes as u64 }
-        } else {
-            Totals::default()
-        }
+        Totals { groups: 1, bytes: self.bytes as u64 }
     }
 }
 
@@ -136,7 +130,7 @@ pub(super) fn bytes_of(buffer: &WriteBuffer<'_>, group: &str) -> Result<usize, S
 }
 
 /// Replaces or deletes a subscription, and updates the topic's totals. Returns the former one.
-fn subscribe(
+pub(crate) fn subscribe(
     buffer: &mut WriteBuffer<'_>,
     (group, topic): (&str, &str),
     new: Option<Subscription>,
@@ -145,23 +139,20 @@ fn subscribe(
     let old = buffer.get(&key)?.as_deref().map(Subscription::decode).transpose()?;
     match new {
         _ if new == old => return Ok(old),
-        Some(Subscription { bytes, is_counted }) => {
-            let mut value = u32::try_from(bytes).expect("it was checked").to_be_bytes().to_vec();
-            value.extend(is_counted.then_some(1));
-            buffer.put(key, value);
+        Some(Subscription { bytes }) => {
+            buffer.put_copy(key, &u32::try_from(bytes).expect("it was checked").to_be_bytes());
         }
         None => buffer.delete(key),
     }
-    let [removed, added] = [old, new].map(|each| each.unwrap_or_default().totals());
-    if removed != added {
-        for key in totals_keys(group, topic) {
-            let mut totals: Totals = buffer.load(&key)?.unwrap_or_default();
-            totals.groups = (totals.groups + added.groups).saturating_sub(removed.groups);
-            totals.bytes = (totals.bytes + added.bytes).saturating_sub(removed.bytes);
-            match totals.groups {
-                0 => buffer.delete(key),
-                _ => buffer.save(key, &totals),
-            }
+    let [removed, added] =
+        [old, new].map(|each| each.map(Subscription::totals).unwrap_or_default());
+    for key in totals_keys(group, topic) {
+        let mut totals: Totals = buffer.load(&key)?.unwrap_or_default();
+        totals.groups = (totals.groups + added.groups).saturating_sub(removed.groups);
+        totals.bytes = (totals.bytes + added.bytes).saturating_sub(removed.bytes);
+        match totals.groups {
+            0 => buffer.delete(key),
+            _ => buffer.save(key, &totals),
         }
     }
     Ok(old)
@@ -175,27 +166,25 @@ pub(super) fn commit(
     offsets: &[&Offset],
 ) -> Result<bool, Error> {
     let mut row: OffsetsRow = buffer.load(&offsets_key(topic, group))?.unwrap_or_default();
-    let (is_first, is_counted) = (row.partitions.is_empty(), buffer.has_level(2));
-    if is_first && !is_counted {
-        check_groups(names(buffer, offsets_key(topic, ""))?.len() + 1, TOPIC_GROUPS_MAX)?;
-    }
+    let is_first = row.partitions.is_empty();
     for &&Offset { partition, offset, ref metadata, leader_epoch, .. } in offsets {
         let metadata = metadata.clone();
         row.partitions.insert(partition, Committed { offset, metadata, leader_epoch });
     }
     let row = row.encode_to_vec();
-    // Another tenant keeps the limits of level 1, so that it leaves the topic's own groups their bytes.
+    // Another tenant has a lower limit, so that it leaves the topic's own groups their bytes.
     let is_guest = prefix_namespace(group) != prefix_namespace(topic);
-    let limit = if is_counted && !is_guest { ALL_BYTES_MAX } else { TOPIC_BYTES_MAX };
+    let limit = if is_guest { GUEST_BYTES_MAX } else { ALL_BYTES_MAX };
     check_size("the metadata of the topic's offsets", row.len(), limit)?;
     let bytes = row.len().next_multiple_of(STEP_BYTES);
     store(buffer, topic, offsets_key(topic, group), Some(row))?;
-    let old = subscribe(buffer, (group, topic), Some(Subscription { bytes, is_counted }))?;
+    let old = subscribe(buffer, (group, topic), Some(Subscription { bytes }))?;
     let has_grown = bytes > old.unwrap_or_default().bytes;
-    if has_grown && is_counted {
+    if has_grown {
         let all: Totals = buffer.load(&totals_key(topic))?.unwrap_or_default();
-        if is_first {
-            check_groups(all.groups as usize, MORE_TOPIC_GROUPS_MAX)?;
+        let groups = all.groups as usize;
+        if is_first && groups > TOPIC_GROUPS_MAX {
+            return Err(too_many("the topic's list of groups", groups, TOPIC_GROUPS_MAX).into());
         }
         if is_first && is_guest {
             check_guest(buffer, group, topic)?;
@@ -206,13 +195,6 @@ pub(super) fn commit(
     Ok(has_grown)
 }
 
-fn check_groups(count: usize, limit: usize) -> Result<(), Error> {
-    if count > limit {
-        return Err(too_many("the topic's list of groups", count, limit).into());
-    }
-    Ok(())
-}
-
 /// Checks that a group leaves others their share of a topic outside its namespace.
 fn check_guest(buffer: &WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), Error> {
     let (length, mut counts) = (totals_key(topic).len(), Vec::new());
@@ -221,7 +203,7 @@ fn check_guest(buffer: &WriteBuffer<'_>, group: &str, topic: &str) -> Result<(),
         counts.push((text(&key[length..])?, decode::<Totals>(totals)?.groups as usize));
     }
     let counts = counts.iter().map(|(prefix, count)| (prefix.as_str(), *count));
-    check_share(buffer, group, ("groups of one topic", TOPIC_GROUPS_MAX), counts)
+    check_share(buffer, group, ("groups of one topic", GUESTS_MAX), counts)
 }
 
 /// Checks the size of all offsets of a group.
@@ -277,7 +259,7 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
     for (key, value) in recount.rows(Key::of(Table::KafkaGroupTopic))? {
         let (mut fields, own) = (Fields::of_key(&key), Subscription::decode(&value)?.totals());
         let keys = totals_keys(&text(&fields.name()?)?, &text(fields.rest())?);
-        for key in keys.into_iter().filter(|_| own.groups > 0) {
+        for key in keys {
             let sum = counted.entry(key.bytes()).or_default();
             (sum.groups, sum.bytes) = (sum.groups + own.groups, sum.bytes + own.bytes);
         }

@@ -6,9 +6,9 @@ use crate::{
     core::{
         Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Retry,
         WriteBuffer, done, invalid,
-        limits::{COMMAND_BYTES_MAX, check_size, too_many},
+        limits::{check_size, too_many},
     },
-    event::append::{RECORD_BYTES_MAX, check_content, check_description},
+    event::append::{RECORD_BYTES_MAX, check_description},
     kafka::{
         codecs::{self, CODECS},
         producers::{self, SequenceCheck},
@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_proto::{
     auth::v1::Access,
-    command::v1::{Origin, Outcome, Refusal, command::Op, outcome::Result as Answer},
+    command::v1::{Origin, Outcome, Refusal, outcome::Result as Answer},
     event::v1::Event,
     kafka::v1::{ProduceRequest, ProduceResponse},
 };
@@ -33,12 +33,6 @@ const TYPE_CHANGES_MAX: usize = 1 << 14;
 fn check_record(event: &Event) -> Result<(), Refusal> {
     check_description(event)?;
     check_size("a record, with its key and headers,", event.encoded_len(), RECORD_BYTES_MAX)
-}
-
-/// Checks a batch against the limits of level 1, which are those of native appends.
-pub(crate) fn check_first_level_batch(op: &Op, batch: &ProduceRequest) -> Result<(), Refusal> {
-    check_size("the request", op.encoded_len(), COMMAND_BYTES_MAX)?;
-    batch.events.iter().try_for_each(check_content)
 }
 
 impl Command for ProduceRequest {
@@ -95,8 +89,7 @@ impl Command for ProduceRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (mut partition, row) = load_partition(buffer, &self.topic, self.partition)?;
-        partition.has_append_time &= buffer.has_level(2);
+        let (partition, row) = load_partition(buffer, &self.topic, self.partition)?;
         row.check_not_erasing(&partition.stream)?;
         let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
         let mut producer = None;

@@ -289,9 +289,7 @@ pub(super) fn record(
         row.batches.remove(0);
     }
     row.batches.push(BatchRow { first_sequence: batch.first_sequence, count, base_offset });
-    if buffer.has_level(2) {
-        row.id_base = buffer.counters.id_base;
-    }
+    row.id_base = buffer.counters.id_base;
     let (key, now) = (producer_key(place, batch.producer_id), buffer.now);
     match row.queued_ms {
         Some(queued) if LogTime::from_millis(queued).after(REQUEUE_INTERVAL) > now => {
@@ -368,8 +366,7 @@ pub(super) fn mark_all_possibly_forgotten(
     buffer: &mut WriteBuffer<'_>,
     stream: &str,
 ) -> Result<(), StoreError> {
-    let namespace = existing_namespace(buffer, stream)?.filter(|_| buffer.has_level(2));
-    let namespace = namespace.unwrap_or_default();
+    let namespace = existing_namespace(buffer, stream)?.unwrap_or_default();
     let totals = Totals { forgotten: buffer.entry_number(), ..totals(buffer, namespace)? };
     buffer.save(totals_key(namespace), &totals);
     Ok(())

@@ -67,7 +67,7 @@ struct Bases {
     grown: bool,
 }
 
-pub(super) fn topic_key(name: &str) -> Key {
+pub(crate) fn topic_key(name: &str) -> Key {
     Key::of(Table::KafkaTopic).raw(name.as_bytes())
 }
 
@@ -211,7 +211,7 @@ pub(super) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
 }
 
 /// Writes or deletes a row whose key starts with `name`, and counts it for that name's namespace.
-pub(super) fn store(
+pub(crate) fn store(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     key: Key,

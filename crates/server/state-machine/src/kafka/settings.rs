@@ -84,7 +84,7 @@ pub(super) fn check_batch(
     request: &ProduceRequest,
     partition: &Partition,
 ) -> Result<(), Error> {
-    if request.sent_bytes == 0 || !buffer.has_level(2) {
+    if request.sent_bytes == 0 {
         return Ok(());
     }
     let (defaults, topic) = (Defaults::load(buffer)?, &request.topic);
@@ -169,7 +169,7 @@ mod tests {
     use crate::{event::limits::LimitsRow, testing::Harness};
     use quorate_proto::{
         auth::v1::{self as auth, Access, Grant, Kind},
-        command::v1::{RaiseStateFormat, Reason, command::Op, outcome::Result as Answer},
+        command::v1::{Reason, command::Op, outcome::Result as Answer},
         event::v1::{
             AppendRequest, Event, SetPrefixLimitsRequest, SetStreamLimitsRequest, StreamLimits,
         },
@@ -197,8 +197,7 @@ mod tests {
         let grants = streams.map(|stream| Grant::exact(Access::Write, Kind::Stream, stream)).into();
         let rule = bytes(100).map(|limits| StreamLimits { max_count: Some(7), ..limits });
         let events = vec![Event { r#type: "A".into(), ..Event::default() }];
-        let setup: [Op; 6] = [
-            RaiseStateFormat { state_format: 2 }.into(),
+        let setup: [Op; 5] = [
             auth::CreateRoleRequest { name: name.clone(), grants, ..Default::default() }.into(),
             auth::CreateUserRequest { name, roles, ..Default::default() }.into(),
             SetPrefixLimitsRequest { prefix: "r".into(), limits: rule, ..Default::default() }

@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_proto::{
     auth::v1::{self as auth, Access, Grant, Kind},
-    command::v1::{AdvanceTime, RaiseStateFormat, Reason, command::Op, outcome},
+    command::v1::{AdvanceTime, Reason, command::Op, outcome},
     event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, StreamLimits},
     kafka::v1::*,
 };
@@ -310,7 +310,6 @@ fn offsets_are_deleted_only_if_the_checked_members_are_still_those_of_the_group(
         Op::DeleteOffsets(DeleteOffsetsRequest { group: "g".into(), ..request })
     };
     ok(&mut h, create("t", 2));
-    ok(&mut h, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     assert_eq!(refusal(&mut h, deletion(0, 0)), Some(Reason::GroupNotFound));
     let first = save(&mut h, 0, 1, &["a"]).unwrap();
     ok(&mut h, commit("g", Some((1, "a")), &[("t", 0), ("t", 1)]));

@@ -38,18 +38,8 @@ use quorate_proto::{
 use quorate_store::StoreError;
 use quorate_types::plant;
 
-/// The maximum number of partitions of a topic at level 1; later it is [`rows::PARTITIONS_MAX`].
-const PARTITIONS_MAX: u32 = 256;
-
-/// Checks a new topic against the limits of level 1.
-pub(crate) fn check_first_level_topic(topic: &CreateTopicRequest) -> Result<(), Refusal> {
-    if topic.as_writer {
-        return Err(invalid("`as_writer` is not allowed"));
-    }
-    check_partitions(topic.partitions, PARTITIONS_MAX)
-}
-
-fn check_partitions(count: u32, limit: u32) -> Result<(), Refusal> {
+fn check_partitions(count: u32) -> Result<(), Refusal> {
+    let limit = rows::PARTITIONS_MAX;
     if (1..=limit).contains(&count) {
         return Ok(());
     }
@@ -96,7 +86,7 @@ impl Command for CreateTopicRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        check_partitions(self.partitions, rows::PARTITIONS_MAX)?;
+        check_partitions(self.partitions)?;
         check_settings(&self.name, self.limits, &self.configs)
     }
 
@@ -113,17 +103,13 @@ impl Command for CreateTopicRequest {
         }
         // The stream of this name may have been deleted with the call for streams.
         forget(buffer, name)?;
-        let mut limits = self.limits;
-        if buffer.has_level(2) {
-            for stream in streams(name, topic.bases.len()) {
-                let first = first_limits(buffer, self, &stream, &mut topic.configs)?;
-                if given(first).is_some() {
-                    set_limits(stream, first).apply(buffer, call)?;
-                }
+        for stream in streams(name, topic.bases.len()) {
+            let first = first_limits(buffer, self, &stream, &mut topic.configs)?;
+            if given(first).is_some() {
+                set_limits(stream, first).apply(buffer, call)?;
             }
-            limits = None;
         }
-        configure(buffer, call, topic, limits, &self.configs)?;
+        configure(buffer, call, topic, None, &self.configs)?;
         done(Done {})
     }
 }
@@ -156,7 +142,7 @@ impl Command for CreatePartitionsRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_topic(&self.name)?;
-        check_partitions(self.partitions, rows::PARTITIONS_MAX)
+        check_partitions(self.partitions)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
@@ -361,9 +347,6 @@ fn configure(
     limits: Option<StreamLimits>,
     configs: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
-    if !buffer.has_level(2) {
-        topic.id.clear();
-    }
     topic.configs.extend(configs.clone());
     topic.configs.retain(|_, value| !value.is_empty());
     check_metadata(&topic.configs)?;

@@ -1,6 +1,6 @@
 //! The extent of nested transactions, and what changes if they are wide (decision 65).
 //!
-//! A wide transaction has more elements than level 1 allows. Its entry does all their work, so each of
+//! A wide transaction has more than 1,024 elements. Its entry does all their work, so each of
 //! them delays the next large write.
 
 use core::mem;
@@ -10,14 +10,10 @@ use bytes::Bytes;
 
 use crate::core::{
     WriteBuffer,
-    limits::{KEY_BYTES_MAX, check_bounds, check_key},
     rows::{effect::ChangeKind, pending::Pending},
     settings::Limits,
 };
-use quorate_proto::{
-    command::v1::Refusal,
-    kv::v1::{RequestOp, TxnRequest, compare::Target, request_op::Request},
-};
+use quorate_proto::kv::v1::{RequestOp, TxnRequest, request_op::Request};
 use quorate_store::StoreError;
 use quorate_types::KeyRange;
 
@@ -39,16 +35,13 @@ const WIDE_DIRECT: Limits = Limits { keys: 400_000, bytes: 16 << 20, released: 0
 pub(super) struct Extent {
     /// Its comparisons and operations.
     pub(super) elements: usize,
-    pub(super) levels: usize,
 }
 
 impl Extent {
     pub(super) fn of(txn: &TxnRequest) -> Self {
-        let elements = txn.compare.len() + txn.success.len() + txn.failure.len();
-        nested(txn).map(Self::of).fold(Self { elements, levels: 1 }, |all, inner| Self {
-            elements: all.elements + inner.elements,
-            levels: all.levels.max(inner.levels + 1),
-        })
+        let own = txn.compare.len() + txn.success.len() + txn.failure.len();
+        let inner: usize = nested(txn).map(|inner| Self::of(inner).elements).sum();
+        Self { elements: own + inner }
     }
 
     /// The work of its elements if it is wide, in visits of the index of keys; otherwise 0.
@@ -70,7 +63,7 @@ pub(super) fn widen(
     txn: &TxnRequest,
 ) -> Result<Option<DeletedKeys>, StoreError> {
     let elements = Extent::of(txn).elements;
-    if elements <= NARROW_ELEMENTS_MAX || !buffer.budget.is_large() {
+    if elements <= NARROW_ELEMENTS_MAX {
         return Ok(None);
     }
     let pending = Pending::load(buffer, &buffer.head)?.0.len();
@@ -103,22 +96,4 @@ impl DeletedKeys {
         // The caller checks whether this exceeds the budget.
         let _ = buffer.budget.spend(passed.count() as u64, 0);
     }
-}
-
-/// Refuses a transaction with a key that is too long for level 1.
-pub(super) fn check_short_keys(txn: &TxnRequest) -> Result<(), Refusal> {
-    for compare in &txn.compare {
-        if !matches!(compare.target, Some(Target::HeldLock(_))) {
-            check_bounds("compare", (&compare.key, &compare.range_end), KEY_BYTES_MAX)?;
-        }
-    }
-    let mut requests = txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request);
-    requests.try_for_each(|request| match request {
-        Request::Range(read) => check_bounds("range", (&read.key, &read.range_end), KEY_BYTES_MAX),
-        Request::Put(put) => check_key("key", &put.key, KEY_BYTES_MAX),
-        Request::DeleteRange(range) => {
-            check_bounds("range", (&range.key, &range.range_end), KEY_BYTES_MAX)
-        }
-        Request::Txn(nested) => check_short_keys(nested),
-    })
 }

@@ -18,7 +18,7 @@ use crate::core::{
         keyspace::{self, ChangeId, Current},
         pending::{Deletion, Pending},
     },
-    settings::{Limits, WRITE_LIMITS},
+    settings::WRITE_LIMITS,
 };
 use crate::kv::extent::Extent;
 use quorate_proto::{
@@ -47,10 +47,8 @@ const BYTES_PER_WORK: u64 = 256;
 
 /// Gives a write of keys the cluster's limits instead of those of one entry.
 pub(super) fn allow(buffer: &mut WriteBuffer<'_>) {
-    if buffer.has_level(2) {
-        let limits = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
-        buffer.budget = Budget::large(limits, buffer.config.limits);
-    }
+    let limits = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
+    buffer.budget = Budget::large(limits, buffer.config.limits);
 }
 
 impl Command for SetWriteLimitsRequest {
@@ -293,11 +291,7 @@ impl View {
     /// `kv.v1.KvService/GetWriteLimits`.
     pub fn write_limits(&self) -> Result<GetWriteLimitsResponse, StoreError> {
         let counters = head::load(self.reader().as_ref())?.1;
-        let Limits { keys, bytes, .. } = Limits::default();
-        let limits = match counters.format {
-            0 | 1 => WriteLimits { keys: keys / 2, bytes },
-            _ => counters.write_limits.unwrap_or(WRITE_LIMITS),
-        };
+        let limits = counters.write_limits.unwrap_or(WRITE_LIMITS);
         Ok(GetWriteLimitsResponse { limits: Some(limits) })
     }
 }

@@ -24,7 +24,7 @@ use crate::{
         self,
         audit::range_deletions,
         check_held_lock,
-        extent::{self, DeletedKeys, Extent},
+        extent::{self, DeletedKeys},
         large, outline,
     },
     lock,
@@ -45,13 +45,8 @@ use quorate_types::{KeyRange, Revision, plant};
 /// The maximum number of comparisons in a transaction, and of operations in each of its lists.
 const OPS_MAX: usize = 128;
 
-/// At level 1, the maximum number of comparisons and operations of a transaction with all nested ones.
-const ELEMENTS_MAX: usize = 1_024;
-
-/// At level 1, the maximum number of transactions inside each other.
-const DEPTH_MAX: usize = 16;
-
-/// The maximum number of such elements from level 2 on. etcd's largest write has fewer.
+/// The maximum number of comparisons and operations of a transaction with all nested ones. etcd's
+/// largest write has fewer.
 const WIDE_ELEMENTS_MAX: usize = 400_000;
 
 impl Command for TxnRequest {
@@ -206,18 +201,6 @@ impl Writes<'_> {
             first.is_some_and(|key| range.contains(key))
         })
     }
-}
-
-/// Refuses a valid transaction that exceeds the limits of level 1.
-pub(super) fn check_first_level(txn: &TxnRequest) -> Result<(), Refusal> {
-    let extent = Extent::of(txn);
-    if extent.levels > DEPTH_MAX || extent.elements > ELEMENTS_MAX {
-        let message = format!(
-            "transactions nest at most {DEPTH_MAX} deep, with {ELEMENTS_MAX} elements in all"
-        );
-        return Err(invalid(message).with("rule", "too_many_operations"));
-    }
-    extent::check_short_keys(txn)
 }
 
 /// Executes a transaction. Stops when the budget is exceeded; the command is then rejected.

@@ -236,11 +236,9 @@ fn deletable(
     is_returned: bool,
 ) -> Result<Deletable, Error> {
     let (mut found, mut budget) = (Deletable::default(), buffer.budget);
-    // At level 1 a key counts as read and as changed.
-    let weight = if budget.is_large() { 1 } else { 2 };
     for row in read::existing_in(buffer, &buffer.head, range)? {
         let key = row?.map(|(key, _)| key);
-        if !budget.spend(weight, key.as_ref().map_or(0, Bytes::len)) {
+        if !budget.spend(1, key.as_ref().map_or(0, Bytes::len)) {
             found = Deletable::default();
             break;
         }

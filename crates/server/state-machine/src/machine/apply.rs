@@ -31,7 +31,6 @@ use crate::{
     machine::{
         caller::{self, Callers},
         failure::{self, ApplyFailure, Panic, Work},
-        first_level::check_first_level,
         reports::Areas,
         restore, timers,
         watched::Watched,
@@ -105,7 +104,6 @@ impl Machine {
                 config.supported_level,
             )));
         }
-        level::allow_compression(store.as_ref(), counters.format);
         let mut machine = Self {
             store,
             config,
@@ -213,7 +211,6 @@ impl Machine {
                 }
             };
         assert!(applied.head.time >= self.head.time, "log time never goes back");
-        level::allow_compression(self.store.as_ref(), counters.format);
         self.store.commit_changes(batch)?;
         self.is_loaded = true;
         if timers_moved {
@@ -303,14 +300,10 @@ fn apply_entry(
     usage::settle(buffer)?;
     buffer.begin();
     Work::Payload.begin();
-    let had_level_2 = buffer.has_level(2);
     match &entry.payload {
         Payload::Noop => {}
         Payload::Membership(membership) => buffer.head.membership = membership.clone(),
         Payload::Command(data) => apply_command(buffer, callers, data)?,
-    }
-    if !had_level_2 && buffer.has_level(2) {
-        counting::start_recounts(buffer)?;
     }
     let is_planted = buffer.config.planted_panic == Some(PlantedPanic::Entry(entry.index));
     assert!(!is_planted, "{}", PlantedPanic::MESSAGE);
@@ -372,8 +365,7 @@ fn apply_command(
         }
         None => Err(invalid("unknown command")),
         Some(op) => {
-            // A cluster has no issuers before level 2.
-            let jwt = command.jwt.as_ref().filter(|_| buffer.has_level(2));
+            let jwt = command.jwt.as_ref();
             let rights = command.actor.map(|actor| callers.rights(buffer, (actor, jwt)));
             buffer.rights = rights.transpose()?;
             buffer.caller_address = command::decode_caller_address(&command.caller_address);
@@ -417,9 +409,6 @@ fn decide(
     op: &Op,
 ) -> Result<Option<Outcome>, Error> {
     validate(op)?;
-    if !buffer.has_level(2) {
-        check_first_level(op)?;
-    }
     if let Op::CommitQuery(commit) = op {
         // No client waits for a commit, so a query that may not continue is paused instead.
         let decision = caller::authorize_query(buffer, callers, commit)
@@ -495,7 +484,7 @@ fn audit(buffer: &mut WriteBuffer<'_>, op: &Op, records: Vec<Record>) -> Result<
     #[cfg(any(test, feature = "simulated"))]
     assert!(command.may_audit(), "{} has an event without an address", first.action);
     // Such a call has its effect outside the state.
-    if buffer.has_level(2) && !matches!(op, Op::RecordCall(_)) && !buffer.has_changed()? {
+    if !matches!(op, Op::RecordCall(_)) && !buffer.has_changed()? {
         return Ok(());
     }
     match command.policy().rate {

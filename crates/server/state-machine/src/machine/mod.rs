@@ -3,8 +3,8 @@
 mod apply;
 pub(crate) mod authorize;
 mod caller;
+pub(crate) mod convert;
 mod failure;
-pub(crate) mod first_level;
 #[cfg(test)]
 mod handle_tests;
 #[cfg(test)]

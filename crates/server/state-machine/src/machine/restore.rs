@@ -6,18 +6,16 @@
 //! used again: revisions, and with them fencing tokens, and the numbers of sessions and instances
 //! leap past them. Positions of events have no gaps and continue.
 //!
-//! From level 2 on, a restore also holds back locks and deletion by age (decision 76). At level 1 it
-//! does exactly what release 0.1 did.
+//! A restore also holds back locks and deletion by age (decision 76).
 
 pub(super) mod holds;
 mod report;
 mod text;
 
 pub use holds::RESTORE_WAIT_MAX;
-pub use text::{LEVEL_1_RESTORE, restore_lines};
+pub use text::restore_lines;
 
 use crate::{
-    auth::counting,
     cluster::{
         self,
         restores::{Ancestor, RestoreRow},
@@ -25,8 +23,7 @@ use crate::{
     core::{
         End, Fields, Key, Keyspace, Record, Table, WriteBuffer,
         budget::ReleaseBudget,
-        duration,
-        level::{self, FIRST_LEVEL},
+        duration, miscounted,
         rows::{
             head::{self, HISTORIES, Head},
             write_buffer::{self, Finished},
@@ -66,12 +63,10 @@ const DEFAULT_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The settings of a restore. Founders whose settings give different states refuse each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// With 1, a backup of feature level 1 keeps that level, and is restored as by release 0.1. 0 is no limit.
-    pub level_max: u32,
     /// For how long no lock is granted, at most [`RESTORE_WAIT_MAX`]. The default is the longest TTL among
     /// the backup's holders, from 60 s to 10 minutes, or the rest of the backup's own wait if that is longer.
     pub lock_wait: Option<Duration>,
-    /// From level 2 on, revisions, fencing tokens and ids leap at least to this number, at most 2^53.
+    /// Revisions, fencing tokens and ids leap at least to this number, at most 2^53.
     pub revision_min: u64,
 }
 
@@ -104,8 +99,7 @@ pub fn restore_with(
     buffer.begin();
     // No call waits for this, so all work is done at once.
     (buffer.release_budget, buffer.timed) = (ReleaseBudget::unlimited(), true);
-    let is_guarded = buffer.has_level(2) || options.level_max != FIRST_LEVEL;
-    let row = is_guarded.then(|| describe(&buffer, digest, options)).transpose()?;
+    let row = describe(&buffer, digest, options)?;
     // Queues come first: a lock of an ended session must not go to a caller of the old cluster.
     restore_sessions(&mut buffer)?;
     while buffer.counters.ended_sessions > 0 {
@@ -116,25 +110,19 @@ pub fn restore_with(
     roster::disown(&mut buffer)?;
     erasure::forget_purges(&mut buffer)?;
     cluster::archives::forget_archives(&mut buffer)?;
-    cluster::disown(&mut buffer, &source(digest, row.as_ref(), options))?;
+    cluster::disown(&mut buffer, &source(digest, &row, options))?;
     buffer.head.membership = Membership::default();
     for keyspace in HISTORIES {
         buffer.head.compact(keyspace, buffer.head.revision_of(keyspace));
     }
     buffer.counters.restored = true;
     usage::settle(&mut buffer)?;
-    if let Some(row) = row {
-        if row.raised_level {
-            buffer.counters.format = 2;
-            counting::start_recounts(&mut buffer)?;
-        }
-        holds::hold(&mut buffer, row.lock_wait_ms);
-        row.save(&mut buffer);
-        fence_clients(&mut buffer)?;
-        usage::settle(&mut buffer)?;
-    }
-    let Finished { batch, applied, counters, .. } = buffer.finish();
-    level::allow_compression(store, counters.format);
+    holds::hold(&mut buffer, row.lock_wait_ms);
+    row.save(&mut buffer);
+    // Kafka's consumers must join again, and so notice the restore.
+    kafka::dismiss_members(&mut buffer)?;
+    usage::settle(&mut buffer)?;
+    let Finished { batch, applied, .. } = buffer.finish();
     store.commit_changes(batch)?;
     Ok(applied.head)
 }
@@ -167,7 +155,6 @@ fn describe(
     Ok(RestoreRow {
         ancestors,
         digest: digest.to_owned(),
-        raised_level: !buffer.has_level(2),
         longest_ttl_ms: duration::millis(longest_ttl),
         lock_wait_ms: duration::millis(wait.min(RESTORE_WAIT_MAX)),
         start_ms: None,
@@ -177,30 +164,16 @@ fn describe(
 }
 
 /// What founders compare before they exchange entries: the digest, and each setting that has shaped the state.
-fn source(digest: &str, row: Option<&RestoreRow>, options: RestoreOptions) -> String {
+fn source(digest: &str, row: &RestoreRow, options: RestoreOptions) -> String {
     let mut source = digest.to_owned();
-    if row.is_some_and(|row| row.raised_level) {
-        source += " raised to feature level 2";
-    }
-    if let Some(row) = row.filter(|_| options.lock_wait.is_some()) {
+    if options.lock_wait.is_some() {
         let wait = Duration::from_millis(row.lock_wait_ms);
         source = format!("{source} with restore_lock_wait {wait:?}");
     }
-    if row.is_some() && options.revision_min > 0 {
+    if options.revision_min > 0 {
         source = format!("{source} with restore_revision_min {}", options.revision_min);
     }
     source
-}
-
-/// Changes what the clients of the old cluster rely on, so that they notice the restore. It runs at level 2,
-/// before the first entry.
-fn fence_clients(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    kafka::dismiss_members(buffer)
-}
-
-/// The same at the first command, after the leap.
-fn fence_clients_at_start(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    cluster::epochs::record_restore(buffer)
 }
 
 /// Keeps the sessions of a restored state and restarts their TTLs. Sessions that were opened to
@@ -247,31 +220,28 @@ impl Readings {
 
 /// Leaps past all numbers that were ever assigned, to the microseconds since 1970. No cluster makes
 /// a million changes per second for long, so a later cluster always has higher numbers, even if one
-/// backup is restored twice. From level 2 on, keys follow a slower clock.
+/// backup is restored twice. Keys follow a slower clock.
 pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let row = RestoreRow::load(buffer)?;
-    let backup = row.as_ref().and_then(|row| row.ancestors.last());
-    let backup = backup.map(|backup| LogTime::from_millis(backup.time_ms));
-    let (now, today, offset) = (buffer.now, buffer.time_of_day(), buffer.head.time_offset);
-    let floor = row.as_ref().map_or(0, |row| row.revision_min);
+    let mut row = RestoreRow::load(buffer)?.ok_or_else(|| miscounted("restores"))?;
+    let backup = row.ancestors.last_mut().ok_or_else(|| miscounted("restores"))?;
+    let backup_time = LogTime::from_millis(backup.time_ms);
+    let today = buffer.time_of_day();
+    let floor = row.revision_min;
+
     let micros = |time: LogTime| time.as_millis().saturating_mul(1_000);
-    let beyond = |last: u64| match backup {
-        Some(backup) => Readings { backup: micros(backup.after(offset)), now: micros(now) }
-            .beyond(last)
-            .max(floor),
-        None if micros(now) > last => micros(now),
-        None => last + LEAP_WITHOUT_CLOCK,
+    let fast = Readings {
+        backup: micros(backup_time.after(buffer.head.time_offset)),
+        now: micros(buffer.now),
     };
     let tens = |time: LogTime| time.as_millis().saturating_sub(KEYS_ORIGIN_MS).saturating_mul(100);
+    let slow = Readings { backup: tens(backup_time), now: tens(today) };
+    let beyond = |last: u64| fast.beyond(last).max(floor);
+
     for keyspace in HISTORIES {
         let last = buffer.head.revision_of(keyspace).value();
-        // A higher revision may come from a restore at level 1, and must keep to the clock of those.
-        let revision = Revision::new(match backup {
-            Some(backup) if keyspace == Keyspace::User && last < ROUNDED_REVISION => {
-                Readings { backup: tens(backup), now: tens(today) }.beyond(last).max(floor)
-            }
-            _ => beyond(last),
-        });
+        // A revision of keys that is so high may have followed the fast clock, and must keep to it.
+        let clock = if keyspace == Keyspace::User && last < ROUNDED_REVISION { slow } else { fast };
+        let revision = Revision::new(clock.beyond(last).max(floor));
         buffer.head.set_revision(keyspace, revision);
         buffer.head.compact(keyspace, revision);
     }
@@ -281,15 +251,11 @@ pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     if buffer.head.auth.version != 0 {
         buffer.counters.auth_id = beyond(buffer.counters.auth_id);
     }
-    if let Some(mut row) = row {
-        row.start_ms = Some(today.as_millis());
-        if let Some(backup) = row.ancestors.last_mut() {
-            backup.next_revision = buffer.head.kv_revision().value();
-        }
-        row.save(buffer);
-        holds::start_ticking(buffer);
-        fence_clients_at_start(buffer)?;
-    }
+    backup.next_revision = buffer.head.kv_revision().value();
+    row.start_ms = Some(today.as_millis());
+    row.save(buffer);
+    holds::start_ticking(buffer);
+    cluster::epochs::record_restore(buffer)?;
     let detail = "users, grants and tokens are those of the backup";
     audit::append(buffer, Record::new("Restore", "", detail))
 }

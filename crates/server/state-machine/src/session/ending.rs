@@ -93,10 +93,8 @@ impl Command for CloseSessionRequest {
         if session::is_intervention(buffer, session)? {
             buffer.intervention = Some(Record::new("CloseSession", session, ""));
         }
-        if buffer.has_level(2) {
-            // The response promises a release, whatever the timers of this entry have used.
-            buffer.release_budget = ReleaseBudget::new(buffer.config.limits.released);
-        }
+        // The response promises a release, whatever the timers of this entry have used.
+        buffer.release_budget = ReleaseBudget::new(buffer.config.limits.released);
         end(buffer, &[session], End::Closed)?;
         done(CloseSessionResponse { revision: buffer.head.kv_revision().value() })
     }
@@ -333,7 +331,7 @@ fn release_lease(
     size: LeaseSize,
 ) -> Result<bool, StoreError> {
     let direct = Budget::large(WRITE_LIMITS, buffer.config.limits);
-    if buffer.has_level(2) && direct.after_direct(size.keys, size.bytes).is_none() {
+    if direct.after_direct(size.keys, size.bytes).is_none() {
         return release_large_lease(buffer, session, bound);
     }
     if !buffer.release_budget.take_all(size.keys, size.bytes) {

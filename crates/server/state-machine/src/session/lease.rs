@@ -22,12 +22,6 @@ use quorate_proto::{
 use quorate_store::{Reader, StoreError};
 use quorate_types::SessionId;
 
-/// The maximum number of keys of a lease at level 1.
-pub const KEYS_MAX: u64 = 10_000;
-
-/// The maximum total length of a lease's keys at level 1, in bytes: what one deletion may read.
-pub const KEY_BYTES_MAX: u64 = 4 << 20;
-
 /// The prefix of the rows of all users for an id.
 fn rows(lease_id: i64) -> Key {
     Key::of(Table::Lease).u64(lease_id.cast_unsigned())
@@ -70,13 +64,12 @@ pub(crate) fn find_usable(
     }
 }
 
-/// The lease that a command names. Level 1 shares none.
+/// The lease that a command names.
 pub(crate) fn named(
     buffer: &WriteBuffer<'_>,
     lease_id: i64,
 ) -> Result<Option<SessionId>, StoreError> {
-    let find = if buffer.has_level(2) { find_usable } else { find };
-    find(buffer, buffer.rights.as_deref(), lease_id)
+    find_usable(buffer, buffer.rights.as_deref(), lease_id)
 }
 
 /// The lease that a caller without a credential has granted, if this caller may write all its keys and
@@ -103,10 +96,7 @@ pub(crate) fn check_size(buffer: &WriteBuffer<'_>, binding: Binding) -> Result<(
     if lease_id == 0 {
         return Ok(());
     }
-    let WriteLimits { keys, bytes } = match buffer.has_level(2) {
-        true => buffer.counters.write_limits.unwrap_or(WRITE_LIMITS),
-        false => WriteLimits { keys: KEYS_MAX, bytes: KEY_BYTES_MAX },
-    };
+    let WriteLimits { keys, bytes } = buffer.counters.write_limits.unwrap_or(WRITE_LIMITS);
     let (what, limit) = match LeaseSize::of(buffer, session)? {
         size if size.keys > keys => ("keys", keys),
         size if size.bytes > bytes => ("bytes of keys", bytes),

@@ -244,7 +244,7 @@ fn start_with(
     let home = buffer.rights.as_ref().and_then(|rights| rights.home());
     let subject = buffer.rights.as_ref().and_then(|rights| rights.subject.as_ref());
     let others = (buffer.rights.as_ref())
-        .filter(|rights| buffer.has_level(2) && rights.is_restricted())
+        .filter(|rights| rights.is_restricted())
         .and_then(|rights| rights.other_resource_namespaces(buffer.share_owner()))
         .filter(|others| others.len() <= OTHER_NAMESPACES_MAX);
     let row = SessionRow {

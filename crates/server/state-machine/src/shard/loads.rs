@@ -1,8 +1,7 @@
 //! What follows from the results of loads (rules S9 and S10).
 //!
 //! A failure never ends a grant: the owner keeps trying, and after a pause the shard takes the last
-//! step of an ordinary move. A member is excluded only once another one has loaded its shard. Only
-//! requests of level 2 set a shard's `load`, so nothing here changes a row at level 1.
+//! step of an ordinary move. A member is excluded only once another one has loaded its shard.
 
 use std::collections::BTreeMap;
 
@@ -26,9 +25,9 @@ const FAILED_SESSIONS_MAX: usize = 8;
 /// The most shards of a set that move at once after failed loads.
 const FAILED_MOVES_MAX: usize = 256;
 /// How long a shard stays with its owner after its first failure, in milliseconds, and how often
-/// further failures double that.
+/// further failures double that: up to 64 s.
 const STAY_MS: u64 = 1_000;
-const STAY_DOUBLINGS_MAX: u32 = 8;
+const STAY_DOUBLINGS_MAX: u32 = 6;
 /// How often repetitions double an exclusion, or the pause of a member that serves nothing.
 const EXCLUSION_DOUBLINGS_MAX: u32 = 5;
 /// A member's exclusions are forgotten this many times `load_backoff` after the last one.

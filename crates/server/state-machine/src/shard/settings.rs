@@ -44,7 +44,7 @@ pub(super) fn complete(set: Option<&ShardSet>) -> Result<ShardSet, Refusal> {
         return Err(too_many("`zones`", set.zones.len(), ZONES_MAX));
     }
     set.zones.iter().try_for_each(|zone| check_text("zones", zone, 0, NAME_BYTES_MAX))?;
-    // These two stay unset, because level 1 does not have them.
+    // These two stay unset, and get their defaults when they are read.
     bounded("load_timeout", set.load_timeout, LOAD_TIMEOUT)?;
     bounded("load_backoff", set.load_backoff, LOAD_BACKOFF)?;
     Ok(ShardSet {

@@ -12,7 +12,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::core::{
-    level,
+    level::UPGRADE_STEPS,
     rows::head::{self, Head},
 };
 use quorate_store::{Batch, Reader, Row, Store, StoreError};
@@ -55,6 +55,9 @@ pub enum SnapshotError {
     /// The snapshot's format is unknown to this program.
     #[error("the snapshot has format {0}, this program knows format {VERSION}")]
     Version(u32),
+    /// A backup has a state that release 0.2 must raise first.
+    #[error("the state has feature level 1: {UPGRADE_STEPS}")]
+    Obsolete,
     /// An incremental snapshot is malformed or does not fit.
     #[error("invalid incremental snapshot: {0}")]
     Delta(&'static str),
@@ -166,7 +169,7 @@ pub struct SnapshotLoader<'a> {
     batch_bytes: usize,
     rows: u64,
     last_key: Bytes,
-    head: Option<Head>,
+    head_row: Option<Bytes>,
     stage: Stage,
 }
 
@@ -198,7 +201,7 @@ impl<'a> SnapshotLoader<'a> {
             batch_bytes: 0,
             rows: 0,
             last_key: Bytes::new(),
-            head: None,
+            head_row: None,
             stage: Stage::Opening,
         }
     }
@@ -219,11 +222,18 @@ impl<'a> SnapshotLoader<'a> {
     /// # Errors
     /// If the snapshot is incomplete, or if the store fails.
     pub fn finish(mut self) -> Result<Head, SnapshotError> {
+        let row = self.finish_rows()?;
+        let (head, _) = head::decode(&row).map_err(|error| self.corrupt(error.message()))?;
+        Ok(head)
+    }
+
+    /// Stores the last rows, and returns the head row, which may have any feature level.
+    pub(crate) fn finish_rows(&mut self) -> Result<Bytes, SnapshotError> {
         if self.stage != Stage::Ended {
             return Err(self.corrupt("it ends early"));
         }
         self.flush()?;
-        self.head.take().ok_or_else(|| self.corrupt("it has no head"))
+        self.head_row.clone().ok_or_else(|| self.corrupt("it has no head"))
     }
 
     /// Consumes one element from the buffer; `false` if it is incomplete.
@@ -271,12 +281,8 @@ impl<'a> SnapshotLoader<'a> {
             if key != head::key() {
                 return Err(self.corrupt("it does not open with the head"));
             }
-            let (head, counters) =
-                head::decode(&value).map_err(|error| self.corrupt(error.message()))?;
-            level::allow_compression(self.store, counters.format);
-            self.head = Some(head);
+            self.head_row = Some(value.clone());
         }
-        assert!(self.head.is_some(), "the head is the first row");
         self.rows += 1;
         self.last_key = key.clone();
         self.batch_bytes += key.len() + value.len();

@@ -340,7 +340,7 @@ fn add_query(
     let mut query = Assignment { id, name, streams: streams.expect(CHECKED), ..Default::default() };
     query.adopt(buffer);
     admit_query(buffer, &roster.queries, &query)?;
-    for stream in query.outputs().filter(|_| buffer.has_level(2)) {
+    for stream in query.outputs() {
         check_not_beside_topic(buffer, stream, &load_stream(buffer, stream)?)?;
     }
     versions::add(buffer, roster, query, member)

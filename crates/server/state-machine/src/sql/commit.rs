@@ -158,9 +158,7 @@ fn store(
     if let Some(append) = append.take_if(|_| waits) {
         buffer.save(output_key(id, sequence), &append);
         staged.output_to = sequence + 1;
-        if buffer.has_level(2) {
-            staged.output_bytes += append.encoded_len() as u64 + 2 * CHUNK_OVERHEAD_BYTES;
-        }
+        staged.output_bytes += append.encoded_len() as u64 + 2 * CHUNK_OVERHEAD_BYTES;
     }
     let Some(progress) = part.progress.clone() else {
         row.staged = Some(staged);

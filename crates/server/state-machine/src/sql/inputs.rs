@@ -111,7 +111,7 @@ fn readers(reader: &dyn Reader, lengths: &Numbers, stream: &str) -> Result<Vec<u
 /// Records the events of an entry for the materialized views that read them. So a view that lacks no
 /// input is current without a commit. The entry's blocks are those of the run from `first_block` on.
 pub(crate) fn appended(buffer: &mut WriteBuffer<'_>, first_block: usize) -> Result<(), StoreError> {
-    if buffer.applied.events.len() <= first_block || !buffer.has_level(2) {
+    if buffer.applied.events.len() <= first_block {
         return Ok(());
     }
     let Some(lengths) = buffer.load_single::<Numbers>(Table::QueryPrefixes)? else {

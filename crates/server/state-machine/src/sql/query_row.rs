@@ -91,7 +91,7 @@ pub(super) struct Staged {
     /// The sequence number after the commit's last part with output; 0 if there is none.
     #[prost(uint64, tag = "4")]
     pub(super) output_to: u64,
-    /// The size of that output with its rows, from level 2 on.
+    /// The size of that output with its rows.
     #[prost(uint64, tag = "5")]
     pub(super) output_bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! Resumes the queries that a quota of bytes has paused, once their commit fits. From level 2 on.
+//! Resumes the queries that a quota of bytes has paused, once their commit fits.
 //!
 //! The namespace keeps the fewest bytes that one of them needs, and sets a timer when it has them. So a
 //! query that cannot continue causes no entries. Nothing is lost: it reads on from its last commit.

@@ -64,7 +64,7 @@ impl Command for PauseQuery {
         let mut changed = false;
         for query in versions(buffer, &self.name, self.query_id)? {
             if !query.paused && (self.epoch == 0 || self.epoch == query.epoch) {
-                let waits = self.memory_bytes > 0 && self.epoch != 0 && buffer.has_level(2);
+                let waits = self.memory_bytes > 0 && self.epoch != 0;
                 let how = if waits { Pause::ForMemory(self.memory_bytes) } else { Pause::Draining };
                 let is_silent = self.reason.is_empty() && query.is_view();
                 pause(buffer, query.id, if is_silent { "paused" } else { &self.reason }, how)?;
@@ -204,7 +204,7 @@ fn resume(
         return Ok(false);
     };
     let mut row = QueryRow::load(buffer, query.id)?;
-    if request.epoch != 0 && buffer.has_level(2) {
+    if request.epoch != 0 {
         // The owner has reserved the memory, so the query stays with it.
         let changed = query.epoch == request.epoch && query.awaited_bytes > 0;
         if changed {

@@ -10,7 +10,7 @@ use quorate_proto::{
     command::v1::{
         AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition,
         CreateDefinitions, DropDefinition, ExpireSessions, ExpiredSession, PauseQuery,
-        QueryStreams, RaiseStateFormat, Reason, ResumeQuery, command::Op,
+        QueryStreams, Reason, ResumeQuery, command::Op,
     },
     event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event},
     sql::v1::{
@@ -364,7 +364,6 @@ fn a_commit_to_a_stream_that_is_being_erased_pauses_the_query_and_loses_no_resul
 #[test]
 fn a_query_that_waits_for_memory_is_resumed_only_by_its_owner_and_never_after_a_clients_pause() {
     let mut h = with_query();
-    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     let wait = |h: &mut Harness| {
         let (name, reason, epoch) = ("q".into(), "full".into(), assignments(h)[0].epoch);
         let pause = PauseQuery { name, reason, epoch, memory_bytes: 7, ..Default::default() };

@@ -69,9 +69,6 @@ pub(super) fn add(
         return Err(invalid(message).into());
     }
     if query.is_view() {
-        if !buffer.has_level(2) {
-            return Err(invalid("a materialized view needs feature level 2").into());
-        }
         let mut view = ViewRow::default();
         if !(query.streams.inputs.is_empty() && query.streams.input_prefixes.is_empty()) {
             view.add_input(start_after + 1, last);

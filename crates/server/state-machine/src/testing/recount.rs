@@ -44,7 +44,7 @@ impl View {
         crate::sql::recount(&recount)?;
         crate::erasure::recount(&recount)?;
         overhead::compare_sizes(&recount)?;
-        counting::recount(&recount, counters.format >= 2)
+        counting::recount(&recount)
     }
 }
 

@@ -55,9 +55,6 @@ pub(super) fn may_abort(
     let may_write =
         owner.allows(&RequiredAccess::new(Access::Write, Kind::Resource, Names::exact(resource)));
     plant!(ForeignTransactionAborted => return Ok(may_write));
-    if !buffer.has_level(2) {
-        return Ok(may_write);
-    }
     if buffer.get(&resource_key(resource))?.is_none() {
         return Ok(false);
     }

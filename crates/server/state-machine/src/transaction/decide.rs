@@ -154,7 +154,7 @@ fn commit(
     (id, session): (TransactionId, &SessionRow),
     request: &CommitRequest,
 ) -> Result<DecisionRow, Error> {
-    let (mut row, namespace) = (DecisionRow::default(), owner_of(buffer, session));
+    let (mut row, namespace) = (DecisionRow::default(), session.namespace.as_str());
     retention::check_histories(buffer, namespace, id)?;
     for branch in &request.branches {
         let (resource, number) = (branch.resource.as_ref().expect(CHECKED), branch.number);
@@ -194,11 +194,6 @@ fn commit(
     row.revision = written.keys.as_ref().map_or(0, |keys| keys.revision);
     buffer.committed_keys = written.keys;
     Ok(row)
-}
-
-/// The namespace in whose shares the transactions of a session count; empty without one.
-fn owner_of<'a>(buffer: &WriteBuffer<'_>, session: &'a SessionRow) -> &'a str {
-    if buffer.has_level(2) { &session.namespace } else { "" }
 }
 
 /// Counts an unfinished branch for a namespace, or returns why it may have no more. In a resource
@@ -353,7 +348,7 @@ fn store(
     mut row: DecisionRow,
 ) -> Result<IdState, StoreError> {
     (row.user, row.time_ms) = (session.user, buffer.now.as_millis());
-    row.namespace = owner_of(buffer, session).to_owned();
+    row.namespace.clone_from(&session.namespace);
     buffer.save(decision_key(id), &row);
     buffer.counters.decisions.commits += u64::from(row.is_committed());
     buffer.counters.decisions.aborts += u64::from(!row.is_committed());

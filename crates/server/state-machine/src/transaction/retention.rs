@@ -3,7 +3,7 @@
 //! A branch can be recorded as finished although it is still prepared: a resolver may have scanned a
 //! copy of its database. So the number of a dropped commit stays in a row of its session, and such a
 //! branch is never rolled back (rule T1). The same row keeps a delayed copy of a commit from running
-//! after its decision is dropped. From level 2 on, each namespace has a queue and a limit of its own.
+//! after its decision is dropped. Each namespace has a queue and a limit of its own.
 
 use bytes::Bytes;
 use prost::Message as _;

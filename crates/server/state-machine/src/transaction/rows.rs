@@ -51,7 +51,7 @@ pub(super) struct DecisionRow {
     pub(super) first_position: u64,
     #[prost(uint64, tag = "8")]
     pub(super) last_position: u64,
-    /// The namespace of its session, in whose share it counts; empty without one, and at level 1.
+    /// The namespace of its session, in whose share it counts; empty without one.
     #[prost(string, tag = "9")]
     pub(super) namespace: String,
 }

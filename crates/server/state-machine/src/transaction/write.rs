@@ -98,9 +98,7 @@ pub(super) fn write(
     if let Some(keys) = keys {
         let done = txn(buffer, keys)?;
         buffer.budget.check(0)?;
-        if buffer.budget.is_large() {
-            buffer.budget = Budget::new(buffer.config.limits);
-        }
+        buffer.budget = Budget::new(buffer.config.limits);
         (response.succeeded, response.keys) = (done.succeeded, Some(done));
     }
     if let Some(events) = events.filter(|_| response.succeeded) {

@@ -3,6 +3,7 @@
 use std::{io, path::PathBuf};
 
 use crate::backup::format::VERSION;
+use quorate_state_machine::UPGRADE_STEPS;
 use quorate_store::StoreError;
 
 /// A failure to write, read or load a backup.
@@ -61,6 +62,12 @@ pub enum BackupError {
         path: PathBuf,
         /// The file's format version.
         version: u32,
+    },
+    /// The backup is intact, but only release 0.2 can restore it.
+    #[error("{} is a backup of feature level 1: restore it and {UPGRADE_STEPS}", path.display())]
+    Obsolete {
+        /// The file.
+        path: PathBuf,
     },
     /// The store into which the backup was loaded failed.
     #[error(transparent)]

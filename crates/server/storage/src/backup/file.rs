@@ -16,7 +16,9 @@ use crate::backup::{
 };
 use quorate_proto::cluster::v1::{SnapshotHeader, SnapshotSummary};
 use quorate_runtime::os::{FileExt as _, OpenOptionsExt as _};
-use quorate_state_machine::{Head, Machine, MachineConfig, SnapshotError, SnapshotLoader, View};
+use quorate_state_machine::{
+    Head, Machine, MachineConfig, SnapshotError, SnapshotLoader, View, finish_backup,
+};
 use quorate_store::{Engine, files::sync_directory};
 use quorate_store::{Store, StoreError};
 
@@ -237,7 +239,7 @@ pub struct Loaded {
 }
 
 /// Loads a backup into an empty store and verifies all of it. If this fails, the store must be
-/// discarded. The store is not persisted.
+/// discarded. The store is not persisted. The state of a backup of release 0.2 is converted.
 ///
 /// # Errors
 /// If the file cannot be read, any byte is damaged, the format is unknown, or the store fails.
@@ -248,13 +250,15 @@ pub fn load(path: &Path, store: &dyn Store) -> Result<Loaded, BackupError> {
         BackupReader::open(BufReader::with_capacity(BUFFER_BYTES, file)).map_err(format_error)?;
     let snapshot_error = |error: SnapshotError, offset: u64| match error {
         SnapshotError::Store(error) => BackupError::Store(error),
+        SnapshotError::Obsolete => BackupError::Obsolete { path: path.into() },
         error => BackupError::Damaged { path: path.into(), offset, what: error.to_string() },
     };
     let mut loader = SnapshotLoader::new(store);
     while let Some(chunk) = reader.chunk().map_err(format_error)? {
         loader.feed(&chunk).map_err(|error| snapshot_error(error, reader.offset()))?;
     }
-    let head = loader.finish().map_err(|error| snapshot_error(error, reader.offset()))?;
+    let head =
+        finish_backup(loader, store).map_err(|error| snapshot_error(error, reader.offset()))?;
     let reported = (header.applied_index, header.term, header.revision, header.position);
     let held =
         (head.index.value(), head.term.value(), head.kv_revision().value(), head.position.value());

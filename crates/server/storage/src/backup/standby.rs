@@ -24,7 +24,8 @@ use quorate_types::{Incarnation, NodeId};
 const PROMOTED_FILE: &str = "promoted";
 /// A base that is being loaded.
 const NEXT_FILE: &str = "next";
-const FORMAT_VERSION: u64 = 1;
+/// The format of the directory. Release 0.2 has format 1.
+const FORMAT_VERSION: u64 = 2;
 
 /// Why a directory cannot be used as that of a standby.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +107,8 @@ impl StandbyDir {
 
     fn check(path: &Path) -> Result<(), StandbyError> {
         if path.join(STANDBY_FILE).exists() {
+            // Even the lock writes a file, and a directory of another format must stay as it is.
+            Self::read_notes(path)?;
             Ok(())
         } else if Self::is_promoted(path) {
             Err(StandbyError::Promoted(path.into()))
@@ -116,6 +119,11 @@ impl StandbyDir {
         }
     }
 
+    fn read_notes(path: &Path) -> Result<StandbyNotes, Error> {
+        let open = |text: &str, file: &str| sealed::open(text, file, FORMAT_VERSION);
+        Ok(sealed::read(path, STANDBY_FILE, open)?.unwrap_or_default())
+    }
+
     fn lock(path: &Path) -> Result<Self, StandbyError> {
         let _lock = lock(path).map_err(|error| match error {
             Error::InUse { path, holder } => StandbyError::InUse { path, holder },
@@ -123,10 +131,7 @@ impl StandbyDir {
         })?;
         // The last holder may have promoted it.
         Self::check(path)?;
-        let notes = sealed::read(path, STANDBY_FILE, |text, file| {
-            sealed::open(text, file, FORMAT_VERSION)
-        })?;
-        let opened = Self { path: path.into(), notes: notes.unwrap_or_default(), _lock };
+        let opened = Self { path: path.into(), notes: Self::read_notes(path)?, _lock };
         opened.remove_next()?;
         Ok(opened)
     }

@@ -10,14 +10,11 @@
 //! Every pointer has the checksum of what it points to. A part that has not changed is not written
 //! again. The superblocks are equal copies that are written in turn, so a torn write or a flipped bit
 //! leaves one that is not older than the last finished checkpoint.
-//!
-//! Release 0.1 ignores the retained checkpoints, and may overwrite their pages. That looks like damage
-//! of them, and its first checkpoint drops them.
 
 use core::ops::Bound;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak},
 };
 
 use bytes::{Buf as _, BufMut as _};
@@ -33,9 +30,7 @@ use crate::StoreError;
 use quorate_types::plant;
 
 const MAGIC: &[u8] = b"QUORATES";
-const FORMAT: u32 = 1;
-/// The format while a segment is compressed, which release 0.1 refuses.
-const FORMAT_COMPRESSED: u32 = 2;
+const FORMAT: u32 = 2;
 /// The bytes of a superblock before its checksum.
 const BODY_BYTES: usize = PAGE as usize - 8;
 
@@ -113,7 +108,6 @@ pub(super) struct Retained {
 #[derive(Default)]
 pub(super) struct Manifest {
     sequence: u64,
-    format: u32,
     pub(super) tables: Arc<Tables>,
     pub(super) retained: Vec<Retained>,
     parts: Parts,
@@ -236,15 +230,13 @@ impl Manifest {
         let space = &context.space;
         let len = space.file(|file| file.len())?;
         let copies = [decode_superblock(space, &pages[0])?, decode_superblock(space, &pages[1])?];
-        let Some((sequence, format, root)) = copies.into_iter().flatten().max_by_key(|copy| copy.0)
-        else {
+        let Some((sequence, root)) = copies.into_iter().flatten().max_by_key(|copy| copy.0) else {
             // A crash during the creation leaves one of these lengths.
             return match len {
                 0 | DATA_START => Ok(None),
                 _ => Err(space.corrupt("both superblocks fail their checksums")),
             };
         };
-        context.compresses.store(format == FORMAT_COMPRESSED, Relaxed);
         let (segments, lists, manifest) = Default::default();
         let mut loader = Loader { context, segments, lists, manifest };
         let (root, Root { runs, retained: roots }) = loader.list(root)?;
@@ -259,12 +251,12 @@ impl Manifest {
         for segment in all_segments(&tables).filter(|segment| segment.extent.end() > len) {
             segment.find_flaws()?;
         }
-        Ok(Some(Self { sequence, format, tables, retained, root: Some(root), ..loader.manifest }))
+        Ok(Some(Self { sequence, tables, retained, root: Some(root), ..loader.manifest }))
     }
 
     fn superblock(&self) -> Vec<u8> {
         let root = self.root.as_ref().expect("it is stored").pointer();
-        encode_superblock(self.sequence, self.format, &root)
+        encode_superblock(self.sequence, &root)
     }
 
     /// All space that it keeps, except for the segments of retained checkpoints.
@@ -317,8 +309,7 @@ impl Manifest {
             root.retained.push(self.describe(context, tables, &mut parts)?);
         }
         let (root, sequence) = (Some(Stored::write(space, &root)?), self.sequence + 1);
-        let format = if context.has_compressed_segments() { FORMAT_COMPRESSED } else { FORMAT };
-        let next = Self { sequence, format, tables, retained, parts, root, flaws: Vec::new() };
+        let next = Self { sequence, tables, retained, parts, root, flaws: Vec::new() };
         space.file(|file| {
             plant!(CheckpointBeforeSync => return Ok(()));
             file.sync_data()
@@ -391,9 +382,9 @@ fn write_superblocks(space: &Space, page: &[u8], offsets: &[u64]) -> Result<()> 
     })
 }
 
-fn encode_superblock(sequence: u64, format: u32, root: &Pointer) -> Vec<u8> {
+fn encode_superblock(sequence: u64, root: &Pointer) -> Vec<u8> {
     let mut page = MAGIC.to_vec();
-    page.put_u32_le(format);
+    page.put_u32_le(FORMAT);
     page.put_u64_le(sequence);
     page.put_u16_le(root.encoded_len() as u16);
     page.extend(root.encode_to_vec());
@@ -403,16 +394,16 @@ fn encode_superblock(sequence: u64, format: u32, root: &Pointer) -> Vec<u8> {
     page
 }
 
-/// The sequence, the format and the root; `None` if the page is damaged.
-fn decode_superblock(space: &Space, page: &[u8]) -> Result<Option<(u64, u32, Pointer)>> {
+/// The sequence and the root; `None` if the page is damaged.
+fn decode_superblock(space: &Space, page: &[u8]) -> Result<Option<(u64, Pointer)>> {
     let (body, mut checksum) = page.split_at(BODY_BYTES);
     let intact = xxh3_64(body) == checksum.get_u64_le();
     let Some(mut fields) = body.strip_prefix(MAGIC).filter(|_| intact) else { return Ok(None) };
     let (format, sequence, len) = (fields.get_u32_le(), fields.get_u64_le(), fields.get_u16_le());
-    if ![FORMAT, FORMAT_COMPRESSED].contains(&format) {
-        let advice = "use a newer version of Quorate";
+    if format != FORMAT {
+        let advice = "use the version of Quorate that wrote it";
         return Err(space.error(format_args!("unknown format version {format}: {advice}")));
     }
     let root = Pointer::decode(fields.take(len.into())).map_err(|error| space.corrupt(error))?;
-    Ok(Some((sequence, format, root)))
+    Ok(Some((sequence, root)))
 }

@@ -42,8 +42,6 @@ const REPORTS_MAX: usize = 1_024;
 pub(super) struct Context {
     pub(super) space: Arc<Space>,
     pub(super) options: EngineOptions,
-    /// Whether new segments of events are compressed.
-    pub(super) compresses: AtomicBool,
     /// What compression saves in the segments of all views, in bytes.
     saved_bytes: AtomicU64,
     cache: Mutex<Cache>,
@@ -55,11 +53,12 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn new(space: Space, options: EngineOptions) -> Arc<Self> {
-        let (compresses, saved_bytes, cache, flawed, rewritten) = Default::default();
+        let (saved_bytes, cache, flawed, rewritten) = Default::default();
         let space = space.into();
-        Arc::new(Self { space, options, compresses, saved_bytes, cache, flawed, rewritten })
+        Arc::new(Self { space, options, saved_bytes, cache, flawed, rewritten })
     }
 
+    #[cfg(test)]
     pub(super) fn has_compressed_segments(&self) -> bool {
         self.saved_bytes.load(Relaxed) > 0
     }
@@ -103,8 +102,7 @@ pub(super) struct Description {
     /// The checksum of the summary.
     #[prost(fixed64, tag = "7")]
     pub(super) checksum: u64,
-    /// Set if the segment only records that the rows from `first` to just below `last` are lost. Its
-    /// checksum is wrong, so release 0.1 fails to read it too.
+    /// Set if the segment only records that the rows from `first` to just below `last` are lost.
     #[prost(bool, tag = "8")]
     pub(super) is_lost: bool,
     /// All bytes of a segment with the head; otherwise empty.

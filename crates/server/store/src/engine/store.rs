@@ -352,10 +352,6 @@ impl Store for Engine {
         self.write(|add| changes.drain(add))
     }
 
-    fn allow_compression(&self) {
-        self.context.compresses.store(true, Relaxed);
-    }
-
     fn snapshot(&self) -> Arc<dyn Reader> {
         self.view()
     }

@@ -1,7 +1,7 @@
 //! Writes sorted rows as segments.
 
 use core::mem;
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -147,7 +147,7 @@ impl<'a> Writer<'a> {
         assert_eq!(self.block_start, self.bytes.len(), "a segment ends with a complete block");
         let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
         (self.meta.first, self.meta.last) = (key(0), key(last as usize));
-        if self.meta.first.starts_with(&[EVENT_TABLE]) && self.context.compresses.load(Relaxed) {
+        if self.meta.first.starts_with(&[EVENT_TABLE]) {
             self.compress();
         }
         let end = self.bytes.len();

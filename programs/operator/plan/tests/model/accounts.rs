@@ -24,7 +24,7 @@ fn the_cluster_has_exactly_the_declared_accounts_and_only_the_first_needs_a_rest
     let account =
         |name: &str, role: &str| json!({ "namespace": "a", "name": name, "roles": [role] });
     let mut world = World::running(0, 3);
-    world.spec["version"] = "0.2.0".into();
+    world.spec["version"] = "0.4.0".into();
     world.converge_serving();
     world.declare(&json!([account("web", "w"), { "namespace": "b", "roles": ["r"] }]));
     world.converge_serving();

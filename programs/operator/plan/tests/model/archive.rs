@@ -5,9 +5,8 @@ use serde_json::json;
 
 use crate::world::World;
 
-fn archiving(seed: u64, version: &str) -> World {
+fn archiving(seed: u64) -> World {
     let mut spec = crate::spec(3);
-    spec["version"] = version.into();
     spec["serviceAccountName"] = "node".into();
     spec["jobs"] = json!({ "priorityClassName": "low" });
     let mut world = World::new(seed, spec);
@@ -19,7 +18,7 @@ fn archiving(seed: u64, version: &str) -> World {
 #[test]
 fn the_archiver_gets_its_own_token_and_its_removal_forgets_the_archive() {
     for seed in 0..10 {
-        let mut world = archiving(seed, "0.2.0");
+        let mut world = archiving(seed);
         let pods = world.uids();
         world.converge_serving();
         let Some(Object::Archiver { template, .. }) = world.object(Kind::Archiver) else {
@@ -50,8 +49,7 @@ fn an_archiver_that_cannot_run_is_reported() {
         assert_eq!(action, None::<Action>);
         status.condition("Degraded").unwrap().reason.clone()
     };
-    assert_eq!(fault(&archiving(0, "0.1.0").observe()), "ArchiveFailed");
-    let mut world = archiving(0, "0.2.0");
+    let mut world = archiving(0);
     assert_eq!(fault(&Observed { has_foreign_archiver: true, ..world.observe() }), "NameInUse");
     world.converge_serving();
     assert_eq!(fault(&Observed { archiver_failed: true, ..world.observe() }), "ArchiveFailed");

@@ -24,7 +24,7 @@ const CRASHES: f32 = 0.2;
 const ROUNDS_MAX: usize = 600;
 
 fn spec(size: u32) -> Value {
-    json!({ "size": size, "version": "0.1.0", "storage": { "size": "10Gi" } })
+    json!({ "size": size, "version": "0.3.0", "storage": { "size": "10Gi" } })
 }
 
 /// Runs `test` for each seed, and names the first that fail.
@@ -163,17 +163,17 @@ fn every_operation_completes_without_losing_the_quorum() {
         world.converge_serving();
         assert_eq!(world.ids(), [1, 3, 4, 5, 6]);
 
-        world.spec["version"] = "0.2.0".into();
+        world.spec["version"] = "0.4.0".into();
         world.converge_serving();
         world.actions();
-        assert_eq!(world.level(), 1, "the level is held");
+        assert_eq!(world.level(), 3, "the level is held");
         let uids = world.uids();
-        world.spec["featureLevel"] = 2.into();
+        world.spec["featureLevel"] = 4.into();
         world.spec["storage"]["size"] = "20Gi".into();
         world.spec["backup"] = json!({ "schedule": "@daily", "keep": 7, "claimName": "backups" });
         world.renew = "now".into();
         world.converge_serving();
-        assert_eq!((world.level(), world.uids()), (2, uids), "none of these restarts a pod");
+        assert_eq!((world.level(), world.uids()), (4, uids), "none of these restarts a pod");
         assert!(world.claims.values().all(|claim| claim.bytes == 20 << 30));
         assert!(world.objects.contains_key(&Kind::BackupJob));
         assert_eq!(world.tls.as_ref().unwrap().0.renew, "now");
@@ -207,7 +207,7 @@ fn random_faults_break_no_invariant_and_the_cluster_converges_if_its_data_allows
         }
         world.broken.clear();
         world.spec["settings"] = json!({});
-        world.spec["version"] = "0.2.0".into();
+        world.spec["version"] = "0.4.0".into();
         world.spec["size"] = world.rng.choice([1, 3, 5]).into();
         if world.try_converge() {
             return;
@@ -263,14 +263,14 @@ fn at_a_lost_quorum_the_operator_only_reports() {
     assert_eq!((world.reason("Ready"), world.reason("Degraded")), ("NoQuorum", "NoQuorum"));
     assert!(world.status.condition("Degraded").unwrap().message.contains("restore a backup"));
 
-    world.spec["version"] = "0.2.0".into();
+    world.spec["version"] = "0.4.0".into();
     assert!(matches!(world.actions()[..], [Action::Apply(_)]), "only the template changes");
 }
 
 #[test]
 fn a_node_that_is_down_is_not_replaced_and_holds_up_a_rollout() {
     let mut world = World::running(0, 5);
-    world.spec["version"] = "0.2.0".into();
+    world.spec["version"] = "0.4.0".into();
     world.break_machine(2);
     world.now += 30 * DAY;
     let uids = world.uids();
@@ -295,11 +295,11 @@ fn a_failed_rollout_stops_at_one_pod_and_a_corrected_specification_repairs_it() 
 #[test]
 fn an_invalid_or_paused_specification_changes_nothing() {
     let mut world = World::running(0, 3);
-    for version in ["0.2.0", "0.1.0", "0.2.0"] {
+    for version in ["0.4.0", "0.3.0", "0.4.0"] {
         world.spec["version"] = version.into();
         world.converge();
     }
-    world.spec["featureLevel"] = 2.into();
+    world.spec["featureLevel"] = 4.into();
     world.converge();
     let valid = world.spec.clone();
     // Work is due, so that doing nothing means something.
@@ -309,10 +309,11 @@ fn an_invalid_or_paused_specification_changes_nothing() {
         ("size", json!(4), "size is 4"),
         ("backup", json!({ "schedule": "0 3 30 2 *", "keep": 1, "claimName": "b" }), "no such day"),
         ("version", json!("latest"), "version is \"latest\""),
-        ("version", json!("0.4.0"), "skips a release"),
+        ("version", json!("0.6.0"), "skips a release"),
         ("version", json!("2.0.0"), "skips a release"),
-        ("version", json!("0.1.9"), "may not read data of feature level 2"),
-        ("featureLevel", json!(1), "the cluster has 2"),
+        ("version", json!("0.3.9"), "may not read data of feature level 4"),
+        ("featureLevel", json!(3), "the cluster has 4"),
+        ("featureLevel", json!(2), "levels begin at 3"),
         ("storage", json!({ "size": "10G" }), "cannot shrink"),
         ("settings", json!({ "bootstrap": true }), "settings.bootstrap is set by the operator"),
         ("settings", json!({ "peer_tls_ca": "x" }), "settings.peer_tls_ca is set by the operator"),
@@ -348,7 +349,7 @@ fn certificates_and_the_token_are_renewed_in_time_for_decades() {
 #[test]
 fn a_restore_waits_for_its_token_and_takes_the_newest_level() {
     let mut world = World::new(0, spec(3));
-    world.spec["version"] = "0.2.0".into();
+    world.spec["version"] = "0.4.0".into();
     world.spec["restore"] = json!({ "claimName": "backups", "path": "shop/a.qrb" });
     world.actions();
     assert_eq!((world.reason("Degraded"), world.pods.len()), ("SecretMissing", 0));
@@ -356,12 +357,12 @@ fn a_restore_waits_for_its_token_and_takes_the_newest_level() {
     world.admin =
         Some(world::Admin { version: 0, ca, token: 0, next: None, archive: None, owned: false });
     world.converge();
-    assert_eq!(world.level(), 2);
+    assert_eq!(world.level(), 4);
 
     let mut empty = World::new(0, spec(3));
-    empty.spec["version"] = "0.2.0".into();
+    empty.spec["version"] = "0.4.0".into();
     empty.converge();
-    assert_eq!(empty.level(), 2);
+    assert_eq!(empty.level(), 4);
 }
 
 #[test]
@@ -397,6 +398,7 @@ fn a_growth_that_is_stuck_can_be_taken_back() {
 #[test]
 fn the_revision_of_a_specification_never_changes() {
     let mut spec = spec(3);
+    spec["version"] = "0.1.0".into();
     let revision = |spec: &Value| Spec::deserialize(spec).unwrap().template.revision();
     assert_eq!(revision(&spec), "8975d0ce805c6e93");
     spec["image"] = "quorate:a".into();

@@ -246,36 +246,15 @@ fn a_pod_in_which_no_node_can_work_is_refused_by_the_name_of_the_field() {
 }
 
 #[test]
-fn a_field_whose_flag_the_version_lacks_is_refused() {
-    let backup =
-        json!({ "schedule": "@daily", "keep": 7, "claimName": "b", "encryptTo": ["age1"] });
-    let restore = json!({ "claimName": "b", "path": "old.qrb", "identitySecretName": "key" });
-    for (key, value, field) in [
-        ("serviceAccounts", json!({ "audience": "shop" }), "serviceAccounts"),
-        ("backup", backup, "backup.encryptTo"),
-        ("restore", restore, "restore.identitySecretName"),
-    ] {
-        let mut world = World::new(0, spec(1));
-        world.spec[key] = value;
-        for (version, mistake) in [("0.1.9", field), ("0.2.0", "")] {
-            world.spec["version"] = version.into();
-            let status = decide(&world.observe()).1;
-            let message = &status.condition("SpecValid").unwrap().message;
-            assert_eq!(message.split(' ').next(), Some(mistake), "{}", world.spec);
-        }
-    }
-}
-
-#[test]
-fn a_cluster_that_runs_with_little_memory_is_valid_until_its_pods_would_change() {
+fn a_cluster_below_the_first_level_is_left_unchanged() {
     let mut world = World::running(0, 1);
-    world.spec["resources"] = json!({ "limits": { "memory": "256Mi" } });
+    world.cluster.as_mut().unwrap().level = 2;
     let mut seen = world.observe();
-    seen.pods.get_mut(&0).unwrap().revision = world.template().revision();
-    assert_eq!(decide(&seen).1.condition("SpecValid").unwrap().status, "True");
-    seen.spec.as_mut().unwrap().template.image = Some("newer".to_owned());
+    seen.record.as_mut().unwrap().level = 2;
     let (action, status) = decide(&seen);
-    assert!(action.is_none() && status.condition("SpecValid").unwrap().message.contains("384 MiB"));
+    assert!(
+        action.is_none() && status.condition("SpecValid").unwrap().message.contains("back it up")
+    );
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Pod {
     }
 
     pub fn allowed_level(&self) -> u32 {
-        let Some(Object::Settings { level_max, .. }) = &self.files else { return 1 };
+        let Some(Object::Settings { level_max, .. }) = &self.files else { return 3 };
         self.supported_level().min(level_max.unwrap_or(u32::MAX))
     }
 
@@ -235,7 +235,7 @@ impl World {
         let Some(pod) = self.pods.get(&index).filter(|pod| pod.process.is_none()) else { return };
         let Some(Object::Settings { record, .. }) = &pod.files else { return };
         let Some(id) = record.seats.get(&index).map(|seat| seat.member) else { return };
-        let level = self.cluster.as_ref().map_or(1, |cluster| cluster.level);
+        let level = self.cluster.as_ref().map_or(3, |cluster| cluster.level);
         let fails = pod.template.settings.contains_key("misspelt") || pod.supported_level() < level;
         if fails
             || pod.image.starts_with("wrong:")
@@ -272,7 +272,7 @@ impl World {
         let tokens = [(self.admin.as_ref().unwrap().token, (self.now + 90 * DAY, false))].into();
         let members = vec![founder];
         self.cluster =
-            Some(Cluster { id: self.unique(), members, last_id: id, leader: id, level: 1, tokens });
+            Some(Cluster { id: self.unique(), members, last_id: id, leader: id, level: 3, tokens });
     }
 
     pub fn member(&mut self, id: u64) -> Option<&mut Member> {

@@ -13,7 +13,7 @@ use quorate_types::Duration;
 /// The shortest time for which a shard stays with a member after its load has failed.
 const STAY: Duration = Duration::from_secs(1);
 /// How often further failures double that.
-const STAY_DOUBLINGS_MAX: u32 = 8;
+const STAY_DOUBLINGS_MAX: u32 = 6;
 
 impl Model {
     /// Each shard whose load has failed, with its owner's session and the longest back-off that S9

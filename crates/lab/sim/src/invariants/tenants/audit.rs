@@ -10,8 +10,8 @@ use quorate_proto::{
 };
 use quorate_state_machine::{View, catch_refusal};
 
-/// What readers see of the thing that a command sets, if it can succeed without a change. From level 2
-/// on it needs its event only if this changes.
+/// What readers see of the thing that a command sets, if it can succeed without a change. It needs
+/// its event only if this changes.
 pub(super) fn setting(op: &Op, view: &View) -> Option<String> {
     let head = view.head().expect(READABLE);
     Some(match op {

@@ -203,11 +203,7 @@ impl Permissions {
         let hash = &secret.expect("the command was valid").sha256;
         let user = view.rights_of_token(hash).expect(READABLE).user().to_owned();
         let is_ordinary = self.users.get(&user).is_some_and(|roles| !roles.contains("admin"));
-        if view.has_level(2).expect(READABLE) {
-            assert!(!is_ordinary, "a recovery raises the rights of no user");
-        } else {
-            assert_eq!(user, "admin", "level 1 recovers only this user");
-        }
+        assert!(!is_ordinary, "a recovery raises the rights of no user");
         if user == "admin" || !self.users.contains_key(&user) {
             self.users.insert(user.clone(), ["admin".to_owned()].into());
         }

@@ -27,7 +27,7 @@ pub(super) fn check(
         Some(Done::Refusal(refusal)) if refusal.metadata.contains_key("needed") => Some(refusal),
         _ => None,
     };
-    if applied.feature_level < 2 || !(has_events || refusal.is_some()) {
+    if !has_events && refusal.is_none() {
         return Ok(());
     }
     for namespace in view.namespaces(&Default::default()).expect(READABLE).namespaces {

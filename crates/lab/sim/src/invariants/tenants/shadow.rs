@@ -194,10 +194,6 @@ impl Tenants {
         self.shadow.machine.head()
     }
 
-    pub(crate) fn has_level_2(&self) -> bool {
-        self.shadow.machine.feature_level() >= 2
-    }
-
     pub(crate) fn view(&self) -> View {
         View::new(self.store.snapshot())
     }
@@ -478,8 +474,7 @@ impl Tenants {
             serde_json::from_slice::<serde_json::Value>(data)
                 .is_ok_and(|record| record["user"] == user)
         };
-        let may_be_repeated = applied.feature_level >= 2
-            && case.setting.is_some()
+        let may_be_repeated = case.setting.is_some()
             && (!case.is_alone || case.setting == audit::setting(&case.op, &view));
         let holds = (audited.len() == count.unwrap_or(0)
             || (may_be_repeated && audited.is_empty()))
@@ -491,12 +486,9 @@ impl Tenants {
         let view = self.view();
         let all = view.namespaces(&Default::default()).expect(READABLE).namespaces;
         let mut before = core::mem::take(&mut self.usage);
-        for Namespace { name, quotas, usage, .. } in all.into_iter().filter(|row| !row.counting) {
+        for Namespace { name, quotas, usage, .. } in all {
             let (usage, quotas) = (usage.unwrap_or_default(), quotas.unwrap_or_default());
-            let mut counted = rows::recount(&view, &name, &self.objects);
-            if !self.has_level_2() {
-                counted.event_bytes = 0;
-            }
+            let counted = rows::recount(&view, &name, &self.objects);
             // The search across features checks the overhead, which readers cannot see.
             let data =
                 Usage { bytes: usage.bytes - usage.overhead_bytes, overhead_bytes: 0, ..usage };

@@ -35,7 +35,7 @@ impl TopicIds {
             _ => return Ok(()),
         };
         let topic = step.view.topics(core::slice::from_ref(name)).expect(READABLE).remove(0);
-        let (Ok(topic), true) = (topic, step.view.has_level(2).expect(READABLE)) else {
+        let Ok(topic) = topic else {
             return Ok(());
         };
         let is_new = self.used.insert(topic.id);

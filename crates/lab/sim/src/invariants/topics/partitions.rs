@@ -223,9 +223,7 @@ impl Partitions {
             return step.expect("erasure-refuses-appends", Some(Reason::ErasureRunning)).map(drop);
         }
         let (start_offset, end) = (stream.trimmed - base, stream.version - base);
-        // Level 1 stores the settings, but does not follow them.
-        let (is_too_large, is_stamped) =
-            if step.applied.feature_level >= 2 { self.settings(request) } else { (false, false) };
+        let (is_too_large, is_stamped) = self.settings(request);
         // Only batches without a sequence have a size here.
         if is_too_large {
             return step.expect("batch-size-limit", Some(Reason::TooLarge)).map(drop);

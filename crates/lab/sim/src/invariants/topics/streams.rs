@@ -133,7 +133,7 @@ impl Streams {
         match step.call {
             Some((Op::Append(append), _)) => {
                 let stream = self.touch(&append.stream);
-                let is_new = !stream.exists && step.applied.feature_level >= 2;
+                let is_new = !stream.exists;
                 let (rule, refusal) = match stream.is_name_erased {
                     false if is_new && is_beside_topic(&append.stream) => {
                         ("topic-of-the-model", Some(Reason::TopicExists))

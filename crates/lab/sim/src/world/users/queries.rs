@@ -152,9 +152,8 @@ impl World {
     fn run_statement(&mut self, node: usize, view: &View, rng: &mut Rng) -> Result<(), Broken> {
         let definitions = Definitions::read(view).expect(READABLE);
         check_catalog(&definitions)?;
-        let views = if view.has_level(2).expect(READABLE) { &VIEWS[..] } else { &[] };
         let missing =
-            DEFINITIONS.iter().chain(views).find(|(name, _)| definitions.get(name).is_none());
+            DEFINITIONS.iter().chain(&VIEWS).find(|(name, _)| definitions.get(name).is_none());
         let paused = statuses(view).into_iter().find(|query| query.state() == QueryState::Paused);
         let sql = match (missing, paused) {
             (Some((_, sql)), _) => (*sql).to_owned(),
@@ -163,7 +162,7 @@ impl World {
                 None => format!("RESUME QUERY `{}`", query.name),
             },
             _ if self.phase != Phase::Faults => return Ok(()),
-            _ if !views.is_empty() && rng.below(16) == 0 => match rng.below(3) {
+            _ if rng.below(16) == 0 => match rng.below(3) {
                 0 => "PAUSE MATERIALIZED VIEW sums".to_owned(),
                 n => format!("{} AND k < {n}00", VIEWS[1].1),
             },

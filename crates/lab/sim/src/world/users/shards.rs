@@ -26,7 +26,7 @@ const READABLE: &str = "memory is readable";
 const TICK: Duration = Duration::from_millis(10);
 /// The time with a leader in which the set must settle, even if a sync takes as long as an election.
 const SETTLES: Duration = Duration::from_secs(120);
-/// The time for that after the back-off of a failed load, which can last longer than [`SETTLES`].
+/// The time for that after the back-off of a failed load, which can end later than [`SETTLES`].
 const SETTLES_AFTER_BACKOFF: Duration = Duration::from_secs(30);
 /// How long nothing may move then.
 const STAYS: Duration = Duration::from_secs(1);
@@ -106,7 +106,8 @@ impl World {
                 fleet.backoff_ends.entry((shard, session)).or_insert(fleet.healed_for + backoff);
             }
         }
-        model.require(fleet.healed_for <= SETTLES || backs_off(fleet), rule, || {
+        let ends = fleet.backoff_ends.values().map(|end| *end + SETTLES_AFTER_BACKOFF);
+        model.require(fleet.healed_for <= ends.fold(SETTLES, Duration::max), rule, || {
             let loaded: Vec<_> = fleet
                 .members
                 .iter()
@@ -116,11 +117,6 @@ impl World {
         })?;
         // Late requests may still arrive.
         Ok(fleet.settled_for >= STAYS && fleet.healed_for > Duration::from_millis(LATE_MS_MAX))
-    }
-
-    /// Whether the set still has time to settle after the back-off of a failed load.
-    pub(in crate::world) fn shards_back_off(&self) -> bool {
-        self.fleet.as_deref().is_some_and(backs_off)
     }
 
     /// The nodes that run and know a leader.
@@ -228,10 +224,6 @@ impl World {
             member.inbox.push((purpose, answer));
         }
     }
-}
-
-fn backs_off(fleet: &Fleet) -> bool {
-    fleet.backoff_ends.values().any(|end| fleet.healed_for <= *end + SETTLES_AFTER_BACKOFF)
 }
 
 fn filter() -> ChangeFilter {

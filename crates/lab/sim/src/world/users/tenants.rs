@@ -205,7 +205,7 @@ impl Draw<'_> {
         let (bytes, non_event) = self.pick(&[(0, 0), (0, 0), (0, 1_500), (800, 0), (3_000, 0)]);
         Some(Quotas {
             bytes: Some(bytes),
-            non_event_bytes: self.model.has_level_2().then_some(non_event),
+            non_event_bytes: Some(non_event),
             keys: Some(self.pick(&[0, 0, 1])),
             sessions: Some(self.pick(&[0, 0, 3])),
             ..Quotas::default()

@@ -93,7 +93,7 @@ fn first_failure(options: Options) -> (Log, Failure) {
 
 #[test]
 #[ignore = "slow: .ci/slow runs it"]
-fn the_bug_of_release_0_1_is_found_and_shrunk_to_a_few_commands() {
+fn a_planted_panic_is_found_and_shrunk_to_a_few_commands() {
     let (log, failure) = first_failure(Options { has_old_bug: true, ..Options::default() });
     assert!(failure.detail.contains("the command CommitQuery"), "{failure:?}");
     let text = log.to_string();

@@ -33,13 +33,6 @@ impl Site {
     async fn start() -> Self {
         let cluster = Cluster::start(1).await;
         let client = cluster.client();
-        let mut ticks = tokio::time::interval(Duration::from_millis(10));
-        let has_level_2 = async {
-            while client.removals("account-").await.expect("it can be read").is_none() {
-                ticks.tick().await;
-            }
-        };
-        tokio::time::timeout(WAIT_TIMEOUT, has_level_2).await.expect("the level rises");
         Self { repository: Repository::new(client.clone()), cluster, client }
     }
 

@@ -1,4 +1,4 @@
--- Plans that differ from version 2 of the semantics on. A join without keys is avoided.
+-- A join without keys is avoided.
 SELECT x.v, y.note FROM a x, a y, b WHERE x.v = b.k AND y.k = b.w;
 --| Final rows [v, note]
 --|   Project [v, note]

@@ -169,17 +169,15 @@ fn a_lookup_without_a_key_meets_all_rows_that_were_recorded_before() {
 }
 
 #[test]
-fn in_semantics_1_the_current_time_is_that_of_the_query_if_it_ends_and_else_that_of_the_event() {
+fn the_current_time_is_that_of_the_query_if_it_ends_and_else_that_of_the_event() {
     let mut catalog = catalog();
     catalog.set_now(10_000);
-    catalog.set_semantics(1);
     catalog
         .define("CREATE SOURCE s (v INT, at AS NOW() + INTERVAL '1' SECOND) FROM STREAM a")
         .unwrap();
     let rows = |sql: &str| try_rows(&catalog.query(sql).unwrap()).unwrap();
     let recent = "SELECT v, CURRENT_TIMESTAMP FROM a WHERE ts > now() - INTERVAL '1' SECOND";
     assert_eq!(rows(recent), "40 10000");
-    assert_eq!(rows(&format!("{recent} EMIT CHANGES")), "10 2000, 40 8000");
     assert_eq!(rows("SELECT at FROM s WHERE v = 40"), "9000");
     // Each retraction has the time of its row.
     let counts = "SELECT COUNT(*), NOW() FROM b GROUP BY k HAVING k = 1 EMIT CHANGES";

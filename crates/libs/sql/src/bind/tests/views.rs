@@ -84,7 +84,8 @@ fn a_key_is_derived_only_if_it_is_unique() {
         - SELECT k FROM e INTERSECT ALL SELECT v FROM e
         - SELECT k, COUNT(*) FROM e GROUP BY ROLLUP (k)
         s,k,d SELECT * FROM m";
-    let (mut catalog, mut wrong) = (catalog(), Vec::new());
+    let catalog = catalog();
+    let mut wrong = Vec::new();
     for (key, sql) in cases.lines().filter_map(|line| line.trim().split_once(' ')) {
         let found = catalog.query(&format!("{sql} EMIT CHANGES")).map(|query| names(&query));
         let expected = (key != "-").then(|| key.replace(',', " ").replace('.', ""));
@@ -93,8 +94,6 @@ fn a_key_is_derived_only_if_it_is_unique() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-    catalog.set_semantics(0);
-    assert_eq!(catalog.query("SELECT * FROM sums EMIT CHANGES").unwrap().key(), None);
 }
 
 #[test]

@@ -40,21 +40,23 @@ impl Engine {
     /// event with a later record time then passes no time, because the engine's time cannot go back.
     pub fn limit_time(&mut self, now: i64) {
         if self.follows_log_time {
-            self.time_max = self.time_max.and(Some(now));
+            self.time_max = now;
         }
     }
 
     /// Whether a time is beyond [`Engine::limit_time`]. If the engine has reached it, its result is wrong.
     pub fn is_future(&self, time: i64) -> bool {
-        !self.is_done() && self.time_max.is_some_and(|now| time > now)
+        !self.is_done() && time > self.time_max
     }
 
     /// The time to pass in place of `time`. It is not the limit, which would differ in a replay.
     pub(super) fn reachable(&self, time: Time) -> Time {
-        match self.time_max.filter(|&now| time > now) {
-            None => time,
-            Some(now) if self.saved.log_time == 0 => self.out.began.min(now),
-            Some(_) => self.saved.log_time,
+        if time <= self.time_max {
+            time
+        } else if self.saved.log_time == 0 {
+            self.out.began.min(self.time_max)
+        } else {
+            self.saved.log_time
         }
     }
 

@@ -1,4 +1,4 @@
-//! Gives an aggregate without GROUP BY its row while it has no input, from version 2 of the semantics.
+//! Gives an aggregate without GROUP BY its row while it has no input.
 //!
 //! The row appears between events, so that an update of the only input row does not pass through it.
 

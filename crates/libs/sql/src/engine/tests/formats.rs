@@ -324,8 +324,4 @@ fn a_wrong_source_or_change_is_refused_with_its_reason() {
         let error = run(columns, format, "SELECT 1 FROM t", &[event]).unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
-    let mut catalog = Catalog::default();
-    let source = "CREATE SOURCE t (k INT) FROM STREAM 't' WITH ('format' = 'changes')";
-    catalog.set_semantics(1);
-    assert!(catalog.define(source).unwrap_err().message.contains("feature level 2"));
 }

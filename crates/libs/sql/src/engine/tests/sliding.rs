@@ -152,7 +152,7 @@ fn many_rows_of_one_instant_leave_in_bounded_steps() {
 
 #[test]
 fn a_current_time_that_cannot_slide_is_refused_or_noted() {
-    let mut catalog = catalog(0);
+    let catalog = catalog(0);
     for clause in [
         "WHERE ts > NOW() OR k = 1",
         "WHERE ts = NOW()",
@@ -179,9 +179,6 @@ fn a_current_time_that_cannot_slide_is_refused_or_noted() {
     assert!(query.notes().is_empty() && query.is_updating() && !query.is_stateless());
     assert!(query.explain().contains("Slide [ts > NOW() - 1h]"), "{}", query.explain());
     assert!(query.to_flink(None, &[]).unwrap_err().to_string().contains("NOW()"));
-    catalog.set_semantics(1);
-    let query = catalog.query(sql).unwrap();
-    assert!(!query.is_updating() && query.notes()[0].contains("HOP"));
 }
 
 #[test]
@@ -207,16 +204,6 @@ fn since_takes_a_constant_time_and_stays_a_name() {
     ] {
         let error = catalog(0).query(&format!("SELECT k FROM t {rest}")).unwrap_err();
         assert!(error.message.contains(message), "{error}");
-    }
-}
-
-#[test]
-fn since_is_refused_at_level_1() {
-    let mut catalog = catalog(0);
-    catalog.set_semantics(1);
-    for query in ["SELECT k FROM t EMIT CHANGES", "INSERT INTO STREAM 's' SELECT k FROM t"] {
-        let error = catalog.statement(&format!("{query} SINCE NOW()")).unwrap_err();
-        assert!(error.message.contains("needs feature level 2"), "{error}");
     }
 }
 

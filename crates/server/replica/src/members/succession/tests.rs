@@ -16,7 +16,7 @@ fn set_voters(state: &mut Harness, ids: &[u64]) {
     state.apply_payload(Payload::Membership(Membership::of(ids.iter().copied().map(NodeId::new))));
 }
 
-/// Five voters at the level of release 0.1.
+/// Five voters.
 fn cluster() -> Harness {
     let mut state = Harness::new();
     set_voters(&mut state, &[1, 2, 3, 4, 5]);
@@ -28,7 +28,11 @@ fn cluster() -> Harness {
         etcd_url: String::new(),
     });
     let (cluster_id, members) = (disk(99), members.collect());
-    state.apply(Op::FoundCluster(FoundCluster { cluster_id, members, state_format: 1 }));
+    state.apply(Op::FoundCluster(FoundCluster {
+        cluster_id,
+        members,
+        state_format: quorate_state_machine::FEATURE_LEVEL,
+    }));
     state
 }
 

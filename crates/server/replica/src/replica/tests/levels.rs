@@ -42,14 +42,17 @@ fn the_level_rises_only_when_no_member_is_old_held_or_silent() {
     let (mut world, leader, [one, other]) = held();
     announce(&mut world, leader, NEW);
     announce(&mut world, one, NEW);
-    announce(&mut world, other, None.into());
-    assert!(refusal_at(&mut world, one).ends_with(&format!("level 1: upgrade node {other}")));
+    announce(&mut world, other, Support::new(FIRST_LEVEL, 0));
+    assert!(
+        refusal_at(&mut world, one)
+            .ends_with(&format!("level {FIRST_LEVEL}: upgrade node {other}"))
+    );
     announce(&mut world, other, HELD);
     assert!(refusal_at(&mut world, leader).ends_with(&format!("_max on node {other}")));
     announce(&mut world, other, NEW);
     world.input(leader, Event::Disconnected { peer: other });
     world.pass_for(Duration::from_secs(2));
-    assert!(refusal_at(&mut world, one).contains(&format!("1: start node {other}")));
+    assert!(refusal_at(&mut world, one).contains(&format!("{FIRST_LEVEL}: start node {other}")));
 
     // A command that arrives during the raise waits for it.
     world.input(leader, Event::Connected { peer: other });
@@ -61,7 +64,7 @@ fn the_level_rises_only_when_no_member_is_old_held_or_silent() {
 #[test]
 fn a_follower_refuses_for_an_old_leader_but_not_because_it_lags() {
     let (mut world, leader, [follower, _]) = held();
-    announce(&mut world, leader, None.into());
+    announce(&mut world, leader, Support::new(FIRST_LEVEL, 0));
     world.swallow = true;
     assert!(refusal_at(&mut world, follower).contains(&format!("upgrade node {leader}")));
     world.swallow = false;

@@ -1,6 +1,6 @@
 //! The changes of etcd's API: before the first administrator, passwords, and common names.
 
-use super::{create_token, create_user, secret, tenants::audit_log};
+use super::{create_user, secret, tenants::audit_log};
 use crate::{
     SessionInfo,
     testing::{Harness, put},
@@ -45,15 +45,16 @@ fn login(h: &Harness, name: &str) -> Option<Actor> {
     h.view().password_by_name(name).unwrap().map(|(actor, _)| actor)
 }
 
-fn founded(state_format: u32) -> Harness {
+fn founded() -> Harness {
     let (mut h, cluster_id) = (Harness::new(), uuid::Uuid::from_u128(1).to_string());
-    h.ok(FoundCluster { cluster_id, state_format, ..Default::default() }.into());
+    h.ok(FoundCluster { cluster_id, state_format: crate::FEATURE_LEVEL, ..Default::default() }
+        .into());
     h
 }
 
 /// A cluster without an administrator, in which a stranger has prepared one.
 fn prepared() -> Harness {
-    let mut h = founded(2);
+    let mut h = founded();
     h.actor = Some(Actor::default());
     for op in [add_user("root"), add_user("admin"), account(update("root", &["admin"]))] {
         h.ok(op);
@@ -120,17 +121,11 @@ fn a_recovery_raises_the_rights_of_no_user_and_no_common_name() {
         assert_eq!((admin.is_known(), admin.is_administrator()), (has_admin, false));
         assert!(format!("{:?}", audit_log(&h).last()).contains("root"));
     }
-    let mut old = founded(1);
-    old.enforce();
-    old.log_in("admin").ok(create_user("root", "admin"));
-    old.ok(create_token("root", "root"));
-    old.ok(delete().into());
-    assert_eq!(recover(&mut old), "admin", "as in release 0.1");
 }
 
 #[test]
 fn a_common_name_identifies_a_user_only_if_it_is_bound_or_that_is_turned_on() {
-    let mut h = founded(2);
+    let mut h = founded();
     h.enforce();
     h.log_in("admin").ok(create_user("web", "admin"));
     let rights = |h: &Harness| h.view().rights_of_identities(&["CN=web".to_owned()]).unwrap();
@@ -141,13 +136,10 @@ fn a_common_name_identifies_a_user_only_if_it_is_bound_or_that_is_turned_on() {
     assert_eq!(h.reason(put("a", "")), Some(Reason::Unauthenticated), "a command in flight");
     let (name, identities) = ("other".to_owned(), vec!["CN=web".to_owned()]);
     let bind = Op::from(CreateUserRequest { name, identities, ..Default::default() });
-    h.log_in("admin").ok(bind.clone());
+    h.log_in("admin").ok(bind);
     assert_eq!(rights(&h).user(), "other");
     h.ok(common_names(true));
     assert_eq!(rights(&h).user(), "other", "a binding comes first");
-    let mut old = founded(1);
-    old.enforce();
-    assert_eq!(old.reason(bind), Some(Reason::InvalidArgument), "as in release 0.1");
 }
 
 #[test]

@@ -68,8 +68,8 @@ pub(super) fn name_of(feature: &str, number: u64) -> String {
 }
 
 impl Shop {
-    /// At level 1, with a short history and audit log. A quota of 0 is unlimited.
-    pub(super) fn at_level_1(quota: u64) -> Self {
+    /// A cluster with a short history and audit log, in which the administrator writes.
+    pub(super) fn without_namespace() -> Self {
         let mut h = Harness::with(Self::config());
         h.enforce();
         let limits = Some(with!(StreamLimits { max_count: Some(1) }));
@@ -77,8 +77,7 @@ impl Shop {
             stream: AUDIT_STREAM.into(),
             limits
         })));
-        h.tenant("shop", "admin", with!(Quotas { bytes: Some(quota) }));
-        h.log_in("shop");
+        h.log_in("admin");
         Self { h, sessions: BTreeMap::new() }
     }
 
@@ -86,14 +85,12 @@ impl Shop {
         with!(MachineConfig { retained_revisions: 4 })
     }
 
+    /// A quota of 0 is unlimited.
     pub(super) fn new(quota: u64) -> Self {
-        let mut shop = Self::at_level_1(quota);
-        shop.raise();
+        let mut shop = Self::without_namespace();
+        shop.h.tenant("shop", "admin", with!(Quotas { bytes: Some(quota) }));
+        shop.h.log_in("shop");
         shop
-    }
-
-    pub(super) fn raise(&mut self) {
-        self.as_node(Op::RaiseStateFormat(command::RaiseStateFormat { state_format: 2 }));
     }
 
     pub(super) fn as_node(&mut self, op: Op) {
@@ -343,9 +340,7 @@ impl Shop {
     fn forget_services(&mut self, name: &str) {
         for service in [name.to_owned(), format!("{name}+")] {
             let request = with!(discovery::DeregisterRequest { service, forget_service: true });
-            if self.h.view().has_level(2).unwrap() {
-                self.free(Op::Deregister(request));
-            }
+            self.free(Op::Deregister(request));
         }
     }
 
@@ -442,9 +437,6 @@ impl Shop {
     }
 
     fn stage_view(&mut self, name: &str) {
-        if self.h.machine.feature_level() < 2 {
-            return;
-        }
         self.create_view(name, None);
         self.create_view(name, None);
         self.set_row(name, ("a", 2_000), true);

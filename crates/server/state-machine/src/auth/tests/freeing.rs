@@ -20,7 +20,7 @@ use quorate_proto::{
 
 /// The tenant `shop` has 10 kB, and as much for each history.
 fn small_history() -> Harness {
-    let mut h = cluster_at(2, Shares { history_bytes: 1, ..Shares::default() });
+    let mut h = cluster_with(Shares { history_bytes: 1, ..Shares::default() });
     let quotas = Quotas { bytes: Some(10_000), ..Quotas::default() };
     h.ok(op!(UpdateNamespaceRequest { name: "shop", quotas: quotas }));
     h.log_in("shop");

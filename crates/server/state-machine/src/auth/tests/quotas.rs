@@ -1,4 +1,4 @@
-//! What counts against the quota of bytes from level 2 on, and what a full namespace can still do.
+//! What counts against the quota of bytes, and what a full namespace can still do.
 
 use std::collections::BTreeSet;
 
@@ -92,7 +92,7 @@ fn no_feature_stores_much_more_than_its_usage_or_its_quota_and_a_tenant_frees_it
 }
 
 #[test]
-fn events_leave_a_tenth_of_the_quota_to_coordination_from_level_2_on() {
+fn events_leave_a_tenth_of_the_quota_to_coordination() {
     let append = || {
         let events = vec![with!(Event { r#type: "T".into(), data: Some(vec![0; 500].into()) })];
         with!(AppendRequest { stream: "shop/s".into(), events })
@@ -101,7 +101,6 @@ fn events_leave_a_tenth_of_the_quota_to_coordination_from_level_2_on() {
         assert!((0..200).any(|_| shop.h.reason(Op::Append(append())).is_some()));
         shop.usage().bytes * 100 / QUOTA
     };
-    assert_eq!(fill(&mut Shop::at_level_1(QUOTA)), 99);
     let mut shop = Shop::new(QUOTA);
     assert_eq!(fill(&mut shop), 89);
     let outbox = Op::Write(with!(WriteRequest { events: Some(append().into()) }));
@@ -137,12 +136,10 @@ fn the_large_defaults_are_only_for_events_and_a_chosen_quota_is_for_all() {
 fn the_quota_for_all_but_events_limits_each_feature_and_no_event() {
     let large = || vec![with!(Event { r#type: "T".into(), data: Some(vec![0; 900_000].into()) })];
     for (feature, fill, _) in FEATURES {
-        // The events of level 1 must not count either.
-        let mut shop = Shop::at_level_1(0);
+        let mut shop = Shop::new(0);
         for _ in 0..3 {
             shop.append("shop/old", large());
         }
-        shop.raise();
         let (name, quotas) = ("shop".into(), Some(with!(Quotas { non_event_bytes: Some(QUOTA) })));
         shop.as_node(Op::UpdateNamespace(with!(UpdateNamespaceRequest { name, quotas })));
         shop.wait(1_000);

@@ -54,9 +54,8 @@ fn the_erasure_of_a_name_that_equals_a_prefix_changes_no_event_about_the_prefix(
 #[test]
 fn a_tenants_erasure_lists_the_records_of_others_and_an_administrators_removes_the_name() {
     const NAME: &str = "shop/ada";
-    let mut h = cluster_at(1, Shares::default());
+    let mut h = cluster_with(Shares::default());
     h.log_in("shop").ok(limit(NAME, 4));
-    raise_level(&mut h);
     let (name, kind) = (format!("bank/{NAME}"), ObjectKind::Query.into());
     let inputs = vec!["bank/in".into()];
     let streams = QueryStreams { inputs, output: "bank/out".into(), ..Default::default() };
@@ -85,9 +84,8 @@ fn a_tenants_erasure_lists_the_records_of_others_and_an_administrators_removes_t
 #[test]
 fn a_flood_of_erasures_neither_blocks_nor_evicts_nor_delays_those_of_others() {
     let mut h =
-        cluster_at(1, Shares { erasures_running: 8, erasures_kept: 10, ..Shares::default() });
+        cluster_with(Shares { erasures_running: 8, erasures_kept: 10, ..Shares::default() });
     let old = erase_new(h.log_in("bank"), "bank/old");
-    raise_level(&mut h);
     let done = [old, erase_new(h.log_in("bank"), "bank/a"), erase_new(h.log_in("admin"), "shop/a")];
     purge(&mut h);
     for round in 0..3 {
@@ -191,7 +189,7 @@ fn no_event_of_a_tenant_pushes_an_event_out_of_a_limited_audit_log() {
 
 /// The tenant `shop` has a share of 10 kB a day.
 fn small_share() -> Harness {
-    let mut h = cluster_at(2, Shares { audit_bytes: 1, ..Shares::default() });
+    let mut h = cluster_with(Shares { audit_bytes: 1, ..Shares::default() });
     let quotas = Quotas { bytes: Some(10_000), ..Quotas::default() };
     h.ok(op!(UpdateNamespaceRequest { name: "shop", quotas: quotas }));
     h

@@ -1,4 +1,4 @@
-//! The count of the overhead after the level rises, while the rows of level 1 change.
+//! The count of a namespace that is created over existing rows, while these change.
 
 use std::sync::Arc;
 
@@ -15,11 +15,23 @@ use quorate_proto::{
 use quorate_store::{Batch, Store};
 use quorate_types::Rng;
 
-/// How many objects of each feature level 1 has written.
+/// How many objects of each feature exist before the namespace.
 const OBJECTS: u64 = 16;
 
-fn filled_at_level_1() -> Shop {
-    let mut shop = Shop::at_level_1(0);
+fn create_namespace(shop: &mut Shop, bytes: u64) {
+    let quotas = Some(with!(Quotas { bytes: Some(bytes) }));
+    shop.as_node(Op::CreateNamespace(with!(CreateNamespaceRequest {
+        name: "shop".into(),
+        quotas
+    })));
+}
+
+fn filled() -> Shop {
+    let mut shop = Shop::without_namespace();
+    // The command that creates the namespace counts about so many rows itself.
+    for number in 0..2_000 {
+        shop.h.ok(put(&format!("shop/0/{number}"), ""));
+    }
     for (feature, fill, _) in FEATURES {
         (0..OBJECTS).for_each(|number| fill(&mut shop, &name_of(feature, number)));
     }
@@ -44,10 +56,10 @@ impl Shop {
 #[test]
 #[ignore = "slow: .ci/slow runs it"]
 fn a_recount_ends_with_the_exact_usage_whatever_changes_meanwhile() {
-    let old = filled_at_level_1();
+    let old = filled();
     for seed in 0..12 {
         let (mut shop, mut rng, mut steps) = (old.reopened(false), Rng::new(seed), 0);
-        shop.raise();
+        create_namespace(&mut shop, 0);
         while shop.h.namespace().counting {
             let (feature, fill, free) = FEATURES[rng.below(FEATURES.len() as u64) as usize];
             let name = name_of(feature, rng.below(OBJECTS + 2));
@@ -68,6 +80,7 @@ fn a_recount_ends_with_the_exact_usage_whatever_changes_meanwhile() {
             (0..OBJECTS + 2).for_each(|number| free(&mut shop, &name_of(feature, number)));
         }
         shop.free(delete("shop/large", ""));
+        shop.free(delete("shop/0/", "shop/00"));
         ["shop/in", "shop/out"].into_iter().for_each(|stream| shop.delete_stream(stream));
         shop.wait(5_000);
         let deleted = shop.h.view().streams(&with!(ListStreamsRequest { deleted: true })).unwrap();
@@ -78,37 +91,21 @@ fn a_recount_ends_with_the_exact_usage_whatever_changes_meanwhile() {
 
 #[test]
 fn a_recount_takes_bounded_steps_and_a_namespace_that_it_leaves_above_its_quota_loses_nothing() {
-    let mut shop = filled_at_level_1();
-    let data = shop.usage().bytes;
-    shop.set_quota(data + 1_000);
+    let mut shop = filled();
     let before = shop.h.state();
-    shop.raise();
-    assert_eq!(shop.h.reason(put("shop/k", &"x".repeat(2_000))), Some(Reason::QuotaExceeded));
+    create_namespace(&mut shop, 1_000);
     while shop.h.namespace().counting {
         let read = shop.h.store.read().rows;
         shop.as_node(Op::AdvanceTime(AdvanceTime {}));
         assert!(shop.h.store.read().rows - read < 300);
     }
-    let usage = shop.usage();
-    assert!(usage.bytes > 2 * data && usage.bytes - usage.overhead_bytes == data, "{usage:?}");
     assert_eq!(shop.h.reason(put("shop/k", "")), Some(Reason::QuotaExceeded));
     let after = shop.h.state();
+    let audit = [Table::Event, Table::Stream, Table::StreamEvent, Table::EventLabel]
+        .map(|table| table as u8);
     let changed = before.iter().filter(|(key, row)| after.get(*key) != Some(row));
-    assert_eq!(Vec::from_iter(changed.map(|(key, _)| key[0])), [Table::Namespace as u8]);
-}
-
-#[test]
-fn a_count_of_level_1_that_the_raise_interrupts_is_exact_too() {
-    let mut shop = Shop::at_level_1(0);
-    shop.h.log_in("admin");
-    (0..2_500).for_each(|number| shop.h.ok(put(&format!("new/{number:04}"), "v")));
-    let quotas = Some(Quotas::default());
-    shop.h.ok(Op::CreateNamespace(with!(CreateNamespaceRequest { name: "new".into(), quotas })));
-    shop.raise();
-    for op in [delete("new/0000", ""), delete("new/2499", "")] {
-        assert!(shop.h.namespace().counting);
-        shop.h.ok(op);
-    }
-    shop.wait(1_000);
-    assert_eq!((shop.usage().keys, shop.usage().bytes), (2_498, 2_498 * (9 + 96)));
+    assert_eq!(
+        Vec::from_iter(changed.map(|(key, _)| key[0]).filter(|table| !audit.contains(table))),
+        [0_u8; 0]
+    );
 }

@@ -23,25 +23,22 @@ fn rows(h: &Harness, table: Table) -> usize {
 
 #[test]
 fn a_flood_of_decisions_drops_only_those_of_its_namespace_and_all_rows_go_in_the_end() {
-    let mut h = cluster_at(1, Shares { decisions: 10, ..Shares::default() });
-    let old = begin(h.log_in("bank"));
-    h.ok(commit(old, &[]));
-    raise_level(&mut h);
+    let mut h = cluster_with(Shares { decisions: 10, ..Shares::default() });
     let [bank, admin, shop] = ["bank", "admin", "shop"].map(|user| {
         let id = begin(h.log_in(user));
         h.ok(commit(id, &[]));
         id
     });
     (1..30).for_each(|number| h.ok(abort(TransactionId { number, ..shop }, "")));
-    assert_eq!([old, bank, admin].map(|id| state_of(&h, id)), [State::Committed; 3]);
-    assert_eq!((state_of(&h, shop), rows(&h, Table::Decision)), (State::Unknown, 3 + 10));
+    assert_eq!([bank, admin].map(|id| state_of(&h, id)), [State::Committed; 2]);
+    assert_eq!((state_of(&h, shop), rows(&h, Table::Decision)), (State::Unknown, 2 + 10));
     for number in 30..40 {
         let id = TransactionId { number, ..shop }.to_string();
         h.ok(op!(AbortRequest { transaction_id: id, reason: "x".repeat(1_000) }));
     }
-    assert_eq!(rows(&h, Table::Decision), 3 + 3, "large ones count by their size");
+    assert_eq!(rows(&h, Table::Decision), 2 + 3, "large ones count by their size");
     h.view().recount().unwrap();
-    for id in [old, bank, admin, shop] {
+    for id in [bank, admin, shop] {
         h.log_in("admin").ok(op!(CloseSessionRequest { session_id: id.session.value() }));
     }
     wait(&mut h, 15 * 86_400_000);
@@ -51,7 +48,7 @@ fn a_flood_of_decisions_drops_only_those_of_its_namespace_and_all_rows_go_in_the
 
 #[test]
 fn a_namespace_has_a_share_of_the_sessions_with_dropped_commits() {
-    let mut h = cluster_at(2, Shares { decisions: 2, ..Shares::default() });
+    let mut h = cluster_with(Shares { decisions: 2, ..Shares::default() });
     let quotas = Quotas { bytes: Some(5 * 128), ..Quotas::default() };
     h.ok(op!(auth::UpdateNamespaceRequest { name: "shop", quotas: quotas }));
     let commits = |h: &mut Harness| {
@@ -68,7 +65,7 @@ fn a_namespace_has_a_share_of_the_sessions_with_dropped_commits() {
 
 #[test]
 fn a_namespace_has_a_share_of_the_unfinished_branches() {
-    let mut h = cluster_at(2, Shares { unfinished: 3, ..Shares::default() });
+    let mut h = cluster_with(Shares { unfinished: 3, ..Shares::default() });
     let (one, two, bank) = (resource("shop/1", 1), resource("shop/2", 2), resource("bank/db", 3));
     [&one, &two, &bank].into_iter().for_each(|resource| h.ok(register(resource)));
     let id = begin(h.log_in("shop"));
@@ -124,7 +121,7 @@ fn the_deletions_of_a_tenant_stop_no_reader_of_another() {
 
 #[test]
 fn the_producers_of_a_tenant_push_out_only_its_own() {
-    let mut h = cluster_at(2, Shares { producers: 4, ..Shares::default() });
+    let mut h = cluster_with(Shares { producers: 4, ..Shares::default() });
     let is_duplicate = |h: &mut Harness, user: &str, producer_id| {
         let sequence = ProducerSequence { producer_id, ..Default::default() };
         let produce = op!(ProduceRequest {

@@ -12,8 +12,8 @@ use crate::{
 use quorate_proto::{
     auth::v1::*,
     command::v1::{
-        Actor, Command, CreateIssuer, JwtIdentity, RaiseStateFormat, Reason, ReportIssuerKeys,
-        UpdateIssuer, command::Op, outcome,
+        Actor, Command, CreateIssuer, JwtIdentity, Reason, ReportIssuerKeys, UpdateIssuer,
+        command::Op, outcome,
     },
 };
 use quorate_raft::Payload;
@@ -48,7 +48,6 @@ fn with_issuer() -> Harness {
     let mut h = Harness::new();
     let mode = Mode::Enforce.into();
     h.ok(Op::InitAuth(InitRequest { secret: secret("admin"), ttl: None, mode }));
-    h.ok(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     h.tenant("shop", "admin", Quotas::default());
     h.tenant("bank", "reader", Quotas::default());
     h.ok(create_issuer());

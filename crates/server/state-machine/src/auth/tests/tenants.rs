@@ -8,9 +8,7 @@ use crate::{
 use quorate_proto::{
     AUDIT_STREAM,
     auth::v1::{CreateRoleRequest, Grant, Quotas},
-    command::v1::{
-        FoundCluster, RaiseStateFormat, ReportPurge, command::Op, outcome::Result as Answer,
-    },
+    command::v1::{FoundCluster, ReportPurge, command::Op, outcome::Result as Answer},
     event::v1::*,
     session::v1::OpenSessionRequest,
     transaction::v1::*,
@@ -37,11 +35,11 @@ pub(super) fn uuid(number: u128) -> String {
 }
 
 /// Three members. The users `shop/app` and `bank/app` administer their namespaces.
-pub(super) fn cluster_at(level: u32, shares: Shares) -> Harness {
+pub(super) fn cluster_with(shares: Shares) -> Harness {
     let mut h = Harness::with(MachineConfig { shares, kept_decisions: 8, ..Default::default() });
     let voters = [1, 2, 3].map(NodeId::new).into();
     h.apply_payload(Payload::Membership(Membership { voters, ..Default::default() }));
-    h.ok(op!(FoundCluster { cluster_id: uuid(1), state_format: level }));
+    h.ok(op!(FoundCluster { cluster_id: uuid(1), state_format: crate::FEATURE_LEVEL }));
     h.enforce();
     h.tenant("shop", "admin", Quotas::default());
     h.tenant("bank", "admin", Quotas::default());
@@ -49,12 +47,7 @@ pub(super) fn cluster_at(level: u32, shares: Shares) -> Harness {
 }
 
 pub(super) fn cluster() -> Harness {
-    cluster_at(2, Shares::default())
-}
-
-pub(super) fn raise_level(h: &mut Harness) {
-    h.actor = None;
-    h.ok(op!(RaiseStateFormat { state_format: 2_u32 }));
+    cluster_with(Shares::default())
 }
 
 /// Adds a user outside of all namespaces, whose role and token have its name.

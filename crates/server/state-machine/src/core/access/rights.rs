@@ -336,7 +336,13 @@ impl Rights {
             ..Grant::exact(*access, kind, &name[..name.len().min(QUOTED_BYTES_MAX)])
         };
         let user = self.user();
-        let message = format!("user {user:?} lacks the grant {grant}: add it to one of its roles");
+        // A caller that added this grant to its role would become an administrator.
+        let advice = if grant.access() == Access::Admin && kind == Kind::Cluster {
+            "ask an administrator"
+        } else {
+            "add it to one of its roles"
+        };
+        let message = format!("user {user:?} lacks the grant {grant}: {advice}");
         refusal(Reason::PermissionDenied, message).with("user", user).with("grant", grant)
     }
 }

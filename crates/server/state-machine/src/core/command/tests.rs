@@ -128,13 +128,11 @@ fn a_command_that_changes_keys_on_a_full_disk_is_limited() {
 }
 
 #[test]
-fn only_a_command_that_may_be_audited_has_an_address_and_only_from_level_2() {
+fn only_a_command_that_may_be_audited_has_an_address() {
     use super::{decode_caller_address, encode_caller_address};
-    let sent =
-        |op: &Op, address, level| decode_caller_address(&encode_caller_address(op, address, level));
+    let sent = |op: &Op, address| decode_caller_address(&encode_caller_address(op, address));
     for address in ["10.0.0.1", "2001:db8::1"].map(|text| text.parse().ok()) {
-        assert_eq!(sent(&delete("a", "b"), address, 2), address);
-        assert_eq!(sent(&delete("a", "b"), address, 1), None);
-        assert_eq!([put("a", "1"), delete("a", "")].map(|op| sent(&op, address, 2)), [None; 2]);
+        assert_eq!(sent(&delete("a", "b"), address), address);
+        assert_eq!([put("a", "1"), delete("a", "")].map(|op| sent(&op, address)), [None; 2]);
     }
 }

@@ -9,7 +9,7 @@ use prost::Message as _;
 use crate::core::{
     access::rights::AuthHead,
     duration,
-    level::{FEATURE_LEVEL, TEST_LEVEL, draft_of, too_old},
+    level::{FEATURE_LEVEL, FIRST_LEVEL, TEST_LEVEL, UPGRADE_STEPS, draft_of, too_old},
     rows::{
         effect::Keyspace,
         holds::RestoreHolds,
@@ -398,6 +398,10 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         .map_err(|error| StoreError::Corrupt(format!("the head row is malformed: {error}")))?;
     if row.format > FEATURE_LEVEL && row.format != TEST_LEVEL {
         return Err(StoreError::TooNew(too_old(row.format, FEATURE_LEVEL)));
+    }
+    if (1..FIRST_LEVEL).contains(&row.format) {
+        let message = format!("the state is of release 0.1 or 0.2: {UPGRADE_STEPS}");
+        return Err(StoreError::TooNew(message));
     }
     if row.draft != draft_of(row.format) {
         return Err(StoreError::TooNew(format!(

@@ -1,6 +1,6 @@
 //! How many bytes a row counts against a quota (decision 56).
 //!
-//! Level 1 counts only *data*: what a client has written. From level 2 on, all else counts as *overhead*.
+//! *Data* is what a client has written. All else counts as *overhead*.
 
 /// The overhead of any row beside its key and value, in bytes.
 pub(crate) const ROW_BYTES: u64 = 16;
@@ -57,8 +57,7 @@ pub(crate) struct Overhead {
     /// Those of events that are removed, but not swept.
     #[prost(uint64, tag = "3")]
     pub(crate) unswept: u64,
-    /// Those of the retained events. They are data, so they add nothing. They are here because level 1
-    /// has not counted them apart either.
+    /// The bytes of the retained events. They already count as data, so they add nothing here.
     #[prost(uint64, tag = "4")]
     pub(crate) events: u64,
 }

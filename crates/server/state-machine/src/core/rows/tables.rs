@@ -61,9 +61,9 @@ pub enum Owner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
     /// The bytes of the namespace with which its key starts. Code that changes it calls `account`
-    /// for its data. From level 2 on, its overhead counts too.
+    /// for its data. Its overhead counts too.
     Bytes(Size),
-    /// The same from level 2 on, all as overhead. The write buffer counts it (`auth/overhead.rs`).
+    /// The same bytes, but all as overhead. The write buffer counts it (`auth/overhead.rs`).
     Overhead(Size),
     /// The same for a key that starts with an id, whose namespace is in [`Table::Payer`].
     ById(Size),
@@ -241,8 +241,8 @@ declare! {
     LatestOfKey = 0x48: Internal, With(Table::Event), Free, Kept, [];
     /// `stream id, version` of an event to remove -> the time of the event that supersedes it.
     Superseded = 0x49: Internal, With(Table::Event), Free, Kept, [];
-    /// `stream id, version` of a tombstone that compaction has processed -> its time, and from level 2
-    /// on the number of an entry (`event/compact/keys.rs`).
+    /// `stream id, version` of a tombstone that compaction has processed -> its time, and
+    /// the number of an entry (`event/compact/keys.rs`).
     Tombstone = 0x4a: Internal, With(Table::Event), Free, Kept, [];
     /// One row: the running erasures, and the purges of the members (`erasure/rows.rs`).
     Erasures = 0x4d: Internal, Exempt, Free, Changed, [];

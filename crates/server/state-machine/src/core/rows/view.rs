@@ -186,11 +186,6 @@ impl View {
         Ok(head::load(self.reader.as_ref())?.0)
     }
 
-    /// Whether the state has reached a feature level.
-    pub fn has_level(&self, level: u32) -> Result<bool, StoreError> {
-        Ok(head::load(self.reader.as_ref())?.1.format >= level)
-    }
-
     /// The changes after a position that `filter` selects, in order, up to about `bytes_max`; a
     /// single change may be larger. A revision is split only if it does not fit by itself. Skipped
     /// history counts too, so the list may be empty although there is more. Rejected as compacted

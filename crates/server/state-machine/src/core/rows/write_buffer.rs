@@ -259,11 +259,6 @@ impl<'a> WriteBuffer<'a> {
         self.counters.id_base + self.index.value()
     }
 
-    /// Whether the state has reached a feature level, so that entries are applied by its rules.
-    pub(crate) const fn has_level(&self, level: u32) -> bool {
-        self.counters.format >= level
-    }
-
     /// The user of the command that is being applied, and its namespace.
     pub(crate) fn requester(&self) -> Requester {
         self.rights.as_ref().map_or_else(Requester::default, |rights| Requester {
@@ -272,10 +267,10 @@ impl<'a> WriteBuffer<'a> {
         })
     }
 
-    /// The namespace in whose shares the caller's rows count; empty without one, and below level 2.
+    /// The namespace in whose shares the caller's rows count; empty without one.
     pub(crate) fn share_owner(&self) -> &str {
         let home = self.rights.as_ref().and_then(|rights| rights.home());
-        home.filter(|_| self.has_level(2)).map_or("", |home| &home.name)
+        home.map_or("", |home| &home.name)
     }
 
     /// How many changes of the keyspace the entry has made.

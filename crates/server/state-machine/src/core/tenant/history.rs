@@ -32,14 +32,14 @@ pub(crate) fn exceeded(
     (history.is_due && history.older + history.newer > limit).then_some(limit)
 }
 
-/// Adds replaced bytes in a part of the keyspace. Returns the limit if they exceed it.
+/// Adds replaced bytes in a part of the keyspace.
 pub(crate) fn add(
     buffer: &mut WriteBuffer<'_>,
     (name, row): (&[u8], &mut NamespaceRow),
     keyspace: Keyspace,
     bytes: u64,
-) -> Option<u64> {
-    let limit = limit(buffer, row)?;
+) {
+    let Some(limit) = limit(buffer, row) else { return };
     let (history, head) = (row.history(keyspace), &buffer.head);
     let through = head.revision_of(keyspace).value();
     if !history.is_due && history.older_through <= head.compact_revision_of(keyspace).value() {
@@ -52,7 +52,6 @@ pub(crate) fn add(
         let key = [&[keyspace.byte()], name].concat();
         buffer.set_timer(buffer.now.after(HISTORY_KEPT), TimerKind::NamespaceHistory, &key);
     }
-    (kept > limit).then_some(limit)
 }
 
 /// Handles the timer.

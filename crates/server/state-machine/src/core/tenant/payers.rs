@@ -1,4 +1,4 @@
-//! The namespace against which the rows under an id count, from level 2 on.
+//! The namespace against which the rows under an id count.
 //!
 //! The rows of a group, a query or a session are deleted after the object itself, a few at a time. They
 //! count until then, so a payer is recorded before the first of them and forgotten after the last.
@@ -23,7 +23,7 @@ fn key(table: Table, id: u64) -> Key {
 
 /// Records the namespace of an object, if its name has one. That may be created later.
 pub(crate) fn record(buffer: &mut WriteBuffer<'_>, table: Table, id: u64, namespace: Option<&str>) {
-    if let Some(namespace) = namespace.filter(|name| buffer.has_level(2) && !name.is_empty()) {
+    if let Some(namespace) = namespace.filter(|name| !name.is_empty()) {
         buffer.put_copy(key(table, id), namespace.as_bytes());
     }
 }
@@ -41,7 +41,7 @@ pub(crate) fn forget(
     table: Table,
     id: u64,
 ) -> Result<(), StoreError> {
-    if buffer.has_level(2) && find(buffer, table, id)?.is_some() {
+    if find(buffer, table, id)?.is_some() {
         buffer.delete(key(table, id));
     }
     Ok(())

@@ -37,7 +37,6 @@ pub(crate) struct UserRow {
     pub(crate) roles: Vec<String>,
     #[prost(message, repeated, tag = "4")]
     pub(crate) credentials: Vec<CredentialRow>,
-    /// From level 2 on.
     #[prost(message, optional, tag = "5")]
     pub(crate) password: Option<PasswordRow>,
 }
@@ -119,7 +118,7 @@ pub(crate) struct NamespaceRow {
     /// The smallest number from 1 that no other namespace had at its creation.
     #[prost(uint32, tag = "1")]
     pub(crate) number: u32,
-    /// From level 2 on, its bytes and writes are absent until they are set. [`Self::quotas`] has them all.
+    /// Its bytes and writes are absent until they are set. [`Self::quotas`] has them all.
     #[prost(message, required, tag = "2")]
     pub(crate) chosen: Quotas,
     /// Its bytes are only those of data.
@@ -137,12 +136,8 @@ pub(crate) struct NamespaceRow {
     pub(crate) audit_bytes: u64,
     #[prost(uint64, tag = "31")]
     pub(crate) audited_ms: u64,
-    /// From level 2 on.
     #[prost(message, optional, tag = "20")]
     pub(crate) overhead: Option<Overhead>,
-    /// Whether `counted_to` applies only to `overhead`, because level 1 has counted the rest.
-    #[prost(bool, tag = "21")]
-    pub(crate) is_recounting: bool,
     /// Paused queries resume once this many bytes are free; 0 if none waits (`sql/quota.rs`).
     #[prost(uint64, tag = "22")]
     pub(crate) awaited_bytes: u64,
@@ -215,11 +210,11 @@ impl NamespaceRow {
         }
     }
 
-    /// Its quotas of bytes. The second waits for a recount, which has yet to count the events apart.
+    /// Its quotas of all bytes, and of the bytes other than events.
     pub(crate) fn byte_quotas(&self) -> [ByteQuota; 2] {
         let [all, non_event] = ByteQuota::both(self.quotas(), self.total());
         plant!(NonEventQuotaIgnored => let non_event = ByteQuota { limit: 0, ..non_event });
-        [all, if self.is_recounting { ByteQuota { limit: 0, ..non_event } } else { non_event }]
+        [all, non_event]
     }
 
     /// The quota of bytes that has the fewest `free` for a row that is not an event.
@@ -283,7 +278,7 @@ impl ByteQuota {
         self.free_leaving(0)
     }
 
-    /// How many more bytes a command that adds events may take, from level 2 on.
+    /// How many more bytes a command that adds events may take.
     #[must_use]
     pub const fn free_for_events(self) -> u64 {
         self.free_leaving(reserved_bytes(self.limit))
@@ -303,7 +298,7 @@ impl ByteQuota {
     }
 }
 
-/// The part of a quota of bytes that events cannot take, from level 2 on (decision 67).
+/// The part of a quota of bytes that events cannot take (decision 67).
 #[must_use]
 pub const fn reserved_bytes(quota: u64) -> u64 {
     quota / 10

@@ -1,7 +1,7 @@
 //! The shares of namespaces in what the whole cluster limits (decision 57).
 //!
 //! A row that tenants cannot delete counts for the namespace of its caller, which only ever drops its
-//! own. The empty name stands for all other callers, and for the rows of feature level 1. Of objects
+//! own. The empty name stands for all other callers. Of objects
 //! that tenants can delete, each namespace has a guaranteed part, and shares the rest.
 
 use std::collections::BTreeMap;
@@ -208,7 +208,7 @@ pub(crate) fn check_share<'a>(
     let own = used.remove(namespace).unwrap_or_default();
     // The names outside of all namespaces have a part too.
     let others = buffer.counters.namespaces as usize;
-    let guaranteed = if buffer.has_level(2) { limit / 2 / (others + 1) } else { 0 };
+    let guaranteed = limit / 2 / (others + 1);
     let mut reserved = others * guaranteed;
     if own > guaranteed && all + reserved > limit {
         let mut outside = 0;
@@ -237,7 +237,7 @@ pub(crate) fn check_share_of<'a>(
     limit: (&str, usize),
     names: impl Iterator<Item = &'a str>,
 ) -> Result<(), Error> {
-    if !buffer.has_level(2) || prefix_namespace(object) == prefix_namespace(name) {
+    if prefix_namespace(object) == prefix_namespace(name) {
         return Ok(());
     }
     check_share(buffer, name, limit, names.map(|name| (name, 1)))

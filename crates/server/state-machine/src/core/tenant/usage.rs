@@ -44,7 +44,7 @@ impl WriteBuffer<'_> {
         if self.counters.namespaces == 0 || before == after {
             return Ok(());
         }
-        if self.not_counted_yet(namespace, row)?.is_some_and(|counting| !counting.is_recounting) {
+        if self.awaits_count(namespace, row)? {
             return Ok(());
         }
         let growth = self.growth.entry(namespace.to_vec()).or_default();
@@ -65,10 +65,7 @@ impl WriteBuffer<'_> {
         [before, after]: [Overhead; 2],
     ) -> Result<(), StoreError> {
         let Some(namespace) = namespace else { return Ok(()) };
-        if before == after
-            || !self.counts_overhead()
-            || self.not_counted_yet(namespace, row)?.is_some()
-        {
+        if before == after || !self.counts_overhead() || self.awaits_count(namespace, row)? {
             return Ok(());
         }
         let growth = self.growth.entry(namespace.to_vec()).or_default();
@@ -77,20 +74,16 @@ impl WriteBuffer<'_> {
         Ok(())
     }
 
-    /// The namespace, if the count of its older rows has yet to reach this one.
-    fn not_counted_yet(
-        &self,
-        namespace: &[u8],
-        row: &[u8],
-    ) -> Result<Option<NamespaceRow>, StoreError> {
+    /// Whether the count of a new namespace's older rows has yet to reach this one.
+    fn awaits_count(&self, namespace: &[u8], row: &[u8]) -> Result<bool, StoreError> {
         if self.counters.counting_namespaces == 0 {
-            return Ok(None);
+            return Ok(false);
         }
-        let found = NamespaceRow::load(self, namespace)?;
-        Ok(found.filter(|found| found.counted_to.as_ref().is_some_and(|key| *row >= **key)))
+        let counted_to = NamespaceRow::load(self, namespace)?.and_then(|found| found.counted_to);
+        Ok(counted_to.is_some_and(|key| *row >= *key))
     }
 
-    /// How many more bytes the group with this name may take of its namespace's quota. Level 1 never asks.
+    /// How many more bytes the group with this name may take of its namespace's quota.
     pub(crate) fn free_group_bytes(&self, name: &str) -> Result<u64, StoreError> {
         let found =
             if self.counts_overhead() { NamespaceRow::containing(self, name)? } else { None };
@@ -100,7 +93,7 @@ impl WriteBuffer<'_> {
     /// Reports that a version of a row has been overwritten or deleted, and stays in the history.
     pub(crate) fn account_history(&mut self, kind: Kind, name: &[u8], bytes: u32, is_put: bool) {
         if let Some(namespace) = namespace_of(kind, name).filter(|_| self.counters.namespaces > 0) {
-            let bytes = u64::from(bytes) + if self.has_level(2) { REPLACED_BYTES } else { 0 };
+            let bytes = u64::from(bytes) + REPLACED_BYTES;
             let growth = self.growth.entry(namespace.to_vec()).or_default();
             growth.replaced[usize::from(kind == Kind::Key)] += bytes;
             growth.has_version[usize::from(kind == Kind::Key)] |= is_put;
@@ -153,21 +146,21 @@ pub(crate) fn settle_command(
         if added != removed {
             row.overhead = Some(row.overhead.unwrap_or_default().plus(added).minus(removed));
         }
-        if exceeded.is_none() && adds_events && buffer.has_level(2) {
+        if exceeded.is_none() && adds_events {
             exceeded = check_reserve((&name, &row), before)?;
         }
         if exceeded.is_none() {
             exceeded = check_growth(buffer, (&name, &row), before)?;
         }
         for (at, keyspace) in HISTORIES.into_iter().enumerate() {
-            let mut limit = history::exceeded(buffer, &mut row, keyspace)
-                .filter(|_| has_version[at] && buffer.has_level(2));
-            if replaced[at] > 0 {
-                let passed = history::add(buffer, (&name, &mut row), keyspace, replaced[at]);
-                limit = limit.or(passed.filter(|_| !buffer.has_level(2)));
-            }
-            if let Some(limit) = limit {
+            let limit = history::exceeded(buffer, &mut row, keyspace);
+            if has_version[at]
+                && let Some(limit) = limit
+            {
                 exceeded.get_or_insert(history_exceeded(&text(&name)?, limit));
+            }
+            if replaced[at] > 0 {
+                history::add(buffer, (&name, &mut row), keyspace, replaced[at]);
             }
         }
         save_namespace(buffer, &name, &mut row);
@@ -227,7 +220,7 @@ pub(crate) fn unit(quota: &str) -> &str {
     if quota == "non_event_bytes" { "bytes other than events" } else { quota }
 }
 
-/// The next step for the quota with this name, from level 2 on.
+/// The next step for the quota with this name.
 pub(crate) fn ask_to_raise(quota: &str) -> String {
     let flag = quota.replace('_', "-");
     format!("ask an administrator to raise the quota with `quorate namespace update --{flag}`")
@@ -264,14 +257,9 @@ fn check_growth(
             audit::refusal_at(audit::Use::Overdrawn, buffer, name, row).filter(|_| has_grown)
         );
     };
-    // A paused query stores the message, so that of level 1 must stay.
-    let (name, is_detailed) = (text(name)?, what.ends_with("bytes") && buffer.has_level(2));
+    let (name, is_detailed) = (text(name)?, what.ends_with("bytes"));
     let detail = if is_detailed { describe_overhead(after, used) } else { String::new() };
-    let raise = if buffer.has_level(2) {
-        ask_to_raise(what)
-    } else {
-        "raise the quota with `quorate namespace update`".to_owned()
-    };
+    let raise = ask_to_raise(what);
     let message = format!(
         "namespace {name:?} would have {used} {}{detail}, and its quota is {quota}: free some, or \
          {raise}",

@@ -122,7 +122,6 @@ pub(super) fn pass(
 fn stamp(buffer: &mut WriteBuffer<'_>, row: &StreamRow, version: u64) -> Result<(), StoreError> {
     let key = Mark::Tombstone.key(row, version);
     if row.first_tombstone > 0
-        && buffer.has_level(2)
         && let Some(mark) = buffer.get(&key)?
     {
         let value = [Fields::of_value(&mark).u64()?, buffer.entry_number()].map(u64::to_be_bytes);
@@ -131,7 +130,7 @@ fn stamp(buffer: &mut WriteBuffer<'_>, row: &StreamRow, version: u64) -> Result<
     Ok(())
 }
 
-/// The entry that [`stamp`] has recorded for a tombstone. A mark of level 1 has none.
+/// The entry that [`stamp`] has recorded for a tombstone, if any.
 pub(super) fn stamp_of(
     buffer: &WriteBuffer<'_>,
     row: &StreamRow,

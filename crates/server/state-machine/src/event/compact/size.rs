@@ -14,12 +14,8 @@ use quorate_store::StoreError;
 
 /// Whether this file keeps a stream's limit of bytes: also after compaction is turned off, until its
 /// gaps are trimmed.
-pub(in crate::event) fn measures(
-    buffer: &WriteBuffer<'_>,
-    row: &StreamRow,
-    limits: LimitsRow,
-) -> bool {
-    limits.compact || (row.has_gaps() && limits.max_count == 0 && buffer.has_level(2))
+pub(in crate::event) fn measures(row: &StreamRow, limits: LimitsRow) -> bool {
+    limits.compact || (row.has_gaps() && limits.max_count == 0)
 }
 
 /// Whether such a stream may have more to remove for that limit.

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use crate::{Limits, Machine, MachineConfig, Selection, core::Table, testing::Harness};
 use quorate_proto::{
     AUDIT_STREAM,
-    command::v1::{RaiseStateFormat, command::Op, outcome::Result as Answer},
+    command::v1::{command::Op, outcome::Result as Answer},
     event::v1::{
         AppendRequest, DeleteStreamRequest, DescribeStreamRequest, Event, EventFilter,
         RedactEventRequest, SetPrefixLimitsRequest, SetStreamLimitsRequest, StreamLimits,
@@ -348,7 +348,6 @@ fn a_limit_of_bytes_counts_only_what_compaction_has_left() {
     // A later event is a little larger, because of its time.
     let max_bytes = Some(bytes(&h) + 16);
     h.refused(limit("s", StreamLimits { max_bytes, ..Default::default() }));
-    ok(&mut h, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     for compact in [Some(false), Some(true)] {
         ok(&mut h, limit("s", StreamLimits { max_bytes, compact, ..Default::default() }));
         rest(&mut h);

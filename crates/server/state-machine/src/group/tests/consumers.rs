@@ -2,13 +2,12 @@
 
 use super::{super::consumers::CONSUMERS_MAX, *};
 use quorate_proto::{
-    command::v1::{RaiseStateFormat, SetTimeOffset},
+    command::v1::SetTimeOffset,
     group::v1::{DescribeRequest, SeekRequest},
 };
 
 fn with_a_group() -> Harness {
     let mut h = Harness::new();
-    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
     create(&mut h, group(How::RoundRobin));
     h
 }

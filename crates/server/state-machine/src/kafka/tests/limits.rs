@@ -1,22 +1,11 @@
-//! Topics that grow, and the limits that level 2 has lifted.
+//! Topics that grow, and the limits of records, topics and offsets.
 
 use super::*;
 use crate::{PARTITIONS_MAX, kafka::search::BLOCKS_MAX};
 use quorate_proto::{
-    command::v1::RaiseStateFormat,
     event::v1::Header,
     group::v1::{self as native, Strategy},
 };
-
-fn raise(h: &mut Harness) {
-    ok(h, Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-}
-
-fn at_level_2() -> Harness {
-    let mut h = Harness::new();
-    raise(&mut h);
-    h
-}
 
 fn grow(name: &str, partitions: u32) -> Op {
     let request = CreatePartitionsRequest { name: name.into(), partitions, ..Default::default() };
@@ -39,7 +28,7 @@ fn record(key: usize, data: usize, (headers, header): (usize, usize)) -> Produce
 
 #[test]
 fn a_topic_that_grows_keeps_its_records_offsets_producers_and_id_and_copies_its_limits() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     ok(&mut h, limited("t", StreamLimits { max_count: Some(4), ..Default::default() }));
     let producer = (new_producer(&mut h), 0);
     assert_eq!(send(&mut h, producer, 0), Ok((0, false)));
@@ -60,7 +49,7 @@ fn a_topic_that_grows_keeps_its_records_offsets_producers_and_id_and_copies_its_
 
 #[test]
 fn a_topic_takes_over_no_stream_and_the_erasure_of_its_first_keeps_the_others() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     for op in [append("t"), append("t:2"), grow("t", 2), append("t:1")] {
         ok(&mut h, op);
     }
@@ -76,7 +65,7 @@ fn a_topic_takes_over_no_stream_and_the_erasure_of_its_first_keeps_the_others() 
 
 #[test]
 fn a_grant_on_the_only_partition_still_covers_it_and_no_other() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     enforce(&mut h);
     let grants = vec![Grant::exact(Access::Admin, Kind::Stream, "t")];
     let (name, roles) = ("app".to_owned(), vec!["app".to_owned()]);
@@ -100,7 +89,7 @@ fn a_grant_on_the_only_partition_still_covers_it_and_no_other() {
 
 #[test]
 fn an_append_that_no_consumer_of_the_topic_would_see_is_refused_with_the_names_to_use() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     for op in [create("t", 3), create("u", 1), grow("u", 2), append("t:0"), append("u")] {
         ok(&mut h, op);
     }
@@ -113,7 +102,7 @@ fn an_append_that_no_consumer_of_the_topic_would_see_is_refused_with_the_names_t
 
 #[test]
 fn a_deletion_by_id_spares_a_later_topic_of_that_name() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     let created = |h: &mut Harness| {
         ok(h, create("t", 1));
         let id = h.view().topics(&["t".into()]).unwrap().remove(0).unwrap().id.to_vec().into();
@@ -126,7 +115,7 @@ fn a_deletion_by_id_spares_a_later_topic_of_that_name() {
 }
 
 #[test]
-fn level_2_limits_a_record_only_as_a_whole_and_has_larger_batches_and_topics() {
+fn a_record_is_limited_only_as_a_whole_and_large_batches_and_topics_are_accepted() {
     let mut h = Harness::new();
     ok(&mut h, create("t", 1));
     let mut large = record(0, 1 << 20, (0, 0));
@@ -136,8 +125,6 @@ fn level_2_limits_a_record_only_as_a_whole_and_has_larger_batches_and_topics() {
     let batches = parts.map(|(key, data, headers)| record(key, data, headers));
     let mut ops = Vec::from(batches.map(Op::Produce));
     ops.extend([Op::Produce(large), create("wide", PARTITIONS_MAX)]);
-    assert!(ops.iter().all(|op| refusal(&mut h, op.clone()).is_some()));
-    raise(&mut h);
     ops.into_iter().for_each(|op| ok(&mut h, op));
     assert_eq!(produce(&mut h, record(1 << 20, 1 << 20, (1, 1 << 20))), Err(Reason::TooLarge));
     for index in 0..PARTITIONS_MAX {
@@ -148,7 +135,7 @@ fn level_2_limits_a_record_only_as_a_whole_and_has_larger_batches_and_topics() {
 
 #[test]
 fn a_long_key_orders_a_group_and_compacts_and_is_in_no_key_of_a_row() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     let lag = Some(prost_types::Duration { seconds: 1, nanos: 0 });
     let limits = StreamLimits { compact: Some(true), compaction_lag: lag, ..Default::default() };
     ok(&mut h, limited("t", limits));
@@ -173,7 +160,7 @@ fn a_long_key_orders_a_group_and_compacts_and_is_in_no_key_of_a_row() {
 }
 
 #[test]
-fn level_2_keeps_the_offsets_of_more_groups_and_more_metadata() {
+fn a_topic_keeps_the_offsets_of_many_groups_and_long_metadata() {
     let mut h = Harness::new();
     ok(&mut h, create("t", 20));
     let offset = |partition| Offset {
@@ -186,8 +173,6 @@ fn level_2_keeps_the_offsets_of_more_groups_and_more_metadata() {
     let long = CommitOffsetsRequest { group: "0".into(), offsets, ..Default::default() };
     let ops = [Op::CommitOffsets(long), commit("last", None, &[("t", 0)])];
     (0..1_000).for_each(|group| ok(&mut h, commit(&group.to_string(), None, &[("t", 0)])));
-    assert_eq!(ops.clone().map(|op| refusal(&mut h, op)), [Some(Reason::TooLarge); 2]);
-    raise(&mut h);
     assert_eq!(ops.map(|op| refusal(&mut h, op)), [None; 2]);
 }
 
@@ -203,7 +188,6 @@ fn a_commit_reads_no_offsets_of_other_groups_and_those_of_a_topic_are_bounded() 
     let mut h = Harness::new();
     ok(&mut h, create("t", 15));
     (0..4).for_each(|group| ok(&mut h, long_commit(&format!("old{group}"), 15)));
-    raise(&mut h);
     ok(&mut h, grow("t", 500));
     let read_by = |h: &mut Harness, op| {
         let before = h.store.read().bytes;
@@ -226,7 +210,7 @@ fn a_commit_reads_no_offsets_of_other_groups_and_those_of_a_topic_are_bounded() 
 
 #[test]
 fn a_search_for_ids_reads_few_blocks_and_still_finds_each_topic() {
-    let mut h = at_level_2();
+    let mut h = Harness::new();
     let names = Vec::from_iter((0..40).map(|number| format!("s{number}")));
     names.iter().for_each(|name| ok(&mut h, append(name)));
     let topics = h.view().topics(&names).unwrap();

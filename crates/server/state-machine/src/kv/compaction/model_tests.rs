@@ -344,8 +344,7 @@ fn both_counters_leap_after_a_restore() {
     let mut h = founded();
     h.put("a", "1");
     h.put("a", "2");
-    restore_with(&*h.store, "digest", RestoreOptions { level_max: 1, ..Default::default() })
-        .unwrap();
+    restore_with(&*h.store, "digest", RestoreOptions::default()).unwrap();
     h.machine = Machine::open(h.store.clone(), MachineConfig::default()).unwrap();
     // The clock of keys starts in 2026, after the time of this test, so they leap without it.
     let (leap, locks) = (2 << 40, h.now_ms * 1_000);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::{
-    tests::{at_level_2, finish, slow, txn},
+    tests::{finish, slow, txn, with_limits},
     *,
 };
 use crate::{
-    COMMAND_VERSION, Machine, MachineConfig, SnapshotLoader, SnapshotWriter,
+    COMMAND_VERSION, Limits, Machine, MachineConfig, SnapshotLoader, SnapshotWriter,
     kv::deletions::limit_deletion,
     testing::{Harness, MapStore, delete, put, range},
 };
@@ -189,7 +189,7 @@ fn the_comparisons_of_a_transaction_that_only_reads_end_when_its_caller_is_gone(
 fn a_run_that_has_removed_many_keys_ends_before_a_long_command() {
     let (short, long) = (put("x", ""), put("x", &"v".repeat(10_000)));
     for (removed, last, applied) in [(300, &long, 1), (300, &short, 2), (3, &long, 2)] {
-        let mut h = at_level_2(Limits::default());
+        let mut h = with_limits(Limits::default());
         fill(&mut h, "a", removed);
         let before = h.index();
         let entries = [(1, delete("a", "b")), (2, last.clone())].map(|(number, op)| {

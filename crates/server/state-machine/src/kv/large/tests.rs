@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::{
-    ChangeFilter, ChangePosition, MachineConfig, Salvaged, is_outline,
+    ChangeFilter, ChangePosition, Limits, MachineConfig, Salvaged, is_outline,
     testing::{Decided as _, Harness, changes, delete, put, range},
 };
 use quorate_proto::{
     auth::v1::CreateNamespaceRequest,
-    command::v1::{RaiseStateFormat, Reason},
+    command::v1::Reason,
     kv::v1::{
         CompactRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
         WholeRange, compare::Operator,
@@ -17,15 +17,13 @@ use quorate_proto::{
 use quorate_raft::Payload;
 use quorate_types::Rng;
 
-pub(super) fn at_level_2(limits: Limits) -> Harness {
-    let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
-    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-    h
+pub(super) fn with_limits(limits: Limits) -> Harness {
+    Harness::with(MachineConfig { limits, ..MachineConfig::default() })
 }
 
 /// One entry deletes two keys itself, and carries out one or eight.
 pub(super) fn slow() -> Harness {
-    at_level_2(Limits { keys: 4, released: 1, ..Limits::default() })
+    with_limits(Limits { keys: 4, released: 1, ..Limits::default() })
 }
 
 pub(super) fn txn(compare: Vec<Compare>, requests: impl IntoIterator<Item = Request>) -> Op {
@@ -121,7 +119,7 @@ pub(super) fn finish(h: &mut Harness) {
 fn clients_cannot_distinguish_a_logical_deletion_and_it_leaves_the_same_rows() {
     let (mut waits, mut set_aside) = (0, 0);
     for seed in 0..12 {
-        let (mut model, mut h, mut rng) = (at_level_2(Limits::default()), slow(), Rng::new(seed));
+        let (mut model, mut h, mut rng) = (with_limits(Limits::default()), slow(), Rng::new(seed));
         for _ in 0..250 {
             let op = draw(&mut rng, model.machine.head().kv.revision.value());
             assert_eq!(h.outcome(op.clone()), model.outcome(op.clone()), "{seed}: {op:?}");
@@ -188,8 +186,7 @@ fn an_outline_and_the_history_give_the_result_that_the_entry_would_have_returned
         let limits = Limits { keys: 4, released: 1, ..Limits::default() };
         let outline_above = 20 << (seed % 6);
         let mut h = Harness::with(MachineConfig { limits, outline_above, ..Default::default() });
-        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
-        let mut model = at_level_2(Limits::default());
+        let mut model = with_limits(Limits::default());
         let mut rng = Rng::new(seed);
         // A founded cluster never has revision 0.
         assert_eq!(h.put("00", ""), model.put("00", ""));
@@ -212,7 +209,7 @@ fn an_outline_and_the_history_give_the_result_that_the_entry_would_have_returned
 
 #[test]
 fn an_entry_writes_few_rows_of_a_large_deletion_and_an_idle_cluster_completes_it() {
-    let mut h = at_level_2(Limits::default());
+    let mut h = with_limits(Limits::default());
     (0..10_001).for_each(|key| drop(h.apply(put(&format!("{key:05}"), ""))));
     let rows = h.state().len();
     let applied = h.apply(delete("0", "\0"));
@@ -285,7 +282,7 @@ fn a_write_beyond_the_clusters_limits_changes_nothing_until_they_are_raised() {
 
 #[test]
 fn a_large_write_stops_reading_values_once_its_result_is_too_large() {
-    let mut h = at_level_2(Limits::default());
+    let mut h = with_limits(Limits::default());
     let keys = || (0..60).map(|key| format!("{key:02}"));
     keys().for_each(|key| _ = h.put(&key, &"x".repeat(1 << 20)));
     let all = RangeRequest { whole: Some(Default::default()), ..range("0", "9", 0) };

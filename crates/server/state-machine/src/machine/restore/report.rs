@@ -17,8 +17,8 @@ use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime};
 
 impl View {
-    /// The report of the restore that has founded this state, at a time of day; `None` if there was none
-    /// at feature level 2. It reads at most 100,000 timers and as many other rows, besides the users.
+    /// The report of the restore that has founded this state, at a time of day; `None` if there was none.
+    /// It reads at most 100,000 timers and as many other rows, besides the users.
     pub fn restore_report(&self, time: LogTime) -> Result<Option<RestoreReport>, StoreError> {
         let reader = self.reader().as_ref();
         let Some(row) = RestoreRow::load(reader)? else { return Ok(None) };
@@ -32,7 +32,6 @@ impl View {
             backup_time: Some(LogTime::from_millis(source.time_ms).to_timestamp()),
             position: source.position,
             start_time: row.start_ms.map(|start| LogTime::from_millis(start).to_timestamp()),
-            raised_level: row.raised_level,
             longest_ttl: span(row.longest_ttl_ms),
             lock_wait: span(row.lock_wait_ms),
             lock_wait_left: counters.holds.lock_wait().map(duration::to_wire),

@@ -14,7 +14,7 @@ use crate::{
     testing::{Harness, MapStore, changes, put, range},
 };
 use quorate_proto::{
-    command::v1::{FoundCluster, RaiseStateFormat, Reason, RegisterMember, command::Op, outcome},
+    command::v1::{FoundCluster, Reason, RegisterMember, command::Op, outcome},
     discovery::v1::RegisterRequest,
     event::v1::{AppendRequest, Event},
     lock::v1::{AcquireRequest, ReleaseRequest},
@@ -135,15 +135,13 @@ fn nothing_that_the_old_cluster_gave_out_after_the_backup_is_given_out_again() {
 }
 
 #[test]
-fn a_leader_epoch_rises_with_each_restore_also_from_level_1_and_with_a_wrong_clock() {
+fn a_leader_epoch_rises_with_each_restore_also_with_a_wrong_clock() {
     let epoch_after = |from: &Harness, now_ms| {
         let mut h = restored(from);
         h.now_ms = now_ms;
         h.apply(found(OTHER));
-        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
         let first = h.view().epochs().unwrap().current();
         h.term += 10;
-        h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
         assert_eq!(h.view().epochs().unwrap().current(), first + 10);
         (first, h)
     };

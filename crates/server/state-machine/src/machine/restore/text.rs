@@ -2,18 +2,13 @@
 
 use quorate_proto::cluster::v1::{Overdue, RestoreReport};
 
-/// What a restore at feature level 1 lacks.
-pub const LEVEL_1_RESTORE: &str = "this restore acts as release 0.1 did, because feature_level_max is 1: it grants \
-    locks at once, deletes what is beyond its age at once, raises the revision of keys above 10^14, and most clients \
-    do not notice it";
-
 /// The clients that cannot notice a restore.
 const CLIENTS: &[&str] = &[
     "Stop or restart the clients that cannot notice a restore:",
-    "  clients of release 0.1 and generated gRPC stubs that keep versions or positions; etcd clients that compare a key's `version`;",
+    "  generated gRPC stubs that keep versions or positions; etcd clients that compare a key's `version`;",
     "  scripts that keep a version or position without --cluster-id; programs that load one from a database without the cluster's id.",
     "  Also Kafka's consumers that are in no group and have no leader epoch: Sarama, aiokafka, kcat or librdkafka before 2.1,",
-    "  kafka-python before 3, any that has read nothing since a seek, and all if the old cluster had feature level 1.",
+    "  kafka-python before 3, and any that has read nothing since a seek.",
     "  A librdkafka consumer without a committed offset in the backup may skip new records, unless auto.offset.reset is earliest.",
     "  Outboxes do not send lost events again.",
 ];
@@ -26,14 +21,8 @@ pub fn restore_lines(report: &RestoreReport) -> Vec<String> {
         "The backup has cluster {} as of {time}. Later changes are lost, and positions after {} are used again.",
         report.source_cluster_id, report.position
     )];
-    if report.raised_level {
-        lines.push(
-            "The restore raises it to feature level 2, so release 0.1 cannot run the new cluster; feature_level_max = 1 avoids that."
-                .to_owned(),
-        );
-    }
     lines.push(
-        "  If it was restored before, at level 1 or with clocks that were ahead, revisions can go back: restore with --restore-revision-min."
+        "  If it was restored before with clocks that were ahead, revisions can go back: restore with --restore-revision-min."
             .to_owned(),
     );
     lines.extend(locks(report));

@@ -5,7 +5,7 @@ use crate::{
     testing::{Decided as _, Harness, delete, range},
 };
 use quorate_proto::{
-    command::v1::{ExpireSessions, ExpiredSession, RaiseStateFormat, Reason, command::Op},
+    command::v1::{ExpireSessions, ExpiredSession, Reason, command::Op},
     event::v1::{AppendRequest, Event},
     group::v1::{CreateRequest, FetchRequest, Group},
     kv::v1::{PutRequest, RequestOp, TxnRequest, request_op::Request},
@@ -115,31 +115,23 @@ fn a_put_keeps_the_value_or_the_lease_of_an_existing_key() {
     assert_eq!(h.apply(revoke(5)).changes.len(), 1);
 }
 
-/// The simulator's seed 777000302 found it. Level 1 deletes the keys with a later entry.
 #[test]
 fn a_revocation_deletes_the_keys_although_timers_of_its_entry_have_done_all_they_may() {
-    for (state_format, keys_left) in [(1, 1), (2, 0)] {
-        let limits = Limits { released: 1, ..Limits::default() };
-        let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
-        let events = vec![Event { r#type: "a".into(), ..Event::default() }];
-        let group = Some(Group { name: "g".into(), ..Group::default() });
-        for op in [
-            Op::RaiseStateFormat(RaiseStateFormat { state_format }),
-            Op::Append(AppendRequest { stream: "s".into(), events, ..Default::default() }),
-            Op::CreateGroup(CreateRequest { group, ..Default::default() }),
-            Op::Fetch(FetchRequest {
-                group: "g".into(),
-                consumer: "c".into(),
-                ..Default::default()
-            }),
-            grant(7),
-            Op::Put(leased("key", 7)),
-        ] {
-            h.apply(op);
-        }
-        // The delivery times out.
-        h.now_ms += 3_600_000;
-        h.apply(revoke(7));
-        assert_eq!(h.view().range(&range("key", "", 0)).unwrap().count, keys_left);
+    let limits = Limits { released: 1, ..Limits::default() };
+    let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
+    let events = vec![Event { r#type: "a".into(), ..Event::default() }];
+    let group = Some(Group { name: "g".into(), ..Group::default() });
+    for op in [
+        Op::Append(AppendRequest { stream: "s".into(), events, ..Default::default() }),
+        Op::CreateGroup(CreateRequest { group, ..Default::default() }),
+        Op::Fetch(FetchRequest { group: "g".into(), consumer: "c".into(), ..Default::default() }),
+        grant(7),
+        Op::Put(leased("key", 7)),
+    ] {
+        h.apply(op);
     }
+    // The delivery times out.
+    h.now_ms += 3_600_000;
+    h.apply(revoke(7));
+    assert_eq!(h.view().range(&range("key", "", 0)).unwrap().count, 0);
 }

@@ -10,18 +10,17 @@ use crate::{
 use quorate_proto::{
     command::v1::{
         AdvanceTime, CatalogChanged, CommitQuery, CreateDefinition, Done, FoundCluster, PauseQuery,
-        QueryStreams, RaiseStateFormat, Reason, ResumeQuery, ViewChange, ViewCursor, command::Op,
+        QueryStreams, Reason, ResumeQuery, ViewChange, ViewCursor, command::Op,
     },
     event::v1::{AppendRequest, DeleteStreamRequest, EraseStreamRequest, ErasureState, Event},
     sql::v1::{Column, ListQueriesRequest, ObjectKind, Progress, QueryState},
 };
 use quorate_types::{Duration, Rng};
 
-/// At level 2 with one node. An entry folds or sweeps `rows` small rows.
+/// One node. An entry folds or sweeps `rows` small rows.
 fn cluster(rows: u64) -> Harness {
     let limits = Limits { keys: 16 * rows, ..MachineConfig::default().limits };
-    let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
-    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format: 2 }));
+    let h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
     h
 }
 
@@ -147,7 +146,12 @@ fn readers_see_exactly_the_finished_commits_whatever_parts_owners_and_restores_t
                     h = h.restored();
                     let cluster_id = "6f1d7b1e-0000-4000-8000-00000000000f".into();
                     h.apply(
-                        FoundCluster { cluster_id, members: Vec::new(), state_format: 2 }.into(),
+                        FoundCluster {
+                            cluster_id,
+                            members: Vec::new(),
+                            state_format: crate::FEATURE_LEVEL,
+                        }
+                        .into(),
                     );
                 }
                 offer(&mut h, 1);
@@ -294,7 +298,6 @@ fn a_query_starts_after_a_position_that_exists() {
     assert!(h.refused(after(last + 1).into()).message.contains("start_after"));
     let id = change(&mut h, after(last).into());
     assert_eq!(owned(&h, id).1.progress.position, last);
-    assert!(Harness::new().refused(after(0).into()).message.contains("level 2"));
 }
 
 #[test]

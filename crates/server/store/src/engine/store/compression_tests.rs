@@ -1,4 +1,4 @@
-//! Compressed events: their size, the format, damage, and the search for erased bytes.
+//! Compressed events: their size, damage, and the search for erased bytes.
 
 use super::damage_tests::{offset_of, purge, repair, segment_of, unreadable};
 use super::tests::{Model, all, key, open};
@@ -35,26 +35,16 @@ fn filled(mut value: impl FnMut(u64, &mut Rng) -> Bytes) -> (MemoryFiles, Engine
     let (files, mut rng) = (MemoryFiles::new(), Rng::new(1));
     let model = Model::from_iter((0..128).map(|at| (key(EVENT_TABLE, at), value(at, &mut rng))));
     let engine = reopen(&files);
-    engine.allow_compression();
     store(&engine, &model);
     (files.clone(), reopen(&files), model)
 }
 
-/// The format in the first superblock.
-fn format(files: &MemoryFiles) -> u8 {
-    files.read("rows").unwrap()[8]
-}
-
 #[test]
-fn events_are_compressed_only_once_it_is_allowed_and_the_format_then_changes() {
-    let (files, engine, model) = filled(|_, rng| lines(rng));
-    let plain_files = MemoryFiles::new();
-    let plain = reopen(&plain_files);
-    store(&plain, &model);
-    assert_eq!((format(&plain_files), format(&files)), (1, 2));
-    assert_eq!(compressed_blocks(&plain_files.read("rows").unwrap()).count(), 0);
-    assert!(engine.context.space.used() < plain.context.space.used() / 8);
-    assert!(engine.state_bytes().abs_diff(plain.state_bytes()) < 1_000, "it is uncompressed");
+fn events_are_compressed_but_count_with_their_full_size() {
+    let (_, engine, model) = filled(|_, rng| lines(rng));
+    let bytes: u64 = model.values().map(|value| value.len() as u64).sum();
+    assert!(engine.context.space.used() < bytes / 7);
+    assert!(engine.state_bytes() >= bytes);
     assert_eq!(all(&engine), model);
     assert!(model.iter().rev().all(|(key, value)| engine.get(key) == Ok(Some(value.clone()))));
 }
@@ -62,7 +52,8 @@ fn events_are_compressed_only_once_it_is_allowed_and_the_format_then_changes() {
 #[test]
 fn incompressible_events_are_stored_as_they_are() {
     let (files, engine, model) = filled(|_, rng| noise(rng));
-    assert_eq!((format(&files), all(&engine)), (1, model));
+    assert_eq!(compressed_blocks(&files.read("rows").unwrap()).count(), 0);
+    assert_eq!(all(&engine), model);
 }
 
 #[test]

@@ -27,7 +27,6 @@ fn damaged(files: &MemoryFiles, key: &[u8]) -> (Engine, Vec<Row>) {
 fn filled(table: u8) -> MemoryFiles {
     let files = MemoryFiles::new();
     let engine = reopen(&files);
-    engine.allow_compression();
     persist(&engine, (0..3_000).map(|at| (key(table, 2 * at), Some(100))));
     assert_eq!(engine.context.has_compressed_segments(), table == EVENT_TABLE);
     files

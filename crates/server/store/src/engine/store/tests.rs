@@ -19,7 +19,6 @@ pub(super) fn open(files: &MemoryFiles, options: EngineOptions) -> Engine {
 /// An engine with tiny options, in which the random keys of events are compressed.
 pub(super) fn tiny(files: &MemoryFiles) -> Engine {
     let engine = open(files, EngineOptions::tiny());
-    engine.allow_compression();
     engine
 }
 

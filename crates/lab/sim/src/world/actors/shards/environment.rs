@@ -49,7 +49,7 @@ pub(in crate::world) enum Answer {
 /// Which loads always fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) enum Defects {
-    /// None, and the members report nothing, as in release 0.1.
+    /// None, and the members report nothing.
     Unreported,
     /// Those of some processes, until the faults stop.
     Mended,

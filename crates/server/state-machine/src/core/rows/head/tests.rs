@@ -26,7 +26,7 @@ fn the_row_comes_back_and_another_format_is_refused() {
         auth: AuthHead { version: 8, mode: Mode::Observe },
     };
     let counters = Counters {
-        format: 1,
+        format: FEATURE_LEVEL,
         swept: Swept { revision: 2, changes: 3 },
         kv_swept: Swept { revision: 12, changes: 1 },
         left_revision: 11,

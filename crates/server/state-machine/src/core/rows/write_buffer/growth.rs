@@ -9,7 +9,7 @@ use crate::core::rows::{
 impl WriteBuffer<'_> {
     /// Whether the overhead of rows is counted.
     pub(crate) const fn counts_overhead(&self) -> bool {
-        self.counters.namespaces > 0 && self.has_level(2)
+        self.counters.namespaces > 0
     }
 
     /// Reports a change of a row to the observer, if its table declares an overhead.

@@ -1,4 +1,4 @@
-//! What a restore at level 2 holds back, and where its numbers leap to.
+//! What a restore holds back, and where its numbers leap to.
 
 use super::*;
 use quorate_proto::{
@@ -132,18 +132,15 @@ fn a_second_restore_keeps_the_rest_of_a_longer_wait_unless_it_sets_one() {
 }
 
 #[test]
-fn a_floor_keeps_the_numbers_above_those_of_a_restore_at_level_1_or_with_a_fast_clock() {
+fn a_floor_keeps_the_numbers_above_those_of_a_restore_with_a_fast_clock() {
     let numbers = |h: &mut Harness| [h.put("a", "4"), token(h, "free"), opened(h).value()];
     let plain = RestoreOptions { lock_wait: Some(Duration::ZERO), ..Default::default() };
-    for (level_max, now_ms) in [(1, TODAY_MS), (0, TODAY_MS + DAY_MS)] {
-        let first = RestoreOptions { level_max, ..plain };
-        let earlier = numbers(&mut begun_with(&recent(), first, now_ms));
-        let revision_min = earlier.into_iter().max().unwrap();
-        let mut h = begun_with(&recent(), RestoreOptions { revision_min, ..plain }, TODAY_MS);
-        assert!(numbers(&mut h).into_iter().all(|number| number > revision_min));
-        let source = |h: &Harness| h.view().restored_from().unwrap();
-        assert_ne!(source(&h), source(&restored(&recent())));
-    }
+    let earlier = numbers(&mut begun_with(&recent(), plain, TODAY_MS + DAY_MS));
+    let revision_min = earlier.into_iter().max().unwrap();
+    let mut h = begun_with(&recent(), RestoreOptions { revision_min, ..plain }, TODAY_MS);
+    assert!(numbers(&mut h).into_iter().all(|number| number > revision_min));
+    let source = |h: &Harness| h.view().restored_from().unwrap();
+    assert_ne!(source(&h), source(&restored(&recent())));
 }
 
 #[test]
@@ -182,35 +179,28 @@ fn nothing_is_deleted_by_age_until_the_release_which_deletes_what_the_report_has
 }
 
 #[test]
-fn at_level_1_a_restore_holds_nothing_and_founders_with_other_settings_differ() {
-    let level_1 =
-        RestoreOptions { level_max: 1, lock_wait: Some(Duration::from_secs(9)), revision_min: 0 };
-    let mut h = begun_with(&recent(), level_1, TODAY_MS);
-    assert_eq!(h.machine.head().kv_revision().value(), TODAY_MS * 1_000);
-    assert!(h.machine.feature_level() < 2 && h.view().ancestors().unwrap().is_empty());
-    token(&mut h, "free");
-    let all = [level_1, RestoreOptions { level_max: 0, ..level_1 }, RestoreOptions::default()];
-    let [plain, set, default] =
-        all.map(|options| restored_with(&old(), options).view().restored_from().unwrap().unwrap());
-    assert!(plain == "digest" && set != plain && default != plain && set != default);
+fn founders_with_another_wait_for_locks_differ() {
+    let source = |options| restored_with(&old(), options).view().restored_from().unwrap();
+    let short = RestoreOptions { lock_wait: Some(Duration::from_secs(9)), revision_min: 0 };
+    assert_ne!(source(short), source(RestoreOptions::default()));
 }
 
 #[test]
 fn the_revision_of_keys_stays_below_10_to_the_14_and_never_goes_back() {
-    let (default, level_1) =
-        (RestoreOptions::default(), RestoreOptions { level_max: 1, ..Default::default() });
+    let default = RestoreOptions::default();
     let revision = |h: &Harness| h.machine.head().kv_revision().value();
     let skipped = |revision: u64| {
         let mut h = recent();
         h.outcome(op!(SkipRevisionsRequest { revision: revision }));
         h
     };
-    let mut of_0_1 = begun_with(&recent(), level_1, TODAY_MS - 2_000_000);
-    of_0_1.now_ms += 1_000;
-    of_0_1.put("a", "4");
-    for (backup, is_low) in
-        [(recent(), true), (skipped(50 << 40), true), (skipped(1 << 60), false), (of_0_1, false)]
-    {
+    let of_fast_clock = skipped((TODAY_MS - DAY_MS) * 1_000);
+    for (backup, is_low) in [
+        (recent(), true),
+        (skipped(50 << 40), true),
+        (skipped(1 << 60), false),
+        (of_fast_clock, false),
+    ] {
         // The first clock is unusable. A second is enough for 100,000 revisions.
         let clocks = [5, TODAY_MS, TODAY_MS + 1_000, TODAY_MS + 3_650 * DAY_MS];
         let mut last = revision(&backup);
@@ -220,8 +210,6 @@ fn the_revision_of_keys_stays_below_10_to_the_14_and_never_goes_back() {
             assert_eq!(next < ROUNDED_REVISION, is_low, "{next}");
             last = next;
         }
-        let by_0_1 = revision(&begun_with(&backup, level_1, TODAY_MS));
-        assert!(is_low || revision(&begun_with(&backup, default, TODAY_MS + 1)) > by_0_1);
     }
     let mut h = recent();
     for day in 0..100 {
