@@ -229,6 +229,17 @@ impl Harness {
         }
     }
 
+    /// Lowers the limits of a write to so many keys and 4 MiB.
+    #[cfg(test)]
+    pub(crate) fn limit_writes(&mut self, keys: u64) {
+        let request = quorate_proto::kv::v1::SetWriteLimitsRequest {
+            keys,
+            bytes: 4 << 20,
+            ..Default::default()
+        };
+        self.apply(Op::SetWriteLimits(request));
+    }
+
     /// A view of the state.
     pub fn view(&self) -> View {
         View::new(self.store.snapshot())

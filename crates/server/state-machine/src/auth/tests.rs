@@ -108,10 +108,10 @@ fn a_namespace_counts_older_data_while_that_changes() {
     h.now_ms += 1_000;
     h.ok(Op::AdvanceTime(AdvanceTime {}));
     let Namespace { usage, counting, .. } = h.namespace();
-    assert_eq!(
-        (usage, counting),
-        (Some(Usage { bytes: 29_985, keys: 2_998, ..Usage::default() }), false)
-    );
+    let overhead_bytes = 2_998 * 97;
+    let expected =
+        Usage { bytes: 29_985 + overhead_bytes, overhead_bytes, keys: 2_998, ..Usage::default() };
+    assert_eq!((usage, counting), (Some(expected), false));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_quota_refuses_only_growth_and_the_refusal_changes_nothing() {
     let mut h = Harness::new();
     h.put("shop/old", "far above the quota");
     h.enforce();
-    h.tenant("shop", "writer", Quotas { bytes: Some(10), sessions: Some(1), ..Quotas::default() });
+    h.tenant("shop", "writer", Quotas { bytes: Some(104), sessions: Some(1), ..Quotas::default() });
     let before = h.log_in("shop").state();
     assert_eq!(h.reason(put("shop/a", "")), Some(Reason::QuotaExceeded));
     assert_eq!(h.state(), before);
@@ -138,7 +138,7 @@ fn overwriting_keeps_a_bounded_history_and_continues_after_a_minute() {
     let value = "x".repeat(1_000_000);
     let overwrite =
         |h: &mut Harness| (0..99).take_while(|_| h.reason(put("shop/a", &value)).is_none()).count();
-    assert_eq!(overwrite(h.log_in("shop")), 68);
+    assert_eq!(overwrite(h.log_in("shop")), 69);
     assert_eq!(h.machine.head().kv.compact_revision.value(), 0, "watches get a minute");
     h.now_ms += 60_000;
     assert_eq!(overwrite(&mut h), 34);

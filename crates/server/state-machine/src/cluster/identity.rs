@@ -12,6 +12,7 @@ use crate::{
     core::{
         CHECKED, Command, Error, Key, Keyspace, Policy, Record, Require, Requirement, Table, View,
         WriteBuffer, done, invalid,
+        level::FIRST_LEVEL,
         rows::{keyspace, write_buffer},
     },
 };
@@ -258,7 +259,7 @@ impl View {
 }
 
 fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) {
-    buffer.counters.format = buffer.counters.format.max(format);
+    buffer.counters.format = buffer.counters.format.max(format).max(FIRST_LEVEL);
 }
 
 #[cfg(test)]

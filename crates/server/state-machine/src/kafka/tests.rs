@@ -141,7 +141,7 @@ fn a_stream_is_a_topic_and_a_new_topic_starts_at_offset_zero() {
     );
     ok(&mut h, append("u:1"));
     assert_eq!(refusal(&mut h, create("u", 2)), Some(Reason::TopicExists));
-    for op in [append("a"), append("other/b"), create("v", 2), append("v"), append("v:1")] {
+    for op in [append("a"), append("other/b"), create("v", 2), append("v:1")] {
         ok(&mut h, op);
     }
     let (topics, is_cut) = h.view().all_topics("").unwrap();
@@ -180,7 +180,7 @@ fn the_largest_batch_is_one_entry_with_few_rows_and_a_bad_record_refuses_all() {
     let mut h = Harness::new();
     ok(&mut h, create("t", 1));
     let mut bad = batch("t", 0, 3);
-    bad.events[2].key = Some(vec![0; 17 << 10].into());
+    bad.events[2].key = Some(vec![0; 3 << 20].into());
     assert_eq!(produce(&mut h, bad), Err(Reason::TooLarge));
     assert!(crate::validate(&Op::Produce(batch("t", 0, RECORDS_MAX + 1))).is_err());
     assert_eq!(produce(&mut h, batch("t", 0, RECORDS_MAX)), Ok((0, false)));

@@ -68,6 +68,7 @@ fn keys_without_values_do_not_keep_their_rows_in_memory() {
 #[test]
 fn a_command_over_large_keys_is_refused_after_its_budget() {
     let (mut h, past) = overwritten(16, &"y".repeat(MIB));
+    h.limit_writes(20_000);
     let key = |number: usize| Bytes::from(format!("k{number:03}"));
     let keys_at = |request| Request::Range(RangeRequest { keys_only: true, ..request });
     let compare = |key, range_end: &'static str| Compare {
@@ -98,6 +99,7 @@ fn a_command_over_large_keys_is_refused_after_its_budget() {
 #[test]
 fn counted_keys_are_charged_to_the_budget() {
     let mut h = Harness::new();
+    h.limit_writes(20_000);
     for key in 0..10 {
         h.put(&format!("k{key:8000}"), "");
     }

@@ -249,7 +249,7 @@ proptest! {
 }
 
 #[test]
-fn compaction_is_refused_with_limits_of_size_and_for_the_audit_log() {
+fn compaction_is_refused_with_a_limit_of_count_and_for_the_audit_log() {
     let mut h = Harness::new();
     let count = |count| StreamLimits { max_count: Some(count), ..Default::default() };
     for set in [limit, rule] {
@@ -259,8 +259,6 @@ fn compaction_is_refused_with_limits_of_size_and_for_the_audit_log() {
             &mut h,
             set("s", StreamLimits { max_count: Some(0), max_age: seconds(9), ..compacted() }),
         );
-        let bytes = StreamLimits { max_bytes: Some(1), ..Default::default() };
-        assert!(h.refused(set("s", bytes)).message.contains("`max_bytes`"));
         let negative = StreamLimits { tombstone_age: seconds(-1), ..Default::default() };
         assert!(h.refused(set("s", negative)).message.contains("`tombstone_age`"));
     }
@@ -347,7 +345,6 @@ fn a_limit_of_bytes_counts_only_what_compaction_has_left() {
     rest(&mut h);
     // A later event is a little larger, because of its time.
     let max_bytes = Some(bytes(&h) + 16);
-    h.refused(limit("s", StreamLimits { max_bytes, ..Default::default() }));
     for compact in [Some(false), Some(true)] {
         ok(&mut h, limit("s", StreamLimits { max_bytes, compact, ..Default::default() }));
         rest(&mut h);

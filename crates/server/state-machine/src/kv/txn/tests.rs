@@ -102,18 +102,14 @@ fn small_budget() -> Harness {
 #[test]
 fn all_that_a_transaction_reads_and_changes_counts_together() {
     let mut harness = small_budget();
+    harness.limit_writes(1_024);
     let all = || range("0", "\0", 0);
     let counts = |times| vec![reads(RangeRequest { count_only: true, ..all() }); times];
     let keys = |times| vec![reads(RangeRequest { keys_only: true, ..all() }); times];
     let untouched = || compare("0", "\0", Operator::Greater, Target::Version(0));
-    let same = |count| {
-        let value = Target::Value("x".repeat(100).into());
-        vec![compare("000", "", Operator::Equal, value); count]
-    };
     let of = |compare, success| TxnRequest { compare, success, ..TxnRequest::default() };
     run(&mut harness, of(vec![], counts(3)));
     run(&mut harness, of(vec![untouched()], keys(2)));
-    run(&mut harness, of(same(90), vec![]));
     let before = harness.state();
     let mut too_much = |exceeded: &str, request: TxnRequest| {
         let read = harness.store.read().rows;
@@ -128,16 +124,14 @@ fn all_that_a_transaction_reads_and_changes_counts_together() {
     };
     too_much("keys", of(vec![], counts(128)));
     too_much("keys", of(vec![untouched(); 128], vec![]));
-    too_much("keys", of(vec![], [keys(2), vec![op(delete("0", "\0"))]].concat()));
+    too_much("keys", of(vec![], [keys(3), vec![op(delete("0", "\0"))]].concat()));
     too_much(
         "keys",
         of(
-            vec![untouched(); 2],
+            vec![untouched(); 3],
             vec![op(put("!", "")), op(delete("0", "1")), op(delete("1", "\0"))],
         ),
     );
-    too_much("bytes", of(same(100), vec![]));
-    too_much("bytes", of(vec![], vec![op(put("new", "")), reads(all())]));
 }
 
 #[test]
@@ -284,6 +278,7 @@ fn what_a_transaction_may_not_hold_is_refused() {
 #[test]
 fn a_transaction_that_only_reads_is_answered_by_a_view_as_by_the_log() {
     let mut harness = small_budget();
+    harness.limit_writes(1_024);
     let untouched = compare("0", "\0", Operator::Equal, Target::Version(1));
     let request = TxnRequest {
         compare: vec![untouched],

@@ -142,6 +142,7 @@ fn a_leader_epoch_rises_with_each_restore_also_with_a_wrong_clock() {
         h.apply(found(OTHER));
         let first = h.view().epochs().unwrap().current();
         h.term += 10;
+        h.apply_payload(quorate_raft::Payload::Noop);
         assert_eq!(h.view().epochs().unwrap().current(), first + 10);
         (first, h)
     };

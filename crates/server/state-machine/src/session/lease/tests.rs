@@ -69,6 +69,7 @@ fn an_id_names_one_lease_at_a_time_and_no_other_session() {
 #[test]
 fn a_full_lease_refuses_a_further_key_and_ends_in_one_revision() {
     let mut h = Harness::new();
+    h.limit_writes(10_000);
     fill(&mut h, 5, 100);
     assert_eq!(h.refused(Op::Put(leased("new", 5))).reason(), Reason::TooLarge);
     assert_eq!(h.apply(Op::Put(leased("5/0/0", 5))).changes.len(), 1, "it can still be written");

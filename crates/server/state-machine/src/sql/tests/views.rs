@@ -20,8 +20,7 @@ use quorate_types::{Duration, Rng};
 /// One node. An entry folds or sweeps `rows` small rows.
 fn cluster(rows: u64) -> Harness {
     let limits = Limits { keys: 16 * rows, ..MachineConfig::default().limits };
-    let h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
-    h
+    Harness::with(MachineConfig { limits, ..MachineConfig::default() })
 }
 
 /// A view of the streams with a prefix, unless that is empty, and of other views.

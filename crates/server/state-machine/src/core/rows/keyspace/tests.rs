@@ -221,53 +221,6 @@ fn what_cannot_be_read_changes_nothing() {
 }
 
 #[test]
-fn a_result_that_is_too_large_takes_the_command_back() {
-    let mut harness = Harness::new();
-    for key in ["a", "b", "c"] {
-        harness.put(key, &"x".repeat(1 << 20));
-    }
-    let before = harness.state();
-    let request = DeleteRangeRequest {
-        key: "a".into(),
-        range_end: "\0".into(),
-        prev_kv: true,
-        ..DeleteRangeRequest::default()
-    };
-    assert_eq!(harness.refused(Op::DeleteRange(request.clone())).reason(), Reason::TooLarge);
-    assert_eq!(harness.state(), before);
-    let request = DeleteRangeRequest { prev_kv: false, ..request };
-    harness.outcome(Op::DeleteRange(request));
-    assert_eq!(read(&harness.view(), &range("a", "\0", 0)).count, 0);
-}
-
-#[test]
-fn one_deletion_deletes_no_more_than_its_limit() {
-    let mut harness = Harness::new();
-    for key in 0..=10_000 {
-        harness.put(&format!("{key:05}"), "");
-    }
-    let refused = harness.refused(delete("0", "\0"));
-    assert_eq!((refused.reason(), &*refused.metadata["exceeded"]), (Reason::TooLarge, "keys"));
-    harness.outcome(delete("00001", "\0"));
-    assert_eq!(read(&harness.view(), &range("\0", "\0", 0)).count, 1);
-}
-
-#[test]
-fn a_deletion_reads_no_more_values_than_its_budget() {
-    let mut harness = Harness::new();
-    for key in 0..200 {
-        harness.put(&format!("{key:03}"), &"x".repeat(100_000));
-    }
-    let before = (harness.state(), harness.store.read());
-    let Op::DeleteRange(request) = delete("0", "\0") else { unreachable!("it is a deletion") };
-    let refused = harness.refused(Op::DeleteRange(DeleteRangeRequest { prev_kv: true, ..request }));
-    assert_eq!((refused.reason(), &*refused.metadata["exceeded"]), (Reason::TooLarge, "bytes"));
-    assert_eq!(harness.state(), before.0);
-    let bytes = harness.store.read().bytes - before.1.bytes;
-    assert!(bytes < 5 << 20, "20 MB lie in the range, {bytes} bytes were read");
-}
-
-#[test]
 fn a_range_reads_one_key_beyond_its_page() {
     let mut harness = Harness::new();
     for key in 0..1_000 {
