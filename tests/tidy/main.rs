@@ -142,7 +142,6 @@ const EVIDENCE: &[(&str, &str)] = &[
     ("docs/comparison.md", "Features"),
     ("docs/guarantees.md", "What always holds"),
     ("docs/guarantees.md", "What it does"),
-    ("docs/internals/found-bugs.md", "Faults and their tests"),
     ("docs/internals/permission-tests.md", "Known leaks"),
 ];
 

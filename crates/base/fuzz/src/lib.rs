@@ -3,7 +3,7 @@
 //! A target is a unit test next to its decoder, named `fuzz_...`. By default it runs a fixed number
 //! of iterations, the same in every run. With `QUORATE_FUZZ_SECONDS=10`, each target runs for this
 //! long with a new seed. A failure prints its input and its seed: `QUORATE_FUZZ_SEED=...` repeats
-//! that one iteration. `docs/internals/testing.md` lists the targets.
+//! that one iteration. `docs/internals/testing.md` has the commands.
 
 mod mutate;
 mod run;
