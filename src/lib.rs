@@ -35,7 +35,6 @@ macro_rules! pages {
 
 pages! {
     Readme: "../README.md",
-    AuthGuide: "../docs/guides/auth.md",
     DataflowGuide: "../docs/guides/dataflow.md",
     DiscoveryGuide: "../docs/guides/discovery.md",
     ElectionGuide: "../docs/guides/election.md",
@@ -46,6 +45,7 @@ pages! {
     #[cfg(feature = "all-layers")]
     ResilienceGuide: "../docs/guides/resilience.md",
     RustGuide: "../docs/guides/rust.md",
+    SecurityGuide: "../docs/operations/security.md",
     SessionGuide: "../docs/guides/session.md",
     SqlClientsReference: "../docs/reference/sql-clients.md",
     SqlGuide: "../docs/guides/sql.md",

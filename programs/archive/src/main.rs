@@ -2,7 +2,7 @@
 //!
 //! It is a program of its own, so that `quorate` builds without a cloud's client and no node holds
 //! a cloud's keys. `store` reads and writes bytes, `archive` is the format, `run` and `purge` write
-//! an archive, and `replay` turns one into a state. `docs/reference/archive.md` has the layout.
+//! an archive, and `replay` turns one into a state. `docs/reference/recovery.md` has the layout.
 
 mod archive;
 mod args;

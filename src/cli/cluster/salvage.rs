@@ -36,7 +36,7 @@ const PROGRESS_LINES: u64 = 10_000;
 /// Flags of `salvage`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  quorate salvage /var/lib/quorate rescued\n  quorate kv load rescued/keys.jsonl\n  quorate events import rescued/events.jsonl\n\nExits with 79 if it has skipped something; rescued/skipped.jsonl then lists it.\n\nIt exports no documents, users or locks, and a new cluster's fencing tokens start again. So load the\nfiles into a cluster that was restored from a backup: see docs/operations/repair.md."
+    after_help = "Example:\n  quorate salvage /var/lib/quorate rescued\n  quorate kv load rescued/keys.jsonl\n  quorate events import rescued/events.jsonl\n\nExits with 79 if it has skipped something; rescued/skipped.jsonl then lists it.\n\nIt exports no documents, users or locks, and a new cluster's fencing tokens start again. So load the\nfiles into a cluster that was restored from a backup: see docs/operations/recovery.md."
 )]
 pub struct SalvageArgs {
     /// The data directory of a stopped node; it is not changed
@@ -137,7 +137,7 @@ impl SalvageArgs {
         let shown = if show.is_json() { show.json(&summary) } else { show.built(table) };
         shown.or_else(Error::unless_closed)?;
         say(
-            "note: documents, users and fencing tokens need a backup; see docs/operations/repair.md",
+            "note: documents, users and fencing tokens need a backup; see docs/operations/recovery.md",
         );
         if summary.skipped == 0 {
             return Ok(());

@@ -20,7 +20,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const PAGES: &[&str] = &[
     "README.md",
     "docs/guides/grpcurl.md",
-    "docs/operations/backup.md",
+    "docs/operations/recovery.md#Backups",
     "docs/guides/kv.md",
     "docs/guides/event.md",
     "docs/guides/group.md",
@@ -66,10 +66,8 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "docs/operations/cluster.md",
         "starts its own nodes; tests/cluster/operations/runbook.rs types it",
     ),
-    ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
-    ("docs/guides/identity.md", "needs issuers; tests/conformance/identity runs its examples"),
     ("docs/guides/saga.md", "needs participants; the Python client's tests type it"),
-    ("docs/operations/archive.md", "needs quorate-archive and a bucket"),
+    ("docs/operations/recovery.md", "one section is typed; the rest needs quorate-archive"),
     ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
     (
         "docs/operations/relay.md",
@@ -86,8 +84,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/operations/runbook.md", "needs the faults that its alerts report"),
     ("docs/operations/page.md", "serves the page; tests/cluster/problems does the same"),
     ("docs/reference/page-api.md", "starts a laboratory"),
-    ("docs/operations/security.md", "needs a cluster with TLS"),
-    ("docs/operations/permissions.md", "would lock the other pages out"),
+    ("docs/operations/security.md", "`permissions.rs` types one section; the rest needs TLS"),
 ];
 
 /// Commands that are skipped: they need cargo, Java, a database or `quorate-archive`, start another cluster, or have
@@ -227,7 +224,7 @@ impl Reader {
     }
 
     async fn page(&mut self, name: &str) {
-        let page = read(name);
+        let page = read_section(name);
         // The first command writes the data that the others show.
         if page
             .lines()
@@ -321,6 +318,14 @@ pub(super) fn with_base_port(text: &str, base_port: u16) -> String {
 
 fn read(page: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(page)).expect(page)
+}
+
+/// Reads a whole page, or for `PAGE#HEADING` only the section `## HEADING` with its subsections.
+fn read_section(name: &str) -> String {
+    let Some((path, heading)) = name.split_once('#') else { return read(name) };
+    let page = read(path);
+    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    section.expect(name).to_owned()
 }
 
 fn has(text: &str, parts: &[&str]) -> bool {

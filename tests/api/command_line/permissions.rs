@@ -27,7 +27,7 @@ async fn the_guide_works_and_a_later_up_still_enforces_grants() {
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let token = fs::read_to_string(&file).unwrap();
     assert!(!first.output().contains(token.trim()));
-    let shell = type_page(shell, port, "docs/guides/auth.md").await;
+    let shell = type_page(shell, port, "docs/operations/security.md#Users and permissions").await;
 
     a_writer_can_use_each_area(&shell).await;
     a_holder_survives_a_rotation_and_ends_at_a_revocation(&shell).await;

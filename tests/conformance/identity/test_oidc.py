@@ -24,7 +24,7 @@ from brokers import JAVA
 from nodes import PROGRAM, TIMEOUT, eventually, free_addresses
 from secured import Secured, output, run, start
 
-GUIDE = Path("../../../docs/guides/identity.md").read_text()
+GUIDE = Path("../../../docs/operations/security.md").read_text()
 
 
 def block(language, containing):

@@ -28,7 +28,7 @@ const (
 	module = "../.."
 	root   = module + "/../.."
 	// The examples of the guide to permissions run as the user that it creates.
-	asTenant = "_guides_auth_"
+	asTenant = "_operations_security_"
 )
 
 var (
@@ -39,7 +39,7 @@ var (
 )
 
 // The guides that must have an example.
-var guides = []string{"auth", "config", "discovery", "election", "event", "go", "group", "kv", "lock", "session", "sql", "sql-views", "transaction"}
+var guides = []string{"config", "discovery", "election", "event", "go", "group", "kv", "lock", "session", "sql", "sql-views", "transaction"}
 
 // A block needs no imports for these. MODULE is the client's path.
 var imports = map[string]string{

@@ -2,7 +2,7 @@
 //!
 //! No object is ever replaced. A log object is named by its first index alone and written only if
 //! absent, so writers cannot fork the chain. Everything but the bodies can be checked without a
-//! key. Nothing here calls a cluster. `docs/reference/archive.md` describes the layout.
+//! key. Nothing here calls a cluster. `docs/reference/recovery.md` describes the layout.
 
 mod base;
 mod chain;

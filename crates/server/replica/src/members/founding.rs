@@ -21,7 +21,7 @@ pub enum MembersError {
     #[error(
         "the data directory names no members: a development version wrote it, which kept them on the \
          command line only; with that version, save a backup by `quorate cluster snapshot save`, and \
-         found a new cluster from it (docs/operations/backup.md)"
+         found a new cluster from it (docs/operations/recovery.md)"
     )]
     Unknown,
 }

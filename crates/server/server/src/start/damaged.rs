@@ -165,7 +165,7 @@ impl Node<'_> {
             reporter.report(Outcome::failing(format!("{problem}: {reason}")));
             if Instant::now() >= report_at {
                 report_at = Instant::now() + REPORT_INTERVAL;
-                tracing::warn!(%node, problem, reason, "no repair yet; see docs/operations/repair.md");
+                tracing::warn!(%node, problem, reason, "no repair yet; see docs/operations/recovery.md");
             }
             let delay = began.elapsed().clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
             sleep(delay).await;
