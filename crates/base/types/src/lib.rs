@@ -4,6 +4,7 @@
 //! that the caller passes in, and random numbers come from a seed.
 
 mod address;
+pub mod backoff;
 mod ids;
 mod mutex;
 mod plant;

@@ -6,6 +6,7 @@
 //! does not wait.
 
 use crate::ConfigError;
+pub use quorate_types::backoff::doubled;
 use quorate_types::{Duration, Instant, Rng};
 
 /// The parameters of the pauses. The defaults are gRPC's.
@@ -124,21 +125,6 @@ impl Backoff {
         let Config { base, factor, max, .. } = self.config.0;
         step(base, factor, self.failures, max)
     }
-}
-
-/// The pause `first`, doubled this many times, but at most `max`. It has no jitter, so it suits callers that
-/// have no source of randomness or that store their count of failures.
-///
-/// ```
-/// use quorate_resilience::{Duration, backoff::doubled};
-///
-/// let (first, max) = (Duration::from_millis(10), Duration::from_millis(50));
-/// let pauses = [0, 1, 2, 3, u32::MAX].map(|times| doubled(first, times, max).as_millis());
-/// assert_eq!(pauses, [10, 20, 40, 50, 50]);
-/// ```
-#[must_use]
-pub fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(max)
 }
 
 /// `base * factor^power`, but at most `max`.

@@ -12,7 +12,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use crate::ConfigError;
-use quorate_types::{Duration, Instant};
+use quorate_types::{Duration, Instant, backoff};
 
 /// By which factor the limit grows at most, for a method that may be slow.
 const GROWTH_MAX: u32 = 4;
@@ -193,7 +193,7 @@ impl Detector {
         match self.slot(method).load(Relaxed) {
             // The limit doubles, so that a slow backend gives its first answer in the end.
             0 if self.answered_at.load(Relaxed) == 0 => {
-                least * 2_u32.saturating_pow(self.overdue.load(Relaxed)).min(GROWTH_MAX)
+                backoff::doubled(least, self.overdue.load(Relaxed), most)
             }
             0 => most,
             millis => (2 * Duration::from_millis(u64::from(millis))).clamp(least, most),

@@ -9,15 +9,15 @@ use crate::{
     quorum::{self, VoteResult},
     state::Role,
 };
-use quorate_types::{Duration, NodeId};
+use quorate_types::{Duration, NodeId, backoff};
 
 /// A leader steps down if it can replicate nothing for this long. The largest entry needs less on a
 /// link of 4 Mbit/s.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout doubles after each such step-down, at most this many times. If all links are slow,
+/// The timeout doubles after each such step-down, up to this factor. If all links are slow,
 /// no other leader would do better, and one must stay long enough.
-const DOUBLINGS_MAX: u32 = 4;
+const GROWTH_MAX: u32 = 16;
 
 impl Raft {
     /// Whether this follower receives the leader's messages while its responses are lost.
@@ -82,7 +82,8 @@ impl Raft {
             leading.unreplicated_since = since;
         }
         let limit = REPLICATION_TIMEOUT.max(self.config.election_timeout_max.saturating_mul(3));
-        let limit = limit.saturating_mul(1 << self.replication_step_downs.min(DOUBLINGS_MAX));
+        let limit =
+            backoff::doubled(limit, self.replication_step_downs, limit.saturating_mul(GROWTH_MAX));
         since.is_some_and(|since| self.now.since(since) >= limit)
     }
 

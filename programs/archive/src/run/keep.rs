@@ -6,6 +6,7 @@
 
 use std::{mem, sync::Arc};
 
+use quorate_types::backoff;
 use tokio::{
     sync::mpsc,
     time::{Duration, Instant},
@@ -102,7 +103,7 @@ pub(super) struct Keeper {
 
 #[derive(Default)]
 struct Backoff {
-    pause: Duration,
+    failures: u32,
     until: Option<Instant>,
     warnings: Warnings,
 }
@@ -118,8 +119,8 @@ impl Backoff {
             *self = Self::default();
         }
         let error = result.err()?;
-        self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.until = Some(Instant::now() + self.pause);
+        self.until = Some(Instant::now() + backoff::doubled(PAUSE_MIN, self.failures, PAUSE_MAX));
+        self.failures += 1;
         self.warnings.is_due().then_some(error)
     }
 }

@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use quorate_runtime::boxed;
-use quorate_types::Duration;
+use quorate_types::{Duration, backoff};
 
 /// The most addresses of a name that are dialled.
 const ADDRESSES_MAX: usize = 16;
@@ -62,7 +62,8 @@ impl Lookups {
     /// Begins a lookup, unless a recent one is in flight or the address is literal.
     pub(crate) fn refresh(&self, name: &str) -> watch::Receiver<Answer> {
         let in_flight = LOOKUPS_MAX - self.permits.available_permits();
-        let delay = REPEAT_DELAY * (1_u32 << in_flight.saturating_sub(1));
+        let delay =
+            backoff::doubled(REPEAT_DELAY, in_flight.saturating_sub(1) as u32, Duration::MAX);
         self.answer.send_modify(|answer| {
             if answer.name != name {
                 *answer = Answer { name: name.to_owned(), ..Answer::default() };

@@ -12,7 +12,7 @@ use super::{
     reports::{Context, Inputs},
 };
 use quorate_proto::raft::v1::repair_request::{Page, Signal};
-use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId};
+use quorate_types::{Duration, Instant, KeyRange, LogIndex, NodeId, backoff};
 
 /// The interval at which the other members are asked for their condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,7 +72,8 @@ pub(super) struct Episode {
     /// The position and time of the next step of the verification.
     verify: Option<(u64, Instant)>,
     poll_at: Instant,
-    pause: Duration,
+    /// The rounds since the last progress. Each doubles the pause.
+    rounds: u32,
     /// Since when damage has been known, and no round has made progress.
     failing_since: Option<Instant>,
     /// The applied index after the last round. The applier is not held for members behind it.
@@ -97,7 +98,7 @@ impl Episode {
             rebuild: Rebuild::default(),
             verify: Some((0, now)),
             poll_at: now,
-            pause: PAUSE_MIN,
+            rounds: 0,
             failing_since: None,
             floor: context.applied,
             is_too_old: false,
@@ -118,7 +119,7 @@ impl Episode {
 
     /// Ends the pause, because the next round has become urgent or promising.
     pub(super) fn hurry(&mut self, now: Instant) {
-        self.pause = PAUSE_MIN;
+        self.rounds = 0;
         if let Stage::Waiting(until) = &mut self.stage {
             *until = now.after(PAUSE_MIN).min(*until);
         }
@@ -162,9 +163,9 @@ impl Episode {
 
     pub(super) fn on_resumed(&mut self, context: &Context<'_>, is_stuck: bool, is_lost: bool) {
         let pause = match (is_stuck, is_lost) {
-            (true, _) => self.pause.min(STUCK_PAUSE_MAX),
+            (true, _) => backoff::doubled(PAUSE_MIN, self.rounds, STUCK_PAUSE_MAX),
             (false, true) => LOST_PAUSE,
-            (false, false) => self.pause,
+            (false, false) => backoff::doubled(PAUSE_MIN, self.rounds, PAUSE_MAX),
         };
         let waiting = Stage::Waiting(context.now.after(pause));
         if let Stage::Resuming(corrected) = core::mem::replace(&mut self.stage, waiting)
@@ -173,7 +174,7 @@ impl Episode {
             self.unrepaired = corrected;
         }
         (self.is_stuck, self.floor) = (is_stuck, context.applied);
-        self.pause = PAUSE_MAX.min(2 * self.pause);
+        self.rounds = self.rounds.saturating_add(1);
     }
 
     /// Rows of an earlier index are useless after any snapshot.
@@ -284,7 +285,9 @@ impl Episode {
             self.last_fetched = fetched;
             let (index, ranges, bytes) = (fetch.index.value(), fetch.parts.len(), fetch.bytes);
             tracing::info!(index, ranges, bytes, "fetched damaged rows from other members");
-            (self.kind, self.pause, self.failing_since) = ("rows", PAUSE_MIN, None);
+            self.kind = "rows";
+            self.rounds = 0;
+            self.failing_since = None;
             self.fetched += bytes;
         }
         let has_refused =

@@ -14,13 +14,13 @@ use quorate_proto::{
 };
 use quorate_raft::{Input, TRANSFER_RETRY_INTERVAL};
 use quorate_state_machine::Roster;
-use quorate_types::{Duration, Instant, LogTime};
+use quorate_types::{Duration, Instant, LogTime, backoff};
 
 /// How long a preferred voter must follow one leader without trouble before it asks to lead.
 const CLAIM_DELAY: Duration = Duration::from_secs(3);
-/// How often [`CLAIM_DELAY`] doubles at most, if the voter does not get the leadership or loses it
+/// [`CLAIM_DELAY`] doubles up to this limit if the voter does not get the leadership or loses it
 /// again.
-const DOUBLINGS_MAX: u32 = 6;
+const CLAIM_DELAY_MAX: Duration = Duration::from_secs(192);
 /// A node that has led for this long resets its delay to [`CLAIM_DELAY`].
 const CLAIM_BACKOFF_RESET: Duration = Duration::from_secs(60);
 /// A preferred voter must apply what is committed within this time.
@@ -98,17 +98,18 @@ impl Replica {
             && now.since(committed_at) <= APPLY_LAG_MAX;
         let leads = status.leader == Some(own_id);
         let (term, since) = members.steady;
+        let delay = backoff::doubled(CLAIM_DELAY, members.attempts, CLAIM_DELAY_MAX);
         if term != status.term || !(leads || (preferred && fit)) {
             members.steady = (status.term, now);
         } else if leads && now.since(since) >= CLAIM_BACKOFF_RESET {
             members.attempts = 0;
-        } else if !leads && now.since(since) >= CLAIM_DELAY * (1 << members.attempts) {
+        } else if !leads && now.since(since) >= delay {
             members.steady = (term, now);
             if self.raft.last_sync_was_slow() {
                 // In an idle cluster, only a write shows whether the disk has recovered.
                 return self.call_own(now, Op::AdvanceTime(AdvanceTime {}));
             }
-            members.attempts = DOUBLINGS_MAX.min(members.attempts + 1);
+            members.attempts = members.attempts.saturating_add(1);
             tracing::info!("this node has a higher priority than the leader: asking to lead");
             let sequence = self.calls.internal_sequence();
             let deadline = now.after(self.config.raft.election_timeout_max);

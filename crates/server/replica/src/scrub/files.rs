@@ -9,7 +9,7 @@ use crate::{
 };
 use quorate_proto::raft::v1::ScrubStepResponse;
 use quorate_state_machine::describe_rows;
-use quorate_types::{Duration, KeyRange};
+use quorate_types::{Duration, KeyRange, backoff};
 
 /// How much of the state's file one step reads, in bytes.
 const STEP_BYTES: u64 = 1 << 20;
@@ -142,13 +142,16 @@ impl Handle {
 
     /// Whether the log becomes intact in time.
     async fn await_log_repair(&self) -> bool {
-        let (until, mut pause) = (Instant::now() + REPAIR_TIMEOUT, LOG_INTERVAL);
-        while Instant::now() + pause < until {
+        let until = Instant::now() + REPAIR_TIMEOUT;
+        for failures in 0.. {
+            let pause = backoff::doubled(LOG_INTERVAL, failures, REPAIR_TIMEOUT);
+            if Instant::now() + pause >= until {
+                break;
+            }
             sleep(pause).await;
             if self.verify_log().await {
                 return true;
             }
-            pause *= 2;
         }
         false
     }

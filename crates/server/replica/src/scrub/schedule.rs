@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use super::run::{MARKER_TIMEOUT, ScrubPeers};
 use crate::Handle;
-use quorate_types::Duration;
+use quorate_types::{Duration, backoff};
 
 /// How often a node checks whether a scrub is due; the first one is due at the first check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -67,15 +67,17 @@ impl Handle {
     }
 
     async fn repair_when_blamed(&self, peers: &Arc<impl ScrubPeers>) {
-        let (state, mut delay) = (&self.shared.scrub, RETRY_DELAY_MIN);
+        let state = &self.shared.scrub;
+        let mut failures = 0;
         loop {
             if state.difference.load().is_none() {
-                delay = RETRY_DELAY_MIN;
+                failures = 0;
                 state.blamed.notified().await;
             } else if let Err(reason) = self.repair_outvoted(peers).await {
                 tracing::warn!(reason, "the state differs, and is not repaired");
+                let delay = backoff::doubled(RETRY_DELAY_MIN, failures, RETRY_DELAY_MAX);
                 let _or_blamed_again = timeout(delay, state.blamed.notified()).await;
-                delay = RETRY_DELAY_MAX.min(2 * delay);
+                failures += 1;
             }
         }
     }

@@ -16,7 +16,7 @@ use quorate_proto::{cluster::v1::RemoveMemberRequest, command::v1::command::Op};
 use quorate_replica::{Handle, succession::has_taken_over};
 use quorate_runtime::{Clock, aside, blocking};
 use quorate_storage::{DataDir, KnownMembers, Succession, recent_repairs, record_repair};
-use quorate_types::{Duration, Incarnation, NodeId};
+use quorate_types::{Duration, Incarnation, NodeId, backoff};
 
 /// The delay before a failed step is repeated doubles between these bounds.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -94,7 +94,8 @@ async fn withdraw_request(node: Handle, path: PathBuf) {
 /// Deletes the predecessor's files once this node has taken over and its state is verified.
 async fn delete_predecessor(node: Handle, peers: Arc<PeerTransport>, path: PathBuf) {
     let directory = node.directory();
-    let (mut changes, mut delay) = (directory.watch(), RETRY_DELAY_MIN);
+    let mut changes = directory.watch();
+    let mut failures = 0;
     while !DataDir::predecessor_folders(&path).is_empty() {
         // The directory owns the sender, so the channel stays open.
         let _ = changes.wait_for(|()| has_taken_over(&directory.roster(), directory.node_id)).await;
@@ -110,8 +111,8 @@ async fn delete_predecessor(node: Handle, peers: Arc<PeerTransport>, path: PathB
                 tracing::warn!(reason, "keeping the old files in damaged/")
             }
         }
-        sleep(delay).await;
-        delay = RETRY_DELAY_MAX.min(delay * 2);
+        sleep(backoff::doubled(RETRY_DELAY_MIN, failures, RETRY_DELAY_MAX)).await;
+        failures += 1;
     }
 }
 

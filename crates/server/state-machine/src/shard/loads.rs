@@ -16,7 +16,7 @@ use quorate_proto::shard::v1::{
     shard::{Load, State},
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, plant};
+use quorate_types::{Duration, backoff, plant};
 
 /// The longest error of a load, in bytes.
 pub(super) const ERROR_BYTES_MAX: usize = 256;
@@ -35,7 +35,8 @@ const EXCLUSIONS_KEPT_BACKOFFS: u64 = 64;
 
 /// The back-off for the `count`th time, from 1.
 fn doubled(first_ms: u64, count: u32, doublings_max: u32) -> u64 {
-    first_ms << count.saturating_sub(1).min(doublings_max)
+    let doublings = count.saturating_sub(1).min(doublings_max);
+    backoff::doubled(Duration::from_millis(first_ms), doublings, Duration::MAX).as_millis() as u64
 }
 
 /// Records the results in a report. Returns the shards whose results no longer apply.

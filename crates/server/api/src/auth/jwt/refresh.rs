@@ -28,7 +28,7 @@ use quorate_replica::Handle;
 use quorate_resilience::rate_limit::RateLimiter;
 use quorate_runtime::Clock;
 use quorate_state_machine::{IssuerRow, REFRESH_ERROR_BYTES_MAX};
-use quorate_types::{Duration, lock};
+use quorate_types::{Duration, backoff, lock};
 
 /// Tokens make a node fetch an issuer's keys once in this period, after a burst of two.
 const DEMAND_PERIOD: Duration = Duration::from_secs(5);
@@ -104,7 +104,9 @@ impl Schedule {
     fn retry_pause(&self) -> Option<Duration> {
         let failures =
             u32::try_from(self.begun - self.finished).ok().filter(|_| !self.is_running)?;
-        (1..=RETRIES_MAX).contains(&failures).then(|| RETRY_PAUSE_MIN * (1 << (failures - 1)))
+        (1..=RETRIES_MAX)
+            .contains(&failures)
+            .then(|| backoff::doubled(RETRY_PAUSE_MIN, failures - 1, REPEAT_PAUSE))
     }
 
     fn has_paused(&self, pause: Duration) -> bool {
