@@ -21,6 +21,7 @@ mod snapshot;
 mod status;
 mod store;
 mod units;
+mod warnings;
 
 use std::{io, process::ExitCode};
 

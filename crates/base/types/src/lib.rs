@@ -6,6 +6,7 @@
 mod address;
 pub mod backoff;
 mod ids;
+mod log_limit;
 mod mutex;
 mod plant;
 #[cfg(feature = "lab")]
@@ -21,6 +22,7 @@ pub use address::{check_address, check_advertised};
 pub use ids::{
     ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
 };
+pub use log_limit::LogLimit;
 pub use mutex::lock;
 #[cfg(feature = "lab")]
 pub use planted::{Planted, Planting, planted};

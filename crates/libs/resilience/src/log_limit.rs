@@ -3,37 +3,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::rate_limit::{Config, RateLimiter};
+pub use quorate_types::LogLimit;
 use quorate_types::{Duration, Instant};
-
-/// Limits the rate of log messages and counts the omitted ones.
-#[derive(Debug)]
-pub struct LogLimit {
-    limiter: RateLimiter,
-    omitted: AtomicU64,
-}
-
-impl LogLimit {
-    /// Allows `per_second` messages on average, and up to `burst` at once. Both are clamped to 1
-    /// to 1,000,000.
-    #[must_use]
-    pub fn new(per_second: u32, burst: u32) -> Self {
-        let [rate, burst] = [per_second, burst].map(|count| count.clamp(1, 1_000_000));
-        let config = Config { rate, burst, ..Config::default() };
-        let config = config.validate().expect("the limits of a log are small and above zero");
-        Self { limiter: RateLimiter::new(config), omitted: AtomicU64::new(0) }
-    }
-
-    /// Whether another message may be logged; if so, the number of messages that were omitted since
-    /// the last one.
-    pub fn pass(&self, now: Instant) -> Option<u64> {
-        if self.limiter.try_take(1, now).is_ok() {
-            return Some(self.omitted.swap(0, Relaxed));
-        }
-        self.omitted.fetch_add(1, Relaxed);
-        None
-    }
-}
 
 /// After this time without an occurrence, a problem has ended, and the next one is new.
 const QUIET: Duration = Duration::from_secs(1);
@@ -63,15 +34,6 @@ mod tests {
 
     fn at(millis: u64) -> Instant {
         Instant::from_nanos(millis * 1_000_000)
-    }
-
-    #[test]
-    fn a_flood_is_counted_and_not_logged() {
-        let limit = LogLimit::new(1, 20);
-        let logged = (0..1_000).filter(|_| limit.pass(at(5)).is_some()).count();
-        assert_eq!(logged, 20);
-        assert_eq!(limit.pass(at(1_005)), Some(980), "the next message has the omitted ones");
-        assert_eq!(limit.pass(at(1_005)), None);
     }
 
     #[test]

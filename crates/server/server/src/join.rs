@@ -14,7 +14,7 @@ use std::{
 
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 use tonic::{Code, transport::Channel};
 
@@ -31,8 +31,9 @@ use quorate_proto::{
     status::reason,
 };
 use quorate_state_machine::{FIRST_LEVEL, UPGRADE_STEPS};
+use quorate_runtime::Clock;
 use quorate_storage::{Bootstrap, DataDir, Identity, backup::StandbyDir};
-use quorate_types::{ClusterId, Duration, NodeId};
+use quorate_types::{ClusterId, Duration, LogLimit, NodeId};
 
 /// The time limit for one address, once it is resolved and connected.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -191,7 +192,8 @@ pub(crate) async fn join(
         feature_level: quorate_replica::supported_level(),
     };
     let mut addresses: BTreeSet<String> = config.join.iter().cloned().collect();
-    let mut report_at = Instant::now();
+    let clock = Clock::start();
+    let log_limit = LogLimit::every(REPORT_INTERVAL);
     loop {
         addresses
             .retain(|address| ![&request.peer_address, &request.client_address].contains(&address));
@@ -218,8 +220,7 @@ pub(crate) async fn join(
                 Err(_) => reasons.push(format!("no response from {address}")),
             }
         }
-        if !reasons.is_empty() && Instant::now() >= report_at {
-            report_at = Instant::now() + REPORT_INTERVAL;
+        if !reasons.is_empty() && log_limit.pass(clock.now()).is_some() {
             let reason = reasons.join("; ");
             tracing::warn!(
                 reason,

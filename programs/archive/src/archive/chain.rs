@@ -15,7 +15,7 @@ use super::{
     object::Object,
     open::{Anchor, Archive},
 };
-use crate::signals::pause;
+use crate::{signals::pause, warnings::Warnings};
 
 /// How many objects of other writers are read one by one, before listing is cheaper.
 const STEPS_MAX: usize = 4;
@@ -227,11 +227,11 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, Error>>>(
     mut request: impl FnMut() -> F,
 ) -> Result<T, Error> {
     let mut failures = 0_u32;
+    let mut warnings = Warnings::default();
     loop {
         match request().await {
             Err(Error::Store(error)) => {
-                // About once a minute.
-                if failures.is_multiple_of(100) {
+                if warnings.is_due() {
                     tracing::warn!(%error, "the store failed; retrying");
                 }
                 pause(PAUSE_MIN.saturating_mul(failures + 1).min(PAUSE_MAX)).await;

@@ -15,13 +15,14 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::shared::{Shared, Warnings, is_other_cluster};
+use super::shared::{Shared, is_other_cluster};
 use crate::{
     archive::{Appended, Tip, persist},
     failure::Failure,
     record::is_change,
     signals::pause,
     snapshot::Snapshot,
+    warnings::Warnings,
 };
 
 /// The time from one object to the next while entries arrive.

@@ -14,13 +14,14 @@ use tokio::{
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::shared::{Progress, Shared, Warnings};
+use super::shared::{Progress, Shared};
 use crate::{
     archive::{Base, Contents, Error, Hole, Survey},
     failure::Failure,
     signals::pause,
     snapshot::Snapshot,
     units::{millis, now_ms},
+    warnings::Warnings,
 };
 
 /// How often it decides. That needs no request.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::time::{Duration, Instant};
 use tracing::{info, warn};
 
-use super::shared::{Shared, Unreported, Warnings, is_other_cluster};
-use crate::{failure::Failure, signals::pause, snapshot::state_hash};
+use super::shared::{Shared, Unreported, is_other_cluster};
+use crate::{failure::Failure, signals::pause, snapshot::state_hash, warnings::Warnings};
 
 /// A report without news writes nothing.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,7 +7,6 @@ use std::{
 
 use quorate_client::{Client, Error, Reason};
 use quorate_proto::cluster::v1::{Archive as Record, ReportArchiveRequest};
-use tokio::time::{Duration, Instant};
 
 use crate::{
     archive::{Archive, Contents, Tip},
@@ -15,9 +14,6 @@ use crate::{
     record,
     snapshot::Snapshot,
 };
-
-/// How often a lasting failure is logged.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Shared {
     pub(super) client: Client,
@@ -105,23 +101,4 @@ impl Shared {
 
 pub(super) fn is_other_cluster(error: &Error) -> bool {
     error.reason() == Some(Reason::WrongIdentity)
-}
-
-/// Limits the warnings about one activity.
-#[derive(Default)]
-pub(super) struct Warnings(Option<Instant>);
-
-impl Warnings {
-    pub(super) fn is_due(&mut self) -> bool {
-        let is_due = self.0.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL);
-        if is_due {
-            self.0 = Some(Instant::now());
-        }
-        is_due
-    }
-
-    /// Returns whether there was a warning since the last call.
-    pub(super) const fn clear(&mut self) -> bool {
-        self.0.take().is_some()
-    }
 }

@@ -16,7 +16,7 @@ use super::{
     follow::Follower,
     keep::{Keeper, Schedule},
     report,
-    shared::{Progress, Shared, Unreported, Warnings},
+    shared::{Progress, Shared, Unreported},
 };
 use crate::{
     archive::{Archive, persist},
@@ -27,6 +27,7 @@ use crate::{
     signals::{pause, stopped},
     store::Store,
     units,
+    warnings::Warnings,
 };
 
 /// How long the last entries and the last report may each take after a signal.

@@ -25,7 +25,7 @@ use quorate_replica::{start::Remedy, succession};
 use quorate_runtime::{Clock, aside, boxed};
 use quorate_state_machine::SnapshotLoader;
 use quorate_storage::{Bootstrap, DataDir, KnownMembers, without_advice};
-use quorate_types::{Duration, LogIndex, NodeId};
+use quorate_types::{Duration, LogIndex, LogLimit, NodeId};
 
 /// The time limit for a response, and for each chunk of a state.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -151,7 +151,8 @@ impl Node<'_> {
         let _watchdog = self.owns_process.then(|| supervisor::started(&health));
 
         self.metrics.set_repairing(true);
-        let mut report_at = Instant::now();
+        let clock = Clock::start();
+        let log_limit = LogLimit::every(REPORT_INTERVAL);
         'repair: loop {
             let (began, mut reasons) = (Instant::now(), Vec::new());
             for address in members {
@@ -163,8 +164,7 @@ impl Node<'_> {
             }
             let reason = reasons.join("; ");
             reporter.report(Outcome::failing(format!("{problem}: {reason}")));
-            if Instant::now() >= report_at {
-                report_at = Instant::now() + REPORT_INTERVAL;
+            if log_limit.pass(clock.now()).is_some() {
                 tracing::warn!(%node, problem, reason, "no repair yet; see docs/operations/recovery.md");
             }
             let delay = began.elapsed().clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);

@@ -26,7 +26,7 @@ use crate::{
     rate_limit::{RateLimiter, Reservation, ValidConfig},
 };
 use quorate_runtime::Clock;
-use quorate_types::Instant;
+use quorate_types::{Instant, LogLimit};
 
 /// The `ErrorInfo` reason of rejected calls.
 pub const RATE_LIMITED: &str = "RATE_LIMITED";
@@ -171,8 +171,7 @@ struct Shared {
 struct Limiter {
     key: Option<Arc<str>>,
     machine: RateLimiter,
-    /// When the next rejection is logged, in nanoseconds.
-    log_at: AtomicU64,
+    log_limit: LogLimit,
 }
 
 #[derive(Default)]
@@ -191,7 +190,7 @@ impl Idle for Limiter {
 
 impl Limiter {
     const fn new(config: ValidConfig, key: Option<Arc<str>>) -> Self {
-        Self { key, machine: RateLimiter::new(config), log_at: AtomicU64::new(0) }
+        Self { key, machine: RateLimiter::new(config), log_limit: LogLimit::every(LOG_EVERY) }
     }
 
     fn refusal(&self, again: Instant, now: Instant) -> Response<Body> {
@@ -213,11 +212,7 @@ impl Limiter {
 
     /// Logs one message for many rejections, so that a flood of calls does not flood the log.
     fn log(&self, now: Instant) {
-        let log_at = self.log_at.load(Relaxed);
-        let next = now.after(LOG_EVERY).as_nanos();
-        let is_first = now.as_nanos() >= log_at
-            && self.log_at.compare_exchange(log_at, next, Relaxed, Relaxed).is_ok();
-        if is_first {
+        if self.log_limit.pass(now).is_some() {
             let key = self.key.as_deref().unwrap_or("all");
             let config = self.machine.config();
             tracing::info!(key, rate = config.rate, period = ?config.period, "rate limit reached");
