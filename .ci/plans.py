@@ -46,7 +46,7 @@ def rules():
 
     tested = {unit["identity"] for unit in units("test")}
     rebuilt = {unit["name"] for unit in units(RUN) if unit["identity"] not in tested}
-    yield "`cargo test` must reuse `cargo run`; add the new feature to crates/base/workspace-hack", rebuilt
+    yield "`cargo test` must reuse `cargo run`; add the new feature to tests/workspace-hack", rebuilt
 
     for program in ["tidy", "raft", "storage"]:
         built = {unit["name"] for unit in units(f"test --test {program}")}

@@ -1,4 +1,4 @@
-//! Checks the boundaries of the request layer (decision 36), and the width of folders.
+//! Checks the boundaries of the request layer (decision 36) and of `crates/base`, and the width of folders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,30 @@ pub(crate) fn check(sources: &[Source]) -> Vec<String> {
             found.push(format!("{path}: gives front ends the replica's handle (decision 36)"));
         }
     }
+    found.extend(libraries_in_base(sources));
     found.extend(wide_folders(sources));
+    found
+}
+
+/// The dependencies of `crates/base` on `crates/libs`, including those of tests.
+fn libraries_in_base(sources: &[Source]) -> Vec<String> {
+    let libraries: BTreeSet<String> = sources
+        .iter()
+        .filter_map(|source| source.path.strip_prefix("crates/libs/")?.strip_suffix("/Cargo.toml"))
+        .map(|folder| format!("quorate_{}", folder.replace('-', "_")))
+        .collect();
+    let mut found = Vec::new();
+    for Source { path, text } in sources {
+        if !path.starts_with("crates/base/") || !path.ends_with("/Cargo.toml") {
+            continue;
+        }
+        let manifest = text.replace('-', "_");
+        for library in &libraries {
+            if words(&manifest).any(|word| word == library.as_str()) {
+                found.push(format!("{path}: must not depend on {library} in crates/libs"));
+            }
+        }
+    }
     found
 }
 
@@ -115,6 +138,17 @@ fn front_end(name: &str, dependency: &str) -> Source {
 fn only_the_assembly_may_depend_on_a_front_end() {
     let found = |user| check(&[front_end("grpc", "tonic"), front_end(user, "quorate-grpc")]).len();
     assert_eq!((found("xds"), found("server")), (1, 0));
+}
+
+#[test]
+fn a_base_crate_that_depends_on_a_library_is_found() {
+    for (dependency, expected) in [("quorate-balance", 1), ("quorate-types", 0)] {
+        let library =
+            Source { path: "crates/libs/balance/Cargo.toml".to_owned(), text: String::new() };
+        let text = format!("{dependency}.workspace = true");
+        let base = Source { path: "crates/base/net/Cargo.toml".to_owned(), text };
+        assert_eq!(check(&[library, base]).len(), expected, "{dependency}");
+    }
 }
 
 #[test]

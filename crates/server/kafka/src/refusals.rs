@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use crate::errors::Refused;
 use quorate_net::Caller;
-use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
+use quorate_types::LogLimit;
 
 /// How many errors with one code are logged each second, and at once.
 const LOGGED_PER_SECOND: u32 = 1;

@@ -22,8 +22,8 @@ use quorate_api::{Api, Arrival, Call, Kind, Memory, Principal, Refusal, Ticket};
 use quorate_metrics::MethodMetrics;
 use quorate_net::{Caller, Permit};
 use quorate_proto::{command::v1::Reason, status};
-use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
+use quorate_types::LogLimit;
 
 /// The deadline of a request that does not wait. Clients give up after 30 s by default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);

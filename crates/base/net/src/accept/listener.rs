@@ -7,9 +7,8 @@ use tokio::{sync::Semaphore, time::Instant};
 
 use super::pool::Pool;
 use crate::{Fault, Meter, Tls, fault::Diagnosis};
-use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
-use quorate_types::Duration;
+use quorate_types::{Duration, LogLimit};
 
 /// The maximum number of log messages about rejected connections per second, so that attackers
 /// cannot fill the disk.

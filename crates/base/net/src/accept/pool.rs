@@ -28,9 +28,8 @@ use crate::{
     Caller, ConnectionLimits, ConnectionMemory, Meter,
     caller::{BUFFER_WEIGHT, Class},
 };
-use quorate_resilience::log_limit::LogLimit;
 use quorate_runtime::Clock;
-use quorate_types::{Duration, lock};
+use quorate_types::{Duration, LogLimit, lock};
 
 /// How often the time limits and the progress of connections are checked.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
