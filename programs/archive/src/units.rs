@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use prost_types::Timestamp;
-use quorate_connect::companion::{parse_duration, scaled};
+use quorate_connect::companion::parse_duration;
+use quorate_types::parse_bytes;
 
 /// Parses a duration above zero, such as `250ms` or `1.5s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
@@ -13,10 +14,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a number of bytes above zero, such as `512MiB`.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    let units = [("B", 0), ("KiB", 10), ("MiB", 20), ("GiB", 30), ("TiB", 40), ("", 0)];
-    let bytes = scaled(text, &units.map(|(unit, power)| (unit, 2_f64.powi(power))));
-    let bytes = bytes.filter(|bytes| (1.0..1e18).contains(bytes));
-    bytes.map(|bytes| bytes as u64).ok_or_else(|| format!("`{text}` is no size, such as 512MiB"))
+    match parse_bytes(text)? {
+        0 => Err(format!("`{text}` is no size above zero, such as 512MiB")),
+        bytes => Ok(bytes),
+    }
 }
 
 /// Parses RFC 3339, `now` or `10m ago` into milliseconds since 1970.

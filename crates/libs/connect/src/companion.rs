@@ -108,17 +108,11 @@ pub fn parse_arguments<T: Parser>() -> Result<T, String> {
 /// # Errors
 /// A message with the text and the valid range.
 pub fn parse_duration(text: &str, days_max: u32) -> Result<Duration, String> {
-    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0)];
-    let valid = 0.001..=f64::from(days_max) * 86_400.0;
-    let seconds = scaled(text, &units).filter(|seconds| valid.contains(seconds));
-    let wrong = || format!("`{text}` is no duration from 1ms to {days_max}d, such as 30s");
-    seconds.map(Duration::from_secs_f64).ok_or_else(wrong)
-}
-
-/// The number in a text, times the factor of its unit; `None` if it has none of these units.
-#[must_use]
-pub fn scaled(text: &str, units: &[(&str, f64)]) -> Option<f64> {
-    units.iter().find_map(|(unit, one)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * one))
+    let valid = Duration::from_millis(1)..=Duration::from_hours(24) * days_max;
+    match quorate_types::parse_duration(text) {
+        Ok(duration) if valid.contains(&duration) => Ok(duration),
+        _ => Err(format!("`{text}` is no duration from 1ms to {days_max}d, such as 30s")),
+    }
 }
 
 /// Reads a settings file.

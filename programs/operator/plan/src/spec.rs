@@ -7,6 +7,7 @@ use std::{
     fmt,
 };
 
+use quorate_types::parse_duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -253,15 +254,7 @@ impl Template {
             return Ok(SHUTDOWN_DELAY_SECONDS);
         };
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        // The node's grammar: no exponent, and only `0` needs no unit.
-        let text = if text == "0" { "0s" } else { &text };
-        let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-        let units =
-            [("ns", 1e-9), ("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-        let seconds = units.iter().find(|(own, _)| *own == unit).and_then(|(_, factor)| {
-            let number = number.parse::<f64>().ok().filter(|number| (0.0..1e9).contains(number))?;
-            Some((number * factor).ceil() as u64)
-        });
+        let seconds = parse_duration(&text).ok().map(|delay| delay.as_secs_f64().ceil() as u64);
         (seconds.filter(|seconds| *seconds <= 600)).ok_or_else(|| {
             format!("settings.shutdown_delay is {value}; use a time like 10s, at most 10m")
         })

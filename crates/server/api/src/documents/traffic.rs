@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 use quorate_config::{Fault, Schema};
-use quorate_types::Duration;
+use quorate_types::{Duration, parse_duration};
 
 /// The folder of the policies, beside their services.
 pub(super) const FOLDER: &str = "xds";
@@ -235,14 +235,7 @@ fn number(value: &Value) -> Option<u32> {
 }
 
 fn duration(value: &Value) -> Option<Duration> {
-    let text = value.as_str()?;
-    let (count, unit) = text.split_at(text.find(char::is_alphabetic)?);
-    let millis = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        _ => 60_000,
-    };
-    Some(Duration::from_millis(count.parse::<u64>().ok()? * millis))
+    parse_duration(value.as_str()?).ok()
 }
 
 fn fault(path: impl Into<String>, reason: impl Into<String>) -> Fault {

@@ -5,32 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use quorate_types::Duration;
-pub use quorate_types::parse_bytes;
-
-/// Parses a duration such as `250ms`, `5s`, `1.5s`, `2m` or `1h`. `0` needs no unit.
-///
-/// # Errors
-/// A message with the text and the valid units.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let refuse = || format!("`{text}` is not a duration such as 250ms, 5s, 2m or 1h");
-    if text == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let split = text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(refuse)?;
-    let (number, unit) = text.split_at(split);
-    let number: f64 = number.parse().map_err(|_| refuse())?;
-    let seconds = match unit {
-        "ns" => 1e-9,
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3_600.0,
-        "d" => 86_400.0,
-        _ => return Err(refuse()),
-    };
-    Duration::try_from_secs_f64(number * seconds).map_err(|_| refuse())
-}
+pub use quorate_types::{parse_bytes, parse_duration};
 
 /// Parses `IP:PORT`. The port is required, so an IPv6 address needs no brackets: `$(POD_IP):7401` in
 /// Kubernetes works with both families.
@@ -117,28 +92,5 @@ mod tests {
     fn a_name_that_is_not_a_setting_is_refused() {
         let error = Settings::from_toml("lissen = \"x\"").expect_err("a misspelt name");
         assert!(error.to_string().contains("lissen"), "{error}");
-    }
-
-    #[test]
-    fn bytes_may_have_units() {
-        assert_eq!(parse_bytes("0"), Ok(0));
-        assert_eq!(parse_bytes("65536"), Ok(65_536));
-        assert_eq!(parse_bytes("64KiB"), Ok(65_536));
-        assert_eq!(parse_bytes("3GiB"), Ok(3 << 30));
-        for wrong in ["", "-1", "MiB", "5 MiB", "5MB", "1.5GiB", "99999999999TiB"] {
-            assert!(parse_bytes(wrong).is_err(), "{wrong} was taken");
-        }
-    }
-
-    #[test]
-    fn durations_have_units() {
-        assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1_500)));
-        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
-        assert_eq!(parse_duration("1ns"), Ok(Duration::from_nanos(1)));
-        assert_eq!(parse_duration("0"), Ok(Duration::ZERO));
-        for wrong in ["", "5", "s", "5 parsecs", "-5s", "1e40h"] {
-            assert!(parse_duration(wrong).is_err(), "{wrong} was taken");
-        }
     }
 }
