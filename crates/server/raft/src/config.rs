@@ -2,8 +2,7 @@
 
 use quorate_types::{Duration, NodeId};
 
-/// Settings of a cluster. All members should use the same, but safety does not depend on it, with one
-/// exception: `early_vote` must be `false` on every member if any leader serves lease reads.
+/// Settings of a cluster. All members should use the same, but safety does not depend on it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// This member's id.
@@ -32,9 +31,6 @@ pub struct Config {
     /// The most bytes of entries that the state machine has yet to apply. Beyond it, a follower
     /// stops acknowledging, and a leader rejects commands that make the state grow. Default 64 MiB.
     pub unapplied_bytes_max: usize,
-    /// Whether a broken connection to the leader may start an election early (rule 28). Must be
-    /// `false` if lease reads are allowed. Default `true`.
-    pub early_vote: bool,
     /// The seed of this member's random numbers. Give each member another one.
     pub seed: u64,
 }
@@ -85,7 +81,6 @@ impl Default for Config {
             apply_bytes_max: 1 << 20,
             uncommitted_bytes_max: 64 << 20,
             unapplied_bytes_max: 64 << 20,
-            early_vote: true,
             seed: 0,
         }
     }

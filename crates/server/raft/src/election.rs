@@ -166,7 +166,7 @@ impl Raft {
                 }
             }
             Role::Follower(following) => {
-                if self.config.early_vote && following.leader == Some(peer) {
+                if following.leader == Some(peer) {
                     let pace = self.config.heartbeat_interval;
                     let early = self.now.after(self.rng.between(Duration::ZERO, pace));
                     self.deadline = self.deadline.min(early);
@@ -229,7 +229,6 @@ impl Raft {
         let refused = [
             (request.term < self.hard.term, "the term is old"),
             (request.pre_vote && request.term <= self.hard.term, "the term is old"),
-            (self.now < self.vote_from && !request.transfer, "just restarted"),
             (!request.transfer && self.has_leader(request.leader_lost), "a leader is alive"),
             (self.has_missed_pre_vote(from, request), "restarted since the pre-vote"),
         ];
@@ -257,9 +256,9 @@ impl Raft {
         }
     }
 
-    /// Whether the connection to the leader broke, if that may start an election early.
+    /// Whether the connection to the leader broke, which may start an election early.
     pub(crate) fn lost_leader(&self, leader: Option<NodeId>) -> bool {
-        self.config.early_vote && leader.is_some_and(|leader| self.lost.contains_key(&leader))
+        leader.is_some_and(|leader| self.lost.contains_key(&leader))
     }
 
     /// Rule 2: no campaign while a committed membership is not applied, nor before everything is

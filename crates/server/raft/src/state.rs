@@ -72,8 +72,6 @@ pub struct Raft {
     pub(crate) clocks: Clocks,
     /// No campaign before this index is applied (rule 2).
     pub(crate) campaign_floor: LogIndex,
-    /// No vote before this time if lease reads are allowed (rule 28).
-    pub(crate) vote_from: Instant,
     /// The last round of heartbeats that was started; a number is never used twice by one process.
     pub(crate) round: u64,
     /// The requests that wait for the outcome of a transfer which began while this member led.

@@ -14,7 +14,7 @@ use crate::{
     state::{Applying, FollowerState, PendingWrite, Role, Verification},
     timing::{clocks::Clocks, sync_times::SyncTimes},
 };
-use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Rng, Term, plant};
+use quorate_types::{Instant, LogIndex, LogTime, NodeId, Rng, Term, plant};
 
 /// The most batches of committed entries that are handed out and not yet reported as applied.
 const APPLY_BATCHES_MAX: usize = 4;
@@ -36,9 +36,6 @@ impl Raft {
         let durable_hard = HardMark { term: hard.term, vote: hard.vote };
         let mut rng = Rng::new(config.seed).stream("raft");
         let timeout = rng.between(config.election_timeout_min, config.election_timeout_max);
-        let fresh = hard.term.is_zero();
-        let wait =
-            if config.early_vote || fresh { Duration::ZERO } else { config.election_timeout_max };
         Self {
             rng,
             now,
@@ -75,7 +72,6 @@ impl Raft {
             syncs: SyncTimes::default(),
             clocks: Clocks::default(),
             campaign_floor: commit,
-            vote_from: now.after(wait),
             round: 0,
             handover: None,
             applying: Applying { through: restored.applied, ..Applying::default() },

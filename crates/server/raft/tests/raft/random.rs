@@ -64,7 +64,6 @@ fn run(seed: u64) -> String {
 }
 
 fn cluster(seed: u64, size: u64, rng: &mut Rng) -> Network {
-    let early_vote = rng.below(4) > 0;
     let small = rng.below(2) == 0;
     let joint = size == 5 && rng.below(3) == 0;
     let membership = if joint {
@@ -74,7 +73,7 @@ fn cluster(seed: u64, size: u64, rng: &mut Rng) -> Network {
         Membership::of((1..=size).map(n))
     };
     Network::restored((1..=size).map(|id| {
-        let mut config = Config { early_vote, seed: seed * 100 + id, ..Config::new(n(id)) };
+        let mut config = Config { seed: seed * 100 + id, ..Config::new(n(id)) };
         if small {
             config.inflight_messages_max = 2;
             config.inflight_bytes_max = 200;

@@ -541,28 +541,3 @@ fn rule_28_a_broken_connection_elects_a_leader_within_two_heartbeats() {
     network.run(ms(100));
     assert!(network.leader().is_some_and(|leader| leader != 1));
 }
-
-#[test]
-fn rule_28_where_lease_reads_are_allowed_a_broken_connection_shortens_nothing() {
-    let restored = Restored { membership: voters(3), ..Restored::default() };
-    let mut network = Network::of(3, &restored, |config| config.early_vote = false);
-    network.elect(1);
-    network.run(ms(100));
-    network.crash(1);
-    network.run(ms(200));
-    assert_eq!(network.leader(), None);
-    network.await_leader();
-}
-
-#[test]
-fn rule_28_where_lease_reads_are_allowed_a_restarted_voter_waits_out_an_election_timeout() {
-    let hard = HardState { term: t(3), ..HardState::default() };
-    let restored = Restored { hard, membership: voters(3), ..Restored::default() };
-    let mut network = Network::of(3, &restored, |config| config.early_vote = false);
-    network.inject(2, 1, Message::VoteRequest(vote(4, 0, 0)));
-    let response = vote_response(&mut network, 1);
-    assert_eq!((response.granted, response.reason), (false, "just restarted"));
-    network.now = network.now.after(ms(600));
-    network.inject(2, 1, Message::VoteRequest(vote(4, 0, 0)));
-    assert!(vote_response(&mut network, 1).granted);
-}
