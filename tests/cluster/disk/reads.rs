@@ -36,6 +36,7 @@ use crate::{
     commands::printed,
     eventually,
     failures::{failover::same_state, stored_log::metric},
+    operations::upgrades::program_with,
     page,
     permissions::caller::Caller,
 };
@@ -174,10 +175,9 @@ async fn dns(address: SocketAddr) -> Vec<u8> {
 }
 
 /// Three nodes with all listeners, and all objects in their files.
-async fn prepare() -> (Cluster, Caller) {
-    let builder = Cluster::builder(3).program(PROGRAM).etcd().kafka().xds().flagd().http();
-    // The scan would load offsets and instances into the cache, and no read would meet their damage.
-    let flags = ["--dns-listen", "127.0.0.1:0", "--no-problem-scan"];
+async fn prepare(program: &str) -> (Cluster, Caller) {
+    let builder = Cluster::builder(3).program(program).etcd().kafka().xds().flagd().http();
+    let flags = ["--dns-listen", "127.0.0.1:0"];
     let mut cluster = builder.settings(CALM).flags(flags).start().await;
     write_keys_and_events(&cluster).await;
     let client = cluster.client().with_timeout(LIMIT);
@@ -221,7 +221,9 @@ async fn prepare() -> (Cluster, Caller) {
 #[ignore = "slow: .ci/slow runs it"]
 async fn a_read_that_meets_damage_is_answered_through_every_protocol_although_all_members_are_damaged()
  {
-    let (cluster, caller) = prepare().await;
+    // The scan would load offsets and instances into the cache, and no read would meet their damage.
+    let (_dir, program) = program_with("QUORATE_TEST_NO_SCAN=1");
+    let (cluster, caller) = prepare(&program).await;
     let (cluster, admin) = (&cluster, cluster.client().cluster());
     let addresses = Addresses::read(cluster.data_dir(1)).expect("it runs");
     // A new listener needs a line here.

@@ -98,7 +98,6 @@ struct Limits {
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
     http_hosts: quorate_http::AllowedHosts,
-    scans_for_problems: bool,
     pool: Pool,
     passwords: quorate_api::PasswordOptions,
     etcd_watches: quorate_etcd::WatchOptions,
@@ -192,7 +191,6 @@ impl Server {
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
             http_hosts: config.http_hosts,
-            scans_for_problems: !config.given.no_problem_scan,
             pool,
             passwords: quorate_api::PasswordOptions {
                 iterations: config.given.etcd_password_iterations,
@@ -319,9 +317,7 @@ impl Server {
         leaving.spawn("probes", share);
         let queries = PersistentQueries::new(handle.clone(), limits.pool, Arc::clone(&api));
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
-        if limits.scans_for_problems {
-            leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
-        }
+        leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
         let has_peer_tls = certificates.peer.is_some();
         let guard = auth::secure(health.clone(), first_secret, bound.addresses, has_peer_tls);
         leaving.spawn("permissions", once_caught_up(&handle, guard));

@@ -1,6 +1,6 @@
 //! The task that scans a node's state for the problems of applications, and the reads of its result.
 
-use std::sync::Arc;
+use std::{env, future::pending, sync::Arc};
 
 use tokio::{
     sync::watch,
@@ -36,6 +36,10 @@ impl Scan {
 
     /// Scans until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
+        // The scan fills the cache, which would hide damaged rows from a test's reads.
+        if cfg!(feature = "simulated") && env::var_os("QUORATE_TEST_NO_SCAN").is_some() {
+            return pending().await;
+        }
         loop {
             let (index, now) = (self.node.feed().head().index, self.node.time_of_day());
             let mut pause = IDLE_PAUSE;

@@ -71,7 +71,6 @@ pub(crate) fn table(settings: &impl Serialize) -> Result<Map<String, Value>, Con
         .and_then(serde_json::from_value)
         .map_err(|error| ConfigError::Syntax(error.to_string()))?;
     table.remove("stop_on_stdin_close");
-    table.remove("no_problem_scan");
     for value in table.values_mut() {
         if let Ok(duration) = Duration::deserialize(&*value) {
             *value = format!("{duration:?}").replace('µ', "u").into();

@@ -183,9 +183,6 @@ settings! {
     /// Stop when standard input closes; `up` passes this flag.
     #[serde(skip)]
     stop_on_stdin_close: bool, switch().hidden();
-    /// Leave applications unchecked, for tests in which a client must be the first to read a row.
-    #[serde(skip)]
-    no_problem_scan: bool, switch().hidden();
     /// Interval of a leader's heartbeats.
     ///
     /// 5 ms to 10 s.
