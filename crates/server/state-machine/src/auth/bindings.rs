@@ -6,8 +6,8 @@
 use crate::{
     auth::admin::{changed, check_count, check_issuer, check_name, not_found, require_in_any_mode},
     core::{
-        CHECKED, Command, Disk, Error, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, Table, WriteBuffer, decode, invalid,
+        CHECKED, Command, Disk, Error, Key, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, Table, WriteBuffer, decode, invalid,
         limits::check_text,
         miscounted,
         tenant::{
@@ -184,15 +184,7 @@ impl Command for SetBindingRequest {
 
 impl Command for DeleteBindingRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.issuer.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(self.issuer.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -11,8 +11,8 @@ use crate::{
         bindings,
     },
     core::{
-        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, WriteBuffer,
+        CHECKED, Command, Disk, Error, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, WriteBuffer,
         audit::list,
         done, duration, invalid,
         limits::{check_size, check_text},
@@ -175,13 +175,12 @@ impl Command for CreateIssuer {
     fn policy(&self) -> Policy<'_> {
         let Some(request) = &self.request else { return Policy::housekeeping() };
         Policy {
-            subject: request.name.as_bytes(),
-            retry: Retry::ByClient(&request.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
             precheck: Precheck::Issuer,
-            streams: &[],
+            ..Policy::adding(
+                request.name.as_bytes(),
+                Retry::ByClient(&request.request_id),
+                NO_STREAMS,
+            )
         }
     }
 
@@ -292,15 +291,7 @@ impl Command for UpdateIssuer {
 
 impl Command for DeleteIssuerRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -11,8 +11,8 @@ use crate::{
         counting, roles,
     },
     core::{
-        Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, Table, WriteBuffer, decode,
+        Command, Error, Fields, Key, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+        Table, WriteBuffer, decode,
         rows::pending::Pending,
         tenant::{
             rows::{NamespaceRow, namespace_key, role_key},
@@ -65,15 +65,7 @@ fn find(buffer: &WriteBuffer<'_>, name: &str) -> Result<NamespaceRow, Error> {
 
 impl Command for CreateNamespaceRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::adding(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -126,15 +118,7 @@ impl Command for CreateNamespaceRequest {
 
 impl Command for UpdateNamespaceRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -159,15 +143,7 @@ impl Command for UpdateNamespaceRequest {
 
 impl Command for DeleteNamespaceRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

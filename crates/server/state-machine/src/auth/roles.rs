@@ -8,8 +8,8 @@ use crate::{
         exists, not_found, require_grants, require_in_any_mode,
     },
     core::{
-        Command, Disk, Error, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, WriteBuffer,
+        Command, Disk, Error, Mention, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, WriteBuffer,
         access::requirement::cluster,
         invalid,
         limits::check_size,
@@ -144,15 +144,11 @@ impl Command for CreateRoleRequest {
             let Answer::CreateRole(response) = answer else { return false };
             response.role.as_ref().is_some_and(|role| role_names(role, name))
         }
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[Mention::AuditGrants("CreateRole"), Mention::Outcome(names_stream)],
-        }
+        Policy::adding(
+            self.name.as_bytes(),
+            Retry::ByClient(&self.request_id),
+            &[Mention::AuditGrants("CreateRole"), Mention::Outcome(names_stream)],
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -228,15 +224,7 @@ impl Command for UpdateRoleRequest {
 
 impl Command for DeleteRoleRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -9,8 +9,8 @@ use crate::{
         users::{TOKENS_MAX, add_token, check_secret, new_user, next_id, read_ttl, store},
     },
     core::{
-        CHECKED, Command, Disk, Error, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, Table, WriteBuffer, decode, done, invalid,
+        CHECKED, Command, Error, Key, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+        Table, WriteBuffer, decode, done, invalid,
         rows::{tables::last_number, write_buffer::load},
         tenant::rows::{
             ADMIN, UserRow, common_names_id, common_names_key, load_role, members_key,
@@ -138,15 +138,7 @@ fn known_token(
 
 impl Command for InitRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::WithoutId,
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::adding(&[], Retry::WithoutId, NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, _: Require<'_, 'a>) {
@@ -226,15 +218,7 @@ impl Command for RecoverAdmin {
 
 impl Command for SetModeRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

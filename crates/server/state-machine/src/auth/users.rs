@@ -11,8 +11,8 @@ use crate::{
         require_in_any_mode, require_roles, token_detail,
     },
     core::{
-        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, WriteBuffer,
+        CHECKED, Command, Disk, Error, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, WriteBuffer,
         access::rights::ANONYMOUS,
         duration, invalid,
         limits::{check_size, check_text},
@@ -233,15 +233,7 @@ fn admit_roles(buffer: &WriteBuffer<'_>, roles: &[String]) -> Result<(), Refusal
 
 impl Command for CreateUserRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::adding(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -345,15 +337,7 @@ impl Command for UpdateUserRequest {
 
 impl Command for DeleteUserRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -420,15 +404,7 @@ impl Command for CreateTokenRequest {
 
 impl Command for RevokeTokenRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.user.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.user.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -5,8 +5,8 @@
 use crate::{
     cluster::{id_key, roster::Roster},
     core::{
-        Command, Disk, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, WriteBuffer, done, invalid,
+        Command, Disk, Error, Keyspace, NO_STREAMS, Policy, Precheck, Record, Require, Requirement,
+        Retry, WriteBuffer, done, invalid,
         limits::{check_address, too_many},
         rows::write_buffer,
     },
@@ -249,15 +249,7 @@ fn check_new_id(field: &str, node_id: u64) -> Result<(), Refusal> {
 
 impl Command for AddMemberRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -287,13 +279,8 @@ impl Command for AddMemberRequest {
 impl Command for RemoveMemberRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
             precheck: Precheck::Majority { without: self.node_id, successor: None },
-            streams: &[],
+            ..Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -318,16 +305,11 @@ impl Command for RemoveMemberRequest {
 impl Command for ReplaceMemberRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
             precheck: Precheck::Majority {
                 without: self.node_id,
                 successor: Some(&self.peer_address),
             },
-            streams: &[],
+            ..Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -359,15 +341,7 @@ impl Command for ReplaceMemberRequest {
 
 impl Command for PromoteMemberRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -394,13 +368,8 @@ impl Command for PromoteMemberRequest {
 impl Command for SetPriorityRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 

@@ -11,8 +11,8 @@
 use prost::Message as _;
 
 use crate::core::{
-    CHECKED, Command, Disk, Error, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
-    Require, Requirement, Retry, Table, View, WriteBuffer,
+    CHECKED, Command, Disk, Error, Key, Keyspace, NO_STREAMS, Policy, Precheck, Record, Require,
+    Requirement, Retry, Table, View, WriteBuffer,
     access::names::namespace_of,
     catch_refusal, decode, done, invalid,
     limits::{check_size, check_text},
@@ -56,13 +56,12 @@ impl Command for PublishConfig {
     fn policy(&self) -> Policy<'_> {
         let Some(request) = &self.request else { return Policy::housekeeping() };
         Policy {
-            subject: request.name.as_bytes(),
-            retry: Retry::ByClient(&request.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
             precheck: Precheck::Document,
-            streams: &[],
+            ..Policy::adding(
+                request.name.as_bytes(),
+                Retry::ByClient(&request.request_id),
+                NO_STREAMS,
+            )
         }
     }
 
@@ -128,13 +127,12 @@ impl Command for RollbackConfig {
     fn policy(&self) -> Policy<'_> {
         let Some(request) = &self.request else { return Policy::housekeeping() };
         Policy {
-            subject: request.name.as_bytes(),
-            retry: Retry::ByClient(&request.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
             precheck: Precheck::Document,
-            streams: &[],
+            ..Policy::adding(
+                request.name.as_bytes(),
+                Retry::ByClient(&request.request_id),
+                NO_STREAMS,
+            )
         }
     }
 
@@ -194,13 +192,8 @@ impl Command for RollbackConfig {
 impl Command for DeleteRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 

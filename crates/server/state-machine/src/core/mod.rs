@@ -27,7 +27,9 @@ pub(crate) use access::{
 pub(crate) use audit::Record;
 pub(crate) use command::{CHECKED, Command, done};
 pub(crate) use error::{Error, catch_refusal, invalid};
-pub(crate) use policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};
+pub(crate) use policy::{
+    Disk, Mention, NO_STREAMS, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry,
+};
 pub(crate) use rows::effect::{End, Keyspace};
 pub(crate) use rows::{
     tables::{Fields, Key, Table, miscounted},

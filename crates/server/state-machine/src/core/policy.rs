@@ -10,7 +10,11 @@ use quorate_proto::{
     kv::v1::{StreamedPut, TxnRequest, request_op::Request},
 };
 
-/// The declarations of a command. There is no default: a command names each field.
+/// The [`Policy::streams`] of a command that leaves no name of a stream outside its tables.
+pub(crate) const NO_STREAMS: &[Mention] = &[];
+
+/// The declarations of a command. There is no default: a command chooses a preset or names each
+/// field (decision 54). No preset has a precheck.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy<'a> {
     /// The first key or name that it concerns, for logs; empty if it has none.
@@ -31,17 +35,63 @@ pub struct Policy<'a> {
 }
 
 impl<'a> Policy<'a> {
-    /// That of the cluster's own upkeep, which no limit may stop.
-    pub(crate) const fn housekeeping() -> Self {
+    /// The policy of a command that adds data. A full disk, the rate of writes and a quota can
+    /// each refuse it.
+    pub(crate) const fn adding(
+        subject: &'a [u8],
+        retry: Retry<'a>,
+        streams: &'static [Mention],
+    ) -> Self {
         Self {
-            subject: &[],
-            retry: Retry::WithoutId,
+            subject,
+            retry,
+            disk: Disk::NeedsSpace,
+            rate: Rate::Counted,
+            quota: QuotaCheck::Enforced,
+            precheck: Precheck::None,
+            streams,
+        }
+    }
+
+    /// The policy of a command that deletes, releases or renews something. Neither a full disk nor
+    /// a quota refuses it.
+    pub(crate) const fn freeing(
+        subject: &'a [u8],
+        retry: Retry<'a>,
+        streams: &'static [Mention],
+    ) -> Self {
+        Self {
+            subject,
+            retry,
+            disk: Disk::Unrestricted,
+            rate: Rate::Freeing,
+            quota: QuotaCheck::Exempt,
+            precheck: Precheck::None,
+            streams,
+        }
+    }
+
+    /// The policy of a command that changes a setting or the state of an existing object. Only its
+    /// rate limits it.
+    pub(crate) const fn control(
+        subject: &'a [u8],
+        retry: Retry<'a>,
+        streams: &'static [Mention],
+    ) -> Self {
+        Self {
+            subject,
+            retry,
             disk: Disk::Unrestricted,
             rate: Rate::Control,
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
-            streams: &[],
+            streams,
         }
+    }
+
+    /// That of the cluster's own upkeep, which no limit may stop.
+    pub(crate) const fn housekeeping() -> Self {
+        Self::control(&[], Retry::WithoutId, NO_STREAMS)
     }
 
     /// The request id; empty if the command has none.

@@ -2,8 +2,8 @@
 
 use crate::{
     core::{
-        Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
-        Retry, WriteBuffer, done, invalid, limits::check_text, tenant::usage,
+        Command, Disk, Error, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+        Requirement, Retry, WriteBuffer, done, invalid, limits::check_text, tenant::usage,
     },
     discovery::{
         instances::{
@@ -150,15 +150,7 @@ impl Command for SetInstanceHealthRequest {
 /// passes while nothing probes it.
 impl Command for ReportProbe {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::WithoutId,
-            disk: Disk::UsesReserve,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy { disk: Disk::UsesReserve, ..Policy::control(&[], Retry::WithoutId, NO_STREAMS) }
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

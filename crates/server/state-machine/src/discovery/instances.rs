@@ -16,8 +16,8 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, End, Error, Keyspace, Names, Policy, Precheck, QuotaCheck, Rate,
-        Record, Require, RequiredAccess, Requirement, Retry, WriteBuffer,
+        CHECKED, Command, End, Error, Keyspace, NO_STREAMS, Names, Policy, Precheck, Record,
+        Require, RequiredAccess, Requirement, Retry, WriteBuffer,
         access::requirement::{cluster as cluster_names, require_session},
         done, duration,
         error::{grant_ended, session_not_found},
@@ -71,13 +71,8 @@ fn is_lookup_denied(buffer: &WriteBuffer<'_>, address: &str) -> bool {
 impl Command for RegisterRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.service.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
             precheck: Precheck::Registration(self),
-            streams: &[],
+            ..Policy::adding(self.service.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -333,13 +328,12 @@ pub(super) fn remove(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Resul
 impl Command for DeregisterRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.instance_id.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
             precheck: Precheck::Instance { service: &self.service },
-            streams: &[],
+            ..Policy::freeing(
+                self.instance_id.as_bytes(),
+                Retry::ByClient(&self.request_id),
+                NO_STREAMS,
+            )
         }
     }
 

@@ -6,8 +6,8 @@ use std::borrow::Cow;
 
 use crate::{
     core::{
-        Command, Disk, Error, Keyspace, Names, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, View, WriteBuffer, decode, done,
+        Command, Error, Keyspace, NO_STREAMS, Names, Policy, Rate, Record, Require, Requirement,
+        Retry, View, WriteBuffer, decode, done,
         limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
         rows::keyspace,
     },
@@ -28,13 +28,8 @@ use quorate_types::{SessionId, plant};
 impl Command for ProclaimRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
             rate: Rate::CountedWithLocks,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::adding(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 

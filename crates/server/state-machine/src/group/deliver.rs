@@ -5,8 +5,8 @@ use ring::digest::{SHA256, digest};
 
 use crate::{
     core::{
-        Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement,
-        Retry, TimerKind, WriteBuffer, done, duration,
+        Command, Disk, Error, NO_STREAMS, Policy, Record, Require, Requirement, Retry, TimerKind,
+        WriteBuffer, done, duration,
         limits::{check_text, too_many},
         rows::tables::last_number,
     },
@@ -50,13 +50,8 @@ const TIMED_OUT: &str = "not settled within the ack timeout";
 impl Command for FetchRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.group.as_bytes(),
-            retry: Retry::WithoutId,
             disk: Disk::UsesReserve,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::control(self.group.as_bytes(), Retry::WithoutId, NO_STREAMS)
         }
     }
 

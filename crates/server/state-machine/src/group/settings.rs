@@ -8,8 +8,8 @@ use prost_types::Timestamp;
 
 use crate::{
     core::{
-        Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Requires, Retry, Table, TimerKind, WriteBuffer, done, duration, invalid,
+        Command, Error, Key, Mention, NO_STREAMS, Policy, Record, Require, Requirement, Requires,
+        Retry, Table, TimerKind, WriteBuffer, done, duration, invalid,
         limits::{check_size, check_text, too_many},
         miscounted,
         rows::{tables::last_number, write_buffer},
@@ -60,15 +60,7 @@ impl Command for CreateRequest {
             let Answer::CreateGroup(response) = answer else { return false };
             response.group.as_ref().is_some_and(|group| group_names(group, name))
         }
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[Mention::Outcome(names_stream)],
-        }
+        Policy::adding(&[], Retry::ByClient(&self.request_id), &[Mention::Outcome(names_stream)])
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -215,15 +207,7 @@ pub(super) fn read_timeout(timeout: &prost_types::Duration) -> Result<Duration, 
 
 impl Command for DeleteRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.group.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.group.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -3,7 +3,7 @@
 //! A delivery can be settled once, even after its timeout, as long as it is the event's last one.
 
 use crate::core::{
-    CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
+    CHECKED, Command, Disk, Error, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record, Require,
     Requirement, Retry, WriteBuffer, done, duration, invalid,
     limits::{check_size, check_text, too_many},
 };
@@ -43,15 +43,7 @@ impl Group {
 /// true.
 impl Command for ExtendRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.group.as_bytes(),
-            retry: Retry::WithoutId,
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.group.as_bytes(), Retry::WithoutId, NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -101,13 +93,8 @@ impl Command for SettleRequest {
     fn policy(&self) -> Policy<'_> {
         let has_reason = self.settlements.iter().any(|settlement| !settlement.reason.is_empty());
         Policy {
-            subject: self.group.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
             disk: if has_reason { Disk::UsesReserve } else { Disk::Unrestricted },
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::freeing(self.group.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 

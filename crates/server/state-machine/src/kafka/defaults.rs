@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     core::{
-        Command, Disk, Error, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, Table, View, WriteBuffer, audit::list, done, invalid,
-        limits::check_metadata, rows::write_buffer::load,
+        Command, Error, Key, NO_STREAMS, Policy, Record, Require, Requirement, Retry, Table, View,
+        WriteBuffer, audit::list, done, invalid, limits::check_metadata, rows::write_buffer::load,
     },
     kafka::rows::PARTITIONS_MAX,
 };
@@ -91,15 +90,7 @@ fn parse(name: &str, value: &str) -> Result<Option<String>, Refusal> {
 
 impl Command for SetTopicDefaultsRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

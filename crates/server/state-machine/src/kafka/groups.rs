@@ -9,8 +9,8 @@ use prost::Message;
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, TimerKind, WriteBuffer, decode, done, invalid,
+        CHECKED, Command, Disk, Error, NO_STREAMS, Policy, Precheck, QuotaCheck, Rate, Record,
+        Require, Requirement, Retry, TimerKind, WriteBuffer, decode, done, invalid,
         limits::{TAG_BYTES_MAX, check_size, too_many},
         tenant::usage,
         timers::WORK_INTERVAL,
@@ -113,13 +113,8 @@ impl Command for SaveGroupRequest {
 impl Command for DeleteGroupRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByNode(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::freeing(self.name.as_bytes(), Retry::ByNode(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -232,13 +227,8 @@ impl Command for CommitOffsetsRequest {
 impl Command for DeleteOffsetsRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.group.as_bytes(),
-            retry: Retry::ByNode(&self.request_id),
             disk: Disk::AuditedRemoval,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::freeing(self.group.as_bytes(), Retry::ByNode(&self.request_id), NO_STREAMS)
         }
     }
 

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use crate::{
     cluster::epochs::precedes_restore,
     core::{
-        Command, Disk, Error, Fields, Key, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, Table, TimerKind, WriteBuffer, done, invalid,
+        Command, Error, Fields, Key, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+        Table, TimerKind, WriteBuffer, done, invalid,
         rows::tables::last_number,
         tenant::share::{existing_namespace, prefix_namespace},
         timers::WORK_INTERVAL,
@@ -112,15 +112,7 @@ pub(super) enum SequenceCheck {
 
 impl Command for InitProducerRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::WithoutId,
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::WithoutId, NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

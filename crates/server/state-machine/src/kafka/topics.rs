@@ -48,15 +48,11 @@ fn check_partitions(count: u32) -> Result<(), Refusal> {
 
 impl Command for CreateTopicRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByNode(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[Mention::AuditObject("CreateTopic")],
-        }
+        Policy::adding(
+            self.name.as_bytes(),
+            Retry::ByNode(&self.request_id),
+            &[Mention::AuditObject("CreateTopic")],
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -116,15 +112,11 @@ impl Command for CreateTopicRequest {
 
 impl Command for CreatePartitionsRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByNode(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[Mention::AuditObject("CreatePartitions")],
-        }
+        Policy::adding(
+            self.name.as_bytes(),
+            Retry::ByNode(&self.request_id),
+            &[Mention::AuditObject("CreatePartitions")],
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

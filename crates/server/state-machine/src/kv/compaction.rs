@@ -8,8 +8,7 @@
 //! revision replaced, but leaves their own small rows until the next compaction.
 
 use crate::core::{
-    Command, Disk, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-    Requirement, Retry, WriteBuffer,
+    Command, Error, Keyspace, NO_STREAMS, Policy, Record, Require, Requirement, Retry, WriteBuffer,
     access::requirement::cluster as cluster_names,
     done,
     rows::{
@@ -40,15 +39,7 @@ const SWEEP_BYTES: usize = 4 << 20;
 
 impl Command for CompactRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByNode(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(&[], Retry::ByNode(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

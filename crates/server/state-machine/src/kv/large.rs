@@ -9,8 +9,8 @@ use core::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::core::{
-    Command, Disk, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
-    Require, Requirement, Retry, Table, View, WriteBuffer,
+    Command, Error, Fields, Key, Keyspace, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+    Table, View, WriteBuffer,
     budget::{Budget, ReleaseBudget},
     done, invalid,
     rows::{
@@ -53,15 +53,7 @@ pub(super) fn allow(buffer: &mut WriteBuffer<'_>) {
 
 impl Command for SetWriteLimitsRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

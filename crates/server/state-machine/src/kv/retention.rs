@@ -7,8 +7,8 @@
 use core::ops::RangeInclusive;
 
 use crate::core::{
-    CHECKED, Command, Disk, Error, Fields, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-    Requirement, Retry, TimerKind, View, WriteBuffer,
+    CHECKED, Command, Error, Fields, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+    TimerKind, View, WriteBuffer,
     access::requirement::cluster as cluster_names,
     done, duration, invalid,
     rows::head::{self, Retained},
@@ -46,15 +46,7 @@ fn limits(request: &SetRetentionRequest) -> Result<(u64, u64), Refusal> {
 
 impl Command for SetRetentionRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -98,15 +90,7 @@ impl Command for SetRetentionRequest {
 
 impl Command for SkipRevisionsRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

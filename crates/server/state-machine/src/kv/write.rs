@@ -5,7 +5,7 @@ use prost::Message as _;
 
 use crate::{
     core::{
-        Command, Disk, Error, Keyspace, Names, Policy, Precheck, PutKeys, QuotaCheck, Rate, Record,
+        Command, Disk, Error, Keyspace, NO_STREAMS, Names, Policy, Precheck, PutKeys, Record,
         Require, Requirement, Requires, Retry, WriteBuffer,
         access::requirement::{require_holder, require_session},
         done,
@@ -35,13 +35,8 @@ use quorate_types::{KeyRange, SessionId, plant};
 impl Command for PutRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: &self.key,
-            retry: Retry::ByNode(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
             precheck: Precheck::NewKeys(PutKeys::One(&self.key)),
-            streams: &[],
+            ..Policy::adding(&self.key, Retry::ByNode(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -141,13 +136,8 @@ pub(crate) fn put(
 impl Command for DeleteRangeRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: &self.key,
-            retry: Retry::ByNode(&self.request_id),
             disk: if self.range_end.is_empty() { Disk::Unrestricted } else { Disk::AuditedRemoval },
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::freeing(&self.key, Retry::ByNode(&self.request_id), NO_STREAMS)
         }
     }
 

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, WriteBuffer,
+        CHECKED, Command, Error, NO_STREAMS, Policy, Rate, Record, Require, Requirement, Retry,
+        WriteBuffer,
         access::requirement::require_session,
         duration,
         error::{grant_ended, session_not_found},
@@ -45,13 +45,8 @@ const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);
 impl Command for AcquireRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
             rate: Rate::CountedWithLocks,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::adding(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     core::{
-        Command, Disk, End, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, TimerKind, WriteBuffer,
+        Command, End, Error, Keyspace, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+        TimerKind, WriteBuffer,
         access::requirement::require_holder,
         done,
         limits::{OWNER_BYTES_MAX, check_text},
@@ -38,15 +38,7 @@ use quorate_types::{Duration, SessionId, plant};
 /// Releases a lock that is held with this token. Another token changes nothing (rule L5).
 impl Command for ReleaseRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -80,15 +72,7 @@ impl Command for ReleaseRequest {
 /// received it.
 impl Command for CancelAcquire {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::WithoutId,
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(self.name.as_bytes(), Retry::WithoutId, NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -155,15 +139,7 @@ fn broken_by(buffer: &WriteBuffer<'_>, request: &BreakRequest) -> Result<Vec<Hol
 /// Revokes a lock from one holder or from all, or ends their lock delays.
 impl Command for BreakRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        Command, Disk, End, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
-        Record, Require, Requirement, Retry, Table, View, WriteBuffer,
+        Command, End, Error, Fields, Key, Keyspace, NO_STREAMS, Policy, Record, Require,
+        Requirement, Retry, Table, View, WriteBuffer,
         access::requirement::require_session,
         budget::{Budget, ReleaseBudget},
         done,
@@ -52,15 +52,7 @@ const SHARE_OF_WRITERS: u64 = 16;
 /// the session of a node's own registration.
 impl Command for CloseSessionRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByNode(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(&[], Retry::ByNode(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Fields, Key, Keyspace, Policy, Precheck, QuotaCheck, Rate,
-        Record, Require, Requirement, Retry, Rights, Table, View, WriteBuffer, done, duration,
+        CHECKED, Command, Error, Fields, Key, Keyspace, NO_STREAMS, Policy, Rate, Record, Require,
+        Requirement, Retry, Rights, Table, View, WriteBuffer, done, duration,
         error::{grant_ended, session_not_found},
         invalid,
         limits::check_owner,
@@ -138,13 +138,8 @@ fn requested_ttl(request: &OpenSessionRequest) -> Result<Duration, Refusal> {
 impl Command for OpenSessionRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: &[],
-            retry: Retry::ByNode(&self.request_id),
-            disk: Disk::NeedsSpace,
             rate: Rate::CountedWithLocks,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::adding(&[], Retry::ByNode(&self.request_id), NO_STREAMS)
         }
     }
 

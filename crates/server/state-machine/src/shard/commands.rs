@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     core::{
-        CHECKED, Command, Disk, End, Error, Keyspace, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, Requirement, Retry, WriteBuffer,
+        CHECKED, Command, Disk, End, Error, Keyspace, NO_STREAMS, Policy, Precheck, QuotaCheck,
+        Rate, Record, Require, Requirement, Retry, WriteBuffer,
         access::requirement::require_session,
         done,
         error::session_not_found,
@@ -52,15 +52,11 @@ const STEPS_MAX: usize = 256;
 /// Creates a set, or replaces its settings.
 impl Command for DefineRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.set.as_ref().map_or(&[], |set| set.name.as_bytes()),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::adding(
+            self.set.as_ref().map_or(&[], |set| set.name.as_bytes()),
+            Retry::ByClient(&self.request_id),
+            NO_STREAMS,
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -150,15 +146,7 @@ fn limit(whose: &str, limit: usize, what: &str, advice: &str) -> Refusal {
 /// Deletes a set that is not in use. Its rows are fewer than one deletion of keys may have.
 impl Command for DeleteRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -312,13 +300,8 @@ fn check_instance(
 impl Command for ReportRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -410,15 +393,7 @@ fn released(
 /// Pins a shard to a member, or removes its pin.
 impl Command for PinRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::adding(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

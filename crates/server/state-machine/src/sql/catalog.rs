@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Key, Mention, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, Requirement, Requires, Retry, Table, WriteBuffer, done, invalid,
+        CHECKED, Command, Error, Key, Mention, Policy, Record, Require, Requirement, Requires,
+        Retry, Table, WriteBuffer, done, invalid,
         limits::{STREAM_BYTES_MAX, check_size, check_text},
         rows::write_buffer,
         tenant::share::check_share,
@@ -96,15 +96,11 @@ fn find<'a>(all: &'a [Definition], name: &str) -> Option<&'a Definition> {
 
 impl Command for CreateDefinition {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.definition.as_ref().map_or(&[], |new| new.name.as_bytes()),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[Mention::AuditObject("DropDefinition")],
-        }
+        Policy::adding(
+            self.definition.as_ref().map_or(&[], |new| new.name.as_bytes()),
+            Retry::ByClient(&self.request_id),
+            &[Mention::AuditObject("DropDefinition")],
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -169,15 +165,11 @@ impl Command for CreateDefinition {
 
 impl Command for CreateDefinitions {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.members.first().map_or(&[], |first| first.policy().subject),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[Mention::AuditObject("DropDefinition")],
-        }
+        Policy::adding(
+            self.members.first().map_or(&[], |first| first.policy().subject),
+            Retry::ByClient(&self.request_id),
+            &[Mention::AuditObject("DropDefinition")],
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -502,15 +494,11 @@ fn admit_query(
 
 impl Command for DropDefinition {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[Mention::AuditObject("DropDefinition")],
-        }
+        Policy::freeing(
+            self.name.as_bytes(),
+            Retry::ByClient(&self.request_id),
+            &[Mention::AuditObject("DropDefinition")],
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -12,8 +12,8 @@ use super::{
     view_state::hide_quotes,
 };
 use crate::core::{
-    Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require, Requirement, Retry,
-    View, WriteBuffer, done,
+    Command, Disk, Error, NO_STREAMS, Policy, Record, Require, Requirement, Retry, View,
+    WriteBuffer, done,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::page::page_size,
     tenant::subject::rights_of_caller,
@@ -37,13 +37,8 @@ pub const REASON_BYTES_MAX: usize = 2_048;
 impl Command for PauseQuery {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::control(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 
@@ -161,13 +156,8 @@ pub(crate) fn pause_if_refused(
 impl Command for ResumeQuery {
     fn policy(&self) -> Policy<'_> {
         Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
             disk: Disk::UsesReserve,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
+            ..Policy::control(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
         }
     }
 

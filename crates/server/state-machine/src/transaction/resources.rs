@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Fields, Names, Policy, Precheck, QuotaCheck, Rate, Record,
-        Require, RequiredAccess, Requirement, Retry, WriteBuffer, done,
+        CHECKED, Command, Disk, Error, Fields, NO_STREAMS, Names, Policy, Precheck, QuotaCheck,
+        Rate, Record, Require, RequiredAccess, Requirement, Retry, WriteBuffer, done,
         limits::too_many,
         miscounted,
         tenant::share::{Shared, check_share},
@@ -46,15 +46,7 @@ const REPORTED_MAX: usize = 100;
 
 impl Command for RegisterResourceRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: name_of(self.resource.as_ref()),
-            retry: Retry::WithoutId,
-            disk: Disk::NeedsSpace,
-            rate: Rate::Counted,
-            quota: QuotaCheck::Enforced,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::adding(name_of(self.resource.as_ref()), Retry::WithoutId, NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -98,15 +90,7 @@ impl Command for RegisterResourceRequest {
 
 impl Command for DeleteResourceRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: self.name.as_bytes(),
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(self.name.as_bytes(), Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
@@ -152,15 +136,11 @@ impl Command for DeleteResourceRequest {
 
 impl Command for FinishRequest {
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: name_of(self.resources.first().and_then(|first| first.resource.as_ref())),
-            retry: Retry::WithoutId,
-            disk: Disk::Unrestricted,
-            rate: Rate::Freeing,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::freeing(
+            name_of(self.resources.first().and_then(|first| first.resource.as_ref())),
+            Retry::WithoutId,
+            NO_STREAMS,
+        )
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {

@@ -6,8 +6,8 @@
 
 use crate::{
     core::{
-        CHECKED, Command, Disk, Error, Policy, Precheck, QuotaCheck, Rate, Record, Require,
-        Requirement, Retry, TimerKind, WriteBuffer, done, duration, invalid,
+        CHECKED, Command, Error, NO_STREAMS, Policy, Record, Require, Requirement, Retry,
+        TimerKind, WriteBuffer, done, duration, invalid,
         rows::{
             holds::RestoreHolds,
             write_buffer::{self, timers::Timer},
@@ -160,15 +160,7 @@ fn requested_wait(request: &ReleaseRestoreRequest) -> Result<Option<Duration>, R
 impl Command for ReleaseRestoreRequest {
     /// The release of retention is a cure for a full disk.
     fn policy(&self) -> Policy<'_> {
-        Policy {
-            subject: &[],
-            retry: Retry::ByClient(&self.request_id),
-            disk: Disk::Unrestricted,
-            rate: Rate::Control,
-            quota: QuotaCheck::Exempt,
-            precheck: Precheck::None,
-            streams: &[],
-        }
+        Policy::control(&[], Retry::ByClient(&self.request_id), NO_STREAMS)
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
