@@ -4,7 +4,7 @@
 //! A run is deterministic and yields a scene that ends in a verdict. Both variants have the same
 //! check, which sees only what was observed.
 
-mod consensus;
+mod cluster;
 mod experiment;
 pub mod job;
 mod models;

@@ -2,13 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::script::Settings;
-use crate::consensus::Consensus;
-use quorate_raft::{
-    Config, Entry, Input, Membership, Message, Payload, ProposeOutcome, ReadOutcome, RoleKind,
-    Ticket,
-};
-use quorate_store::files::MemoryFiles;
+use crate::cluster::Consensus;
+use quorate_raft::{Entry, Input, Message, Payload, ProposeOutcome, ReadOutcome, RoleKind, Ticket};
 use quorate_timeline::Node;
 use quorate_types::{Duration, Instant, LogIndex, NodeId, Term};
 
@@ -46,26 +41,16 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Starts with the content of its disk.
-    pub(super) fn start(id: u64, disk: &MemoryFiles, settings: &Settings) -> Self {
-        let voters = settings.nodes - settings.learners;
-        let mut membership = Membership::of((1..=voters).map(NodeId::new));
-        membership.learners.extend((voters + 1..=settings.nodes).map(NodeId::new));
-        let config = Config {
-            seed: settings.seed << 8 | id,
-            append_entries_max: settings.append_entries as usize,
-            ..Config::new(NodeId::new(id))
-        };
-        let started = Consensus::start(disk, config, membership, Instant::ZERO);
+    pub(super) fn new(consensus: Consensus, lease: Duration) -> Self {
         Self {
-            consensus: started.expect("the disk is intact").0,
+            consensus,
             clock: Instant::ZERO,
             percent: 100,
             paused: None,
             value: None,
             writes: Vec::new(),
             reads: BTreeMap::new(),
-            lease: Duration::from_millis(settings.lease_ms),
+            lease,
             lease_ends: Instant::ZERO,
         }
     }

@@ -4,10 +4,10 @@
 //! the damage. A step chooses its text by what happened, never by the variant.
 
 mod clients;
-mod cluster;
 mod member;
 mod run;
 mod script;
+mod steps;
 
-pub(crate) use run::run;
 pub(crate) use script::Script;
+pub(crate) use steps::run;

@@ -1,145 +1,165 @@
-//! Carries out the steps of a script.
+//! The members, links and clients of a script. Time passes in steps of a millisecond.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    cluster::{Cluster, LATENCY_MS},
-    member::{Member, Reply},
-    script::{Action, Condition, Script},
+    clients::Clients,
+    member::{Member, Reply, describe},
+    script::Settings,
 };
-use quorate_raft::Input;
-use quorate_timeline::Event;
-use quorate_types::NodeId;
+use crate::{
+    cluster::{Cluster, Packet},
+    recorder::Recorder,
+};
+use quorate_raft::{Config, Input, Message, Ticket};
+use quorate_timeline::{Node, What};
+use quorate_types::{Duration, Instant, LogTime, NodeId};
 
-/// Runs a script to its verdict.
-pub(crate) fn run(script: &Script) -> Vec<Event> {
-    let mut cluster = Cluster::new(&script.settings);
-    for step in &script.steps {
-        step.actions.iter().for_each(|action| cluster.act(action));
-        let expected = step.conditions.iter().all(|condition| cluster.holds(condition));
-        let text = if expected { &step.say } else { &step.otherwise };
-        let leader = cluster.leader().map_or("no node".to_owned(), |id| format!("n{id}"));
-        let text = text.replace("{leader}", &leader).replace("{term}", &cluster.term().to_string());
-        cluster.scene.step(text.split_whitespace().collect::<Vec<_>>().join(" "));
-        // Otherwise a fault that the next step ends would be missing from the picture of this one.
-        cluster.tick();
-    }
-    let verdict = match script.settings.outage_ms {
-        Some(limit) => cluster.clients.available(&cluster.scene, limit),
-        None => cluster.clients.linearizable(&cluster.scene),
-    };
-    cluster.scene.finish(verdict)
+/// The interval between the points of a chart.
+const SAMPLE_MS: u64 = 200;
+
+#[derive(Debug)]
+pub(super) struct Run<'a> {
+    settings: &'a Settings,
+    pub(super) scene: Recorder,
+    pub(super) clients: Clients,
+    pub(super) cluster: Cluster<Member, Message>,
+    pub(super) cut: BTreeSet<(u64, u64)>,
+    /// Whether election timers fire by themselves.
+    pub(super) timers: bool,
+    /// The interval between writes to the leader.
+    pub(super) load_ms: Option<u64>,
+    cards: BTreeMap<u64, Node>,
 }
 
-impl Cluster<'_> {
-    fn act(&mut self, action: &Action) {
-        match *action {
-            Action::Wait(ms, ref until) => self.wait(ms, until.as_ref()),
-            Action::Timeout(id) => self.time_out(id),
-            Action::Elect(id) => {
-                // The first attempt may only teach it the current term.
-                for _ in 0..2 {
-                    self.time_out(id);
-                    self.wait(6 * LATENCY_MS, Some(&Condition::Leads(vec![id])));
-                }
-            }
-            Action::Timers => self.timers = true,
-            Action::Put(id, ref value) => self.call(id, Some(value)),
-            Action::Get(id) => self.call(id, None),
-            Action::Load(ms) => self.load_ms = Some(ms),
-            Action::Cut(ref some, ref others) => {
-                let pairs = some.iter().flat_map(|&a| others.iter().map(move |&b| (a, b)));
-                let links: Vec<_> = pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect();
-                let text = format!("{} cut off from {}", names(some), names(others));
-                self.scene.fault("cut", &[], &links, text);
-                self.cut.extend(links);
-            }
-            Action::Delay(from, to, ms) => {
-                let text = format!("n{from} to n{to} delayed by {ms} ms");
-                self.scene.fault("delay", &[], &[(from, to)], text);
-                self.delays.insert((from, to), ms);
-            }
-            Action::Heal => {
-                self.scene.end_faults(|fault| !fault.links.is_empty());
-                self.cut.clear();
-                self.delays.clear();
-            }
-            Action::Crash(id) => {
-                self.scene.end_faults(|fault| fault.nodes == [id]);
-                self.scene.fault("kill", &[id], &[], format!("n{id} is down"));
-                self.crash(id);
-            }
-            Action::Restart(id) => {
-                self.scene.end_faults(|fault| fault.kind == "kill" && fault.nodes == [id]);
-                self.start(id);
-            }
-            Action::Pause(id) => {
-                let Some(member) = self.members.get_mut(&id) else { return };
-                member.paused.get_or_insert_default();
-                self.scene.fault("pause", &[id], &[], format!("n{id} is paused"));
-                self.give(id, Input::Tick);
-            }
-            Action::Resume(id) => self.resume(id),
-            Action::Clock(id, percent) => {
-                let Some(member) = self.members.get_mut(&id) else { return };
-                member.percent = percent;
-                self.scene.end_faults(|fault| fault.kind == "clock" && fault.nodes == [id]);
-                self.scene.fault("clock", &[id], &[], format!("n{id}'s clock runs at {percent} %"));
-            }
-            Action::Voters(id, ref voters) => {
-                let voters = voters.iter().copied().map(NodeId::new).collect();
-                self.give(id, Input::ChangeMembers { voters, learners: BTreeSet::new() });
-            }
-        }
-    }
-
-    fn wait(&mut self, ms: u64, until: Option<&Condition>) {
-        let end = self.scene.now + ms;
-        while self.scene.now < end && !until.is_some_and(|condition| self.holds(condition)) {
-            self.tick();
-        }
-    }
-
-    fn time_out(&mut self, id: u64) {
-        let Some(member) = self.members.get_mut(&id).filter(|member| !member.leads()) else {
-            return;
+impl<'a> Run<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Self {
+        let mut run = Self {
+            settings,
+            scene: Recorder::default(),
+            clients: Clients::new(),
+            cluster: Cluster::new(settings.nodes - settings.learners, settings.learners),
+            cut: BTreeSet::new(),
+            timers: false,
+            load_ms: None,
+            cards: BTreeMap::new(),
         };
-        member.clock = member.clock.max(member.consensus.raft.next_deadline());
+        (1..=settings.nodes).for_each(|id| run.start(id));
+        run
+    }
+
+    pub(super) fn start(&mut self, id: u64) {
+        if !self.cluster.members.contains_key(&id) {
+            let config = Config {
+                seed: self.settings.seed << 8 | id,
+                append_entries_max: self.settings.append_entries as usize,
+                ..Config::new(NodeId::new(id))
+            };
+            let lease = Duration::from_millis(self.settings.lease_ms);
+            self.cluster
+                .start(config, Instant::ZERO, |consensus| Member::new(consensus, lease))
+                .expect("the disk is intact");
+        }
         self.give(id, Input::Tick);
     }
 
-    /// A process may read its sockets in any order. This one reads those of its clients first.
-    fn resume(&mut self, id: u64) {
-        self.scene.end_faults(|fault| fault.kind == "pause" && fault.nodes == [id]);
-        let waiting = self.members.get_mut(&id).and_then(|member| member.paused.take());
-        let mut waiting = waiting.unwrap_or_default();
-        waiting.sort_by_key(|input| matches!(input, Input::Message { .. } | Input::Tick));
-        waiting.into_iter().for_each(|input| self.give(id, input));
+    /// Ends a process. Its messages in flight are lost.
+    pub(super) fn crash(&mut self, id: u64) {
+        self.cluster.members.remove(&id);
+        self.cluster.lose_packets_from(id);
+        self.clients.give_up(&mut self.scene, "connection lost", |open| open.node == id);
+        self.show(Node { role: "down".to_owned(), ..self.cards[&id].clone() });
     }
 
-    fn holds(&self, condition: &Condition) -> bool {
-        let status = |id| self.members.get(id).map(|member| member.consensus.raft.status());
-        match condition {
-            Condition::Not(condition) => !self.holds(condition),
-            Condition::Leads(ids) => {
-                ids.iter().filter_map(|id| self.members.get(id)).any(Member::leads)
-            }
-            Condition::Joint(id) => status(id).is_some_and(|status| status.membership.is_joint()),
-            Condition::Term(id, term) => status(id).is_some_and(|node| node.term.value() == *term),
-            Condition::Last(id, index) => {
-                status(id).is_some_and(|status| status.last.value() == *index)
-            }
-            Condition::Commit(id, index) => {
-                status(id).is_some_and(|status| status.commit.value() == *index)
-            }
-            Condition::Ok => matches!(self.clients.latest(), Some(Reply::Written | Reply::Read(_))),
-            Condition::Read(value) => {
-                matches!(self.clients.latest(), Some(Reply::Read(read)) if read.as_ref() == Some(value))
+    /// Among the members that believe that they lead, the one with the highest term.
+    pub(super) fn leader(&self) -> Option<u64> {
+        let leaders = self.cluster.members.iter().filter(|(_, member)| member.leads());
+        leaders.max_by_key(|(_, member)| member.consensus.raft.hard_state().term).map(|(&id, _)| id)
+    }
+
+    /// The highest term.
+    pub(super) fn term(&self) -> u64 {
+        self.cards.values().map(|card| card.term).max().unwrap_or_default()
+    }
+
+    /// A client writes a value, or reads if there is none.
+    pub(super) fn call(&mut self, node: u64, value: Option<&str>) {
+        let ticket = Ticket(self.clients.call(&mut self.scene, node, value));
+        if !self.cluster.members.contains_key(&node) {
+            return self.clients.reply(&mut self.scene, ticket.0, Reply::Refused("down"));
+        }
+        let input = value.map_or(Input::Read { ticket }, |value| Input::Propose {
+            time: LogTime::ZERO,
+            expected_term: None,
+            commands: vec![(ticket, value.to_owned().into())],
+        });
+        self.give(node, input);
+    }
+
+    pub(super) fn give(&mut self, id: u64, input: Input) {
+        let Some(member) = self.cluster.members.get_mut(&id) else { return };
+        let out = member.handle(input);
+        let card = member.card(id);
+        self.show(card);
+        for (to, message) in out.messages {
+            let to = to.value();
+            let packet = Packet { from: id, to, body: message };
+            if self.cut.contains(&(id, to)) {
+                self.arrive(packet);
+            } else {
+                self.cluster.send(self.scene.now, packet);
             }
         }
+        for (ticket, reply) in out.replies {
+            self.clients.reply(&mut self.scene, ticket.0, reply);
+        }
     }
-}
 
-fn names(ids: &[u64]) -> String {
-    ids.iter().map(|id| format!("n{id}")).collect::<Vec<_>>().join(", ")
+    /// Lets a millisecond pass.
+    pub(super) fn tick(&mut self) {
+        self.scene.now += 1;
+        let now = self.scene.now;
+        for id in 1..=self.settings.nodes {
+            let Some(member) = self.cluster.members.get_mut(&id) else { continue };
+            member.advance(self.timers);
+            if member.paused.is_none() && member.clock >= member.consensus.raft.next_deadline() {
+                self.give(id, Input::Tick);
+            }
+        }
+        for packet in self.cluster.take_arrived(now) {
+            self.arrive(packet);
+        }
+        let timeout_ms = self.settings.patience_ms;
+        self.clients.give_up(&mut self.scene, "timeout", |open| now - open.since >= timeout_ms);
+        let Some(interval) = self.load_ms else { return };
+        if now.is_multiple_of(interval) {
+            let node = self.leader().or(self.cluster.members.keys().next().copied()).unwrap_or(1);
+            self.call(node, Some(&(self.clients.calls + 1).to_string()));
+        }
+        if now.is_multiple_of(SAMPLE_MS) {
+            let recent = self.clients.written().filter(|(_, at)| now - at < SAMPLE_MS).count();
+            let rate = recent as f64 * 1_000.0 / SAMPLE_MS as f64;
+            self.scene.sample("Throughput", "ops/s", [("writes", rate)]);
+            let terms = self.cards.values().map(|card| (format!("n{}", card.id), card.term as f64));
+            self.scene.sample("Term", "", terms);
+        }
+    }
+
+    /// Delivers a message, or loses it.
+    fn arrive(&mut self, Packet { from, to, body: message }: Packet<Message>) {
+        let lost = self.cut.contains(&(from, to)) || !self.cluster.members.contains_key(&to);
+        let shown = quorate_sim::raft_message(&message, describe);
+        self.scene.add(What::Message(quorate_timeline::Message { from, to, lost, ..shown }));
+        if !lost {
+            self.give(to, Input::Message { from: NodeId::new(from), message });
+        }
+    }
+
+    fn show(&mut self, mut card: Node) {
+        let before = self.cards.insert(card.id, card.clone()).unwrap_or_default();
+        if card != before {
+            card.log.take_if(|log| before.log.as_ref() == Some(log));
+            self.scene.add(What::Node(card));
+        }
+    }
 }

@@ -1,37 +1,40 @@
-//! The network, the client and the faults around the members, one millisecond at a time.
+//! The client and the faults around the cluster, one millisecond at a time.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
 use super::{
     check::{Order, Read},
-    member::{MEMBERS, Member, SYNC_MS, order_in},
-    scenario::{Cluster, Fault, Kind, OnTimeout, Stage, Target},
+    member::{MEMBERS, Member, name, order_in},
+    scenario::{self, Fault, Kind, OnTimeout, Stage, Target},
 };
-use crate::models::service::{IN_MEMORY, STREAM, append, encode, hash, view};
+use crate::cluster::{Cluster, Packet, SYNC_MS};
+use crate::models::{
+    parameters::instant,
+    service::{IN_MEMORY, STREAM, append, encode, hash, view},
+};
 use crate::recorder::{Ended, Finding, Recorder, list};
-use quorate_raft::{Input, Message, Ticket};
+use quorate_raft::{Config, Input, Message, Ticket};
 use quorate_timeline::Event;
-use quorate_types::{LogTime, NodeId};
+use quorate_types::{LogTime, NodeId, Rng};
 
 const CLIENT: u64 = MEMBERS + 1;
-const LATENCY_MS: u64 = 5;
 /// When the client sends its first order. The first election is usually over by then.
 const FIRST_ORDER_MS: u64 = 700;
 const ATTEMPTS_MAX: u64 = 3;
 /// How long the members get to agree after the last order and the last restart.
 const SETTLE_MS: u64 = 5_000;
 
-enum Packet {
-    ToMember(u64, Input),
+enum Body {
+    Input(Input),
     Answer { order: u64, version: u64 },
 }
 
 struct Run<'a> {
-    model: &'a Cluster,
+    model: &'a scenario::Cluster,
     scene: Recorder,
-    members: Vec<Member>,
-    /// In the order of arrival.
-    network: VecDeque<(u64, Packet)>,
+    cluster: Cluster<Member, Body>,
+    /// When each member starts, or has last started.
+    start_at: BTreeMap<u64, u64>,
     /// The faults that have not struck yet.
     faults: Vec<Fault>,
     orders: Vec<Order>,
@@ -39,13 +42,13 @@ struct Run<'a> {
     leader: (u64, u64),
 }
 
-impl Cluster {
+impl scenario::Cluster {
     pub(in crate::models) fn run(&self) -> Vec<Event> {
         let mut run = Run {
             model: self,
             scene: Recorder::default(),
-            members: (1..=MEMBERS).map(Member::new).collect(),
-            network: VecDeque::new(),
+            cluster: Cluster::new(MEMBERS, 0),
+            start_at: (1..=MEMBERS).map(|id| (id, 0)).collect(),
             faults: self.faults.clone(),
             orders: Vec::new(),
             leader: (1, 0),
@@ -57,7 +60,7 @@ impl Cluster {
             run.deliver();
             run.tick_client();
             let ended = run.orders.iter().filter(|order| order.ended.is_some()).count() as u64;
-            let started = run.members.iter().all(|member| member.start_at <= run.scene.now);
+            let started = run.start_at.values().all(|at| *at <= run.scene.now);
             quiet_ms = if ended == self.orders && started { quiet_ms + 1 } else { 0 };
             if quiet_ms > 100
                 && let Some(reads) = run.read()
@@ -76,69 +79,79 @@ impl Run<'_> {
     fn tick_members(&mut self) {
         let (now, flush_ms) = (self.scene.now, self.model.cache_flush_ms);
         for id in 1..=MEMBERS {
-            let member = &mut self.members[id as usize - 1];
-            let starts = member.start_at == now;
+            let starts = self.start_at[&id] == now;
             if starts {
-                match member.start(now, self.model.seed) {
-                    Ok(_) if now == 0 => {}
-                    Ok(last) => {
-                        self.scene.step(format!("n{id} restarts. Its log ends with {last}."))
-                    }
-                    Err(why) => self.scene.step(format!("n{id} refuses to start: {why}.")),
-                }
+                self.start(id);
             }
             if flush_ms > 0 && now.is_multiple_of(flush_ms) {
-                member.flush();
+                self.cluster.disk(id).flush();
                 if now > 0 {
                     self.scene.first("flush", "The disks flush their caches for the first time.");
                 }
             }
-            if starts || member.is_due(now) {
+            let member = self.cluster.members.get(&id);
+            if starts || member.is_some_and(|member| member.consensus.is_due(instant(now))) {
                 self.step(id, Input::Tick);
             }
         }
     }
 
-    fn post(&mut self, packet: Packet) {
-        self.network.push_back((self.scene.now + LATENCY_MS, packet));
+    fn start(&mut self, id: u64) {
+        let now = self.scene.now;
+        let seed = Rng::new(self.model.seed).stream(&format!("{id} {now}")).next_u64();
+        let config = Config { seed, ..Config::new(NodeId::new(id)) };
+        match self.cluster.start(config, instant(now), |consensus| Member::new(id, consensus)) {
+            Ok(_) if now == 0 => {}
+            Ok(last) => {
+                let last = last.as_ref().map_or_else(|| "nothing".to_owned(), name);
+                self.scene.step(format!("n{id} restarts. Its log ends with {last}."));
+            }
+            Err(why) => self.scene.step(format!("n{id} refuses to start: {why}.")),
+        }
+    }
+
+    fn post(&mut self, from: u64, to: u64, body: Body) {
+        self.cluster.send(self.scene.now, Packet { from, to, body });
     }
 
     fn deliver(&mut self) {
-        while self.network.front().is_some_and(|(arrival, _)| *arrival <= self.scene.now) {
-            match self.network.pop_front().expect("it has a front").1 {
-                Packet::ToMember(id, input) => {
+        for Packet { to, body, .. } in self.cluster.take_arrived(self.scene.now) {
+            match body {
+                Body::Input(input) => {
                     let orders = match &input {
                         Input::Message { message: Message::AppendRequest(request), .. } => {
                             request.entries.iter().filter_map(order_in).collect()
                         }
                         _ => Vec::new(),
                     };
-                    self.step(id, input);
+                    self.step(to, input);
                     orders.into_iter().for_each(|order| self.reach(order, Stage::Replicating));
                 }
-                Packet::Answer { order, version } => self.acknowledge(order, version),
+                Body::Answer { order, version } => self.acknowledge(order, version),
             }
         }
     }
 
     fn step(&mut self, id: u64, input: Input) {
-        let (now, member) = (self.scene.now, &mut self.members[id as usize - 1]);
-        let output = match member.step(now, input) {
+        let now = self.scene.now;
+        let sync_ms = self.cluster.disk(id).sync_ms(now);
+        let Some(member) = self.cluster.members.get_mut(&id) else { return };
+        let output = match member.step(now, input, sync_ms) {
             Ok(output) => output,
             Err(why) => {
-                member.process = None;
+                self.cluster.members.remove(&id);
                 self.scene.down(id);
                 return self.scene.step(format!("n{id} stops: {why}."));
             }
         };
-        let Some(card) = member.card(now) else { return };
+        let card = member.card(sync_ms);
         if card.leader == id && card.term >= self.leader.1 && (id, card.term) != self.leader {
             self.leader = (id, card.term);
             self.scene.step(format!("n{id} is elected in term {}.", card.term));
         }
         self.scene.node(card);
         output.answers.iter().for_each(|(order, _)| self.reach(*order, Stage::Committed));
-        if self.members[id as usize - 1].process.is_none() {
+        if !self.cluster.members.contains_key(&id) {
             return;
         }
         for (to, message) in output.messages {
@@ -150,14 +163,12 @@ impl Run<'_> {
                 to.value(),
                 &quorate_sim::raft_message(&message, |_| String::new()).kind,
             );
-            self.post(Packet::ToMember(
-                to.value(),
-                Input::Message { from: NodeId::new(id), message },
-            ));
+            let input = Input::Message { from: NodeId::new(id), message };
+            self.post(id, to.value(), Body::Input(input));
         }
         for (order, version) in output.answers {
             self.scene.message(id, CLIENT, "request_answer", &format!("version {version}"));
-            self.post(Packet::Answer { order, version });
+            self.post(id, CLIENT, Body::Answer { order, version });
         }
     }
 
@@ -173,18 +184,20 @@ impl Run<'_> {
                 Target::Followers => (followers, "each follower".into()),
                 Target::All => ((1..=MEMBERS).collect(), "every member".into()),
             };
-            for member in self.members.iter_mut().filter(|member| ids.contains(&member.id)) {
-                match kind {
-                    Kind::Kill => member.process = None,
-                    Kind::PowerCut => member.cut_power(None),
-                    Kind::TornSector(sector) => member.cut_power(Some(sector)),
-                    Kind::SyncMs(ms) => {
-                        member.slow = (until, ms);
-                        continue;
-                    }
+            for &id in &ids {
+                if let Kind::SyncMs(ms) = kind {
+                    self.cluster.disk(id).slow_down(ms, until);
+                    continue;
                 }
-                member.start_at = until;
-                self.scene.down(member.id);
+                let writer = self.cluster.members.remove(&id).map(|member| member.consensus);
+                let disk = self.cluster.disk(id);
+                match kind {
+                    Kind::PowerCut => disk.cut_power(writer, None),
+                    Kind::TornSector(sector) => disk.cut_power(writer, Some(sector)),
+                    Kind::Kill | Kind::SyncMs(_) => {}
+                }
+                self.start_at.insert(id, until);
+                self.scene.down(id);
             }
             let (kind, what) = match kind {
                 Kind::Kill => ("kill", "is killed".into()),
@@ -252,7 +265,7 @@ impl Run<'_> {
         self.scene.message(CLIENT, to, "request", &order.name);
         let commands = vec![(Ticket(number), encode(to, number, op).into())];
         let time = LogTime::from_millis(self.scene.now);
-        self.post(Packet::ToMember(to, Input::Propose { time, expected_term: None, commands }));
+        self.post(CLIENT, to, Body::Input(Input::Propose { time, expected_term: None, commands }));
         self.reach(number, Stage::Sent);
     }
 
@@ -292,7 +305,7 @@ impl Run<'_> {
 
     /// Reads the stream on every member, once all have applied the whole log of a leader.
     fn read(&mut self) -> Option<Vec<Read>> {
-        let running = self.members.iter().map(|one| Some((one.id, one.process.as_ref()?)));
+        let running = (1..=MEMBERS).map(|id| Some((id, self.cluster.members.get(&id)?)));
         let mut running: Vec<_> = running.collect::<Option<_>>()?;
         running.sort_by_key(|(_, process)| !process.consensus.raft.status().leader_ready);
         let leader = running[0].1.consensus.raft.status();

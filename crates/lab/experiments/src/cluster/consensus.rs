@@ -36,7 +36,7 @@ pub(crate) struct Consensus {
 
 impl Consensus {
     /// Recovers the log on `disk`, and also returns its last entry.
-    pub(crate) fn start(
+    pub(super) fn start(
         disk: &MemoryFiles,
         config: Config,
         membership: Membership,
@@ -90,7 +90,7 @@ impl Consensus {
     }
 
     /// Ends the process after writing all that it has not synced.
-    pub(crate) fn write_rest(mut self) {
+    pub(super) fn write_rest(mut self) {
         self.write(self.unsynced.len());
     }
 
