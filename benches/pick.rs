@@ -11,7 +11,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use quorate::client::balance::{
     Endpoint, LeastRequests, Maglev, PeakEwma, PickFirst, Policy, Random, RingHash, RoundRobin,
     Weighted, ZoneAware,
-    policy::{Asked, Backend, Candidates},
+    policy::{Backend, Candidates, PickInfo},
 };
 use quorate_types::{Duration, Instant, Rng};
 
@@ -53,7 +53,7 @@ fn pick(criterion: &mut Criterion) {
             bencher.iter(|| {
                 // Time moves on, or estimates that decay would cost nothing.
                 now = now.after(Duration::from_micros(10));
-                let call = Asked { key: Some(rng.next_u64()), chance: rng.next_u64(), now };
+                let call = PickInfo { key: Some(rng.next_u64()), chance: rng.next_u64(), now };
                 black_box(picker.pick(black_box(&ready), &call))
             });
         });

@@ -170,7 +170,7 @@ async fn run(system: &str, scenario: Scenario, time: Duration) -> Outcome {
         base_ejection_time: Duration::from_secs(1),
         ..outlier::Config::default()
     };
-    let ours = Balancer::builder().outlier(short.validate().expect("the figures work"));
+    let ours = Balancer::builder().outlier(short.validate().expect("the settings are valid"));
     let ours = match system {
         "least_requests" => ours.policy(LeastRequests),
         "peak_ewma" => ours.policy(PeakEwma),

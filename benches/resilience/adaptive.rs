@@ -74,9 +74,9 @@ pub(crate) fn run() -> String {
 
 async fn once(config: Config) -> (Seen, Vec<f64>) {
     let server = Server::new(20, Duration::from_millis(20));
-    let limit = GrpcConcurrencyLimitLayer::new(config.validate().expect("the figures work"));
+    let limit = GrpcConcurrencyLimitLayer::new(config.validate().expect("the settings are valid"));
     let deadline = deadline::Config { default: Some(DEADLINE), ..deadline::Config::default() };
-    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the figures work"));
+    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the settings are valid"));
     let stack = deadline.layer(limit.layer(server.clone()));
     let play = async move {
         sleep(Duration::from_secs_f64(HALVES_AT)).await;

@@ -81,13 +81,13 @@ async fn once(breaks: bool, seed: u64) -> (Seen, Vec<f64>) {
     let server = Server::new(50, Duration::from_millis(20));
     let deadline =
         deadline::Config { default: Some(Duration::from_secs(1)), ..deadline::Config::default() };
-    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the figures work"));
+    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the settings are valid"));
     // Open for 2 s at most, so that it is soon back: a probe each 2 s costs nothing.
     let open =
         backoff::Config { max: Duration::from_secs(2), ..circuit_breaker::Config::default().open };
     let config = circuit_breaker::Config { open, ..circuit_breaker::Config::default() };
     let breaker =
-        GrpcCircuitBreakerLayer::new(config.validate().expect("the figures work")).seed(seed);
+        GrpcCircuitBreakerLayer::new(config.validate().expect("the settings are valid")).seed(seed);
     let seen = Seen::new();
     let request = || Request::new(Body::empty());
     let plays = server.clone();

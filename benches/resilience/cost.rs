@@ -43,18 +43,18 @@ async fn rows() {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("it is an address");
     let bare = endpoint.tcp_nodelay(true).connect().await.expect("it serves");
     let second = deadline::Config { default: Some(Duration::from_secs(1)), ..Default::default() };
-    let deadline = GrpcDeadlineLayer::new(second.validate().expect("the figures work"));
+    let deadline = GrpcDeadlineLayer::new(second.validate().expect("the settings are valid"));
     let served = GrpcServerDeadlineLayer::new(deadline::ValidConfig::default());
     let retry = GrpcRetryLayer::new(retry::ValidConfig::default());
     let hedge = GrpcHedgeLayer::new(hedge::ValidConfig::default());
     let breaker = GrpcCircuitBreakerLayer::new(circuit_breaker::ValidConfig::default());
     // Neither refuses anything here: it is the price of counting that is asked for.
     let limit = concurrency_limit::Config { initial: 200, min: 100, ..Default::default() };
-    let limit = GrpcConcurrencyLimitLayer::new(limit.validate().expect("the figures work"));
+    let limit = GrpcConcurrencyLimitLayer::new(limit.validate().expect("the settings are valid"));
     let rate = rate_limit::Config { rate: 1_000_000, burst: 1_000_000, ..Default::default() };
-    let rate = GrpcRateLimitLayer::new(rate.validate().expect("the figures work"));
+    let rate = GrpcRateLimitLayer::new(rate.validate().expect("the settings are valid"));
     let shed = GrpcLoadShedLayer::new(load_shed::ValidConfig::default());
-    let each = concurrency_limit::Config::fixed(200).validate().expect("the figures work");
+    let each = concurrency_limit::Config::fixed(200).validate().expect("the settings are valid");
     let bulkhead = GrpcBulkheadLayer::new(each, |request| request.uri().path().into());
     // The calls of the benchmark are health checks.
     let (limit, rate) = (limit.limit_health_checks(), rate.limit_health_checks());

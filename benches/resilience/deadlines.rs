@@ -58,7 +58,7 @@ pub(crate) fn run() -> String {
 
 async fn once(propagated: bool, samples: usize) -> (Vec<f64>, Vec<f64>, Vec<f64>) {
     let unbounded = deadline::Config { default: None, ..deadline::Config::default() };
-    let unbounded = unbounded.validate().expect("the figures work");
+    let unbounded = unbounded.validate().expect("the settings are valid");
     let server = Server::heeding_deadlines(4, Duration::from_millis(20));
     let back = if propagated {
         boxed(GrpcServerDeadlineLayer::new(unbounded).layer(server.clone()))
@@ -81,7 +81,7 @@ async fn once(propagated: bool, samples: usize) -> (Vec<f64>, Vec<f64>, Vec<f64>
     let front = wire(boxed(GrpcServerDeadlineLayer::new(unbounded).layer(front)));
     let leaves = Some(Duration::from_millis(100));
     let caller = deadline::Config { default: leaves, ..deadline::Config::default() };
-    let caller = GrpcDeadlineLayer::new(caller.validate().expect("the figures work"));
+    let caller = GrpcDeadlineLayer::new(caller.validate().expect("the settings are valid"));
     let seen = Seen::new();
     let request = || Request::new(Body::empty());
     open_loop(caller.layer(front), &seen, SECONDS, |_| LOAD, request).await;

@@ -77,7 +77,7 @@ async fn once(hedges: bool) -> (Seen, f64) {
     let seen = Seen::new();
     if hedges {
         let config = Config { delay: Delay::Fixed(FAST * 2), ..Config::default() };
-        let layer = GrpcHedgeLayer::new(config.validate().expect("the figures work"));
+        let layer = GrpcHedgeLayer::new(config.validate().expect("the settings are valid"));
         open_loop(layer.layer(fleet), &seen, SECONDS, |_| LOAD, request).await;
     } else {
         open_loop(fleet, &seen, SECONDS, |_| LOAD, request).await;

@@ -73,7 +73,8 @@ async fn once(sheds: bool) -> Vec<Seen> {
     // A queue as long as one request takes is none that stands.
     let target = Duration::from_millis(20);
     let shed = load_shed::Config { target, ..load_shed::Config::default() };
-    let shed = GrpcLoadShedLayer::new(shed.validate().expect("the figures work")).by_class(class);
+    let shed =
+        GrpcLoadShedLayer::new(shed.validate().expect("the settings are valid")).by_class(class);
     let handle = shed.handle();
     // As many at once as there are workers: what waits, waits here, and its delay is known.
     let limit = Config {
@@ -81,7 +82,7 @@ async fn once(sheds: bool) -> Vec<Seen> {
         queue_wait_max: Duration::from_millis(200),
         ..Config::fixed(WORKERS)
     };
-    let limit = limit.validate().expect("the figures work");
+    let limit = limit.validate().expect("the settings are valid");
     let limit = GrpcConcurrencyLimitLayer::with_delay_observer(limit, move |class, delay| {
         handle.observe(class, delay)
     });
@@ -98,7 +99,7 @@ where
 {
     let deadline = Some(Duration::from_millis(250));
     let deadline = deadline::Config { default: deadline, ..deadline::Config::default() };
-    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the figures work"));
+    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the settings are valid"));
     let stack = deadline.layer(service);
     let seen: Vec<_> = CLASSES.iter().map(|_| Seen::new()).collect();
     let loads = (0..).zip(CLASSES).zip(&seen).map(|((class, (_, rate)), seen)| {

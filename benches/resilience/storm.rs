@@ -62,7 +62,7 @@ pub(crate) fn run() -> String {
 async fn once(budget: bool, samples: usize) -> (Vec<f64>, Vec<f64>, f64, f64, f64) {
     let server = Server::new(20, Duration::from_millis(20));
     let config = retry::Config { attempts_max: 4, ..retry::Config::default() };
-    let mut layer = GrpcRetryLayer::new(config.validate().expect("the figures work"));
+    let mut layer = GrpcRetryLayer::new(config.validate().expect("the settings are valid"));
     if !budget {
         layer = layer.budget(None);
     }

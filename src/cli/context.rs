@@ -150,7 +150,7 @@ fn dial(
     let mut builder =
         credentials.builder().endpoints(endpoints).timeout(timeout).discover(discover);
     if let Some(limit) = reconnect_timeout {
-        builder = builder.patience(limit);
+        builder = builder.reconnect_timeout(limit);
     }
     builder.build()
 }
@@ -264,8 +264,8 @@ mod tests {
             let context = Context::from_layers(globals, &directory.path().join("nowhere"));
             let context = context.expect("valid");
             (
-                context.client.patience().as_secs(),
-                context.waiting_client().expect("valid").patience(),
+                context.client.reconnect_timeout().as_secs(),
+                context.waiting_client().expect("valid").reconnect_timeout(),
             )
         };
         let (of_streams, of_waits) = limits(&Globals::default());

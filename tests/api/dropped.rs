@@ -212,8 +212,9 @@ async fn each_setting_of_the_client_has_a_result_for_zero_and_for_its_largest_va
     for builder in [builder().timeout(zero), builder().connect_timeout(zero)] {
         assert_eq!(builder.build().expect_err("no call could work").code(), Code::InvalidArgument);
     }
-    let longest = builder().timeout(max).patience(max).connect_timeout(max).build().expect("built");
-    let no_reconnect = builder().patience(zero).build().expect("built");
+    let longest =
+        builder().timeout(max).reconnect_timeout(max).connect_timeout(max).build().expect("built");
+    let no_reconnect = builder().reconnect_timeout(zero).build().expect("built");
     longest
         .groups()
         .create(Group { name: "work".into(), ..Default::default() })

@@ -209,7 +209,7 @@ async fn a_select_fails_exactly_if_removed_events_belong_to_its_result() {
 async fn a_live_query_ends_if_no_node_has_a_leader() {
     let mut cluster = settled().await;
     let builder = Client::builder().endpoints([cluster.endpoint(1)]);
-    let client = builder.patience(Duration::from_secs(1)).build().unwrap();
+    let client = builder.reconnect_timeout(Duration::from_secs(1)).build().unwrap();
     client.sql(SOURCE).await.unwrap();
     let mut result = client.sql("SELECT n FROM t EMIT CHANGES").await.unwrap();
     caught_up(&mut result).await;

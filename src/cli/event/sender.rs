@@ -300,7 +300,7 @@ impl Sender<'_> {
             let is_transient = error.outcome_unknown()
                 || matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
                 || matches!(error.reason(), Some(Reason::Overloaded | Reason::RateLimited));
-            if !(has_begun && is_transient && start.elapsed() < client.patience()) {
+            if !(has_begun && is_transient && start.elapsed() < client.reconnect_timeout()) {
                 return Err(error);
             }
             sleep(RETRY_PAUSE).await;

@@ -51,7 +51,7 @@ pub(super) async fn claim(
             Ok(None) => {}
             Err(Error::Call(error))
                 if (error.is_outage() || error.outcome_unknown())
-                    && began.elapsed() < context.client.patience() =>
+                    && began.elapsed() < context.client.reconnect_timeout() =>
             {
                 sleep(RETRY_INTERVAL).await;
             }

@@ -63,7 +63,7 @@ async fn without_a_quorum_nothing_is_proposed_and_stale_reads_work() {
         let answer = node.kv.clone().put(short).await;
         (!was_too_slow(&answer, Code::DeadlineExceeded)).then_some(answer)
     });
-    refused("put within less than a node's patience", answer.await, gone, reason);
+    refused("put within less than a node's wait", answer.await, gone, reason);
     assert_eq!(node.footprint().await, before, "refusals changed something");
     let cli = Cli::of(&cluster);
     let reported = eventually("a refusal of the command in time", async || {

@@ -29,7 +29,7 @@ use crate::{
     Prefer, ServedBy, deadline_exceeded,
     load::Call,
     options::Options,
-    policy::{Asked, Backend, mix},
+    policy::{Backend, PickInfo, mix},
     report::Reported,
     snapshot::Snapshot,
 };
@@ -78,8 +78,8 @@ impl Shared {
         self.published.send_replace(());
     }
 
-    fn asked(&self, hints: &Hints<'_>) -> Asked {
-        Asked {
+    fn asked(&self, hints: &Hints<'_>) -> PickInfo {
+        PickInfo {
             key: hints.key,
             chance: mix(self.tickets.fetch_add(1, Ordering::Relaxed)),
             now: self.clock.now(),

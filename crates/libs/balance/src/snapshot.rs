@@ -6,7 +6,7 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     BoxError, Connection, Connectivity, Endpoint, Load,
-    policy::{Asked, Backend, Picker, mix},
+    policy::{Backend, PickInfo, Picker, mix},
 };
 
 /// How often an unsuitable choice is repeated before the next best endpoint is used.
@@ -65,7 +65,7 @@ impl Snapshot {
     /// first one; if all are rejected, the first choice is used.
     pub(crate) fn pick(
         &self,
-        mut asked: Asked,
+        mut asked: PickInfo,
         suits: impl Fn(usize, bool) -> bool,
     ) -> Option<usize> {
         let picker = self.picker.as_ref()?;

@@ -281,9 +281,9 @@ where
             };
             let endpoint = member.endpoint.address();
             match event {
-                outlier::Event::Ejected { why, times, .. } => {
+                outlier::Event::Ejected { cause, times, .. } => {
                     member.ejections += 1;
-                    tracing::info!(endpoint, ?why, times, "endpoint ejected");
+                    tracing::info!(endpoint, ?cause, times, "endpoint ejected");
                 }
                 outlier::Event::Returned { .. } => {
                     member.load.forget(now);
@@ -458,19 +458,19 @@ where
     /// Why no endpoint is available, per endpoint.
     fn failure(&self) -> (Arc<str>, Option<Arc<BoxError>>) {
         if self.members.is_empty() {
-            let why = self.resolver_error.as_deref().unwrap_or("no endpoints known");
-            return (format!("no endpoint is available: {why}").into(), None);
+            let cause = self.resolver_error.as_deref().unwrap_or("no endpoints known");
+            return (format!("no endpoint is available: {cause}").into(), None);
         }
         let mut reasons = Vec::new();
         for member in &self.members {
-            let why = match (&member.error, member.health) {
+            let cause = match (&member.error, member.health) {
                 (Some(error), _) => error,
                 _ if member.endpoint.is_draining() => "draining",
                 (None, Health::NotServing) => "not serving",
                 _ if self.detector.is_ejected(&member.number) => "ejected",
                 _ => "not connected",
             };
-            reasons.push(format!("{}: {why}", member.endpoint.address()));
+            reasons.push(format!("{}: {cause}", member.endpoint.address()));
         }
         let causes = self
             .members
@@ -521,7 +521,7 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
     };
     reporter.report(Event::Connected(Arc::clone(&connection))).await;
     let closed = connection.closed();
-    let why = match &shared.options.health {
+    let cause = match &shared.options.health {
         None => {
             // From here on only callers hold it, so that an unused connection closes.
             drop(connection);
@@ -540,12 +540,12 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
             };
             tokio::select! {
                 biased;
-                why = closed => why,
-                why = watching => why,
+                cause = closed => cause,
+                cause = watching => cause,
             }
         }
     };
-    reporter.report(Event::Closed(why)).await;
+    reporter.report(Event::Closed(cause)).await;
 }
 
 /// The root cause of an error.

@@ -85,7 +85,7 @@ impl Client {
 pub struct ClientBuilder {
     endpoints: Vec<String>,
     timeout: Duration,
-    patience: Duration,
+    reconnect_timeout: Duration,
     connect_timeout: Option<Duration>,
     tls: Option<Tls>,
     token: Option<Source>,
@@ -100,16 +100,16 @@ impl Default for ClientBuilder {
         Self {
             endpoints: Vec::new(),
             timeout: TIMEOUT_DEFAULT,
-            patience: RECONNECT_TIMEOUT_DEFAULT,
+            reconnect_timeout: RECONNECT_TIMEOUT_DEFAULT,
             connect_timeout: None,
             tls: None,
             token: None,
             balance: Balancer::builder()
                 .policy(LeastRequests)
-                .outlier(outliers().validate().expect("its figures are in range"))
-                .backoff(BACKOFF.validate().expect("its figures are in range")),
+                .outlier(outliers().validate().expect("its settings are in range"))
+                .backoff(BACKOFF.validate().expect("its settings are in range")),
             discover: true,
-            retry_budget: Some(retries::BUDGET.validate().expect("its figures are in range")),
+            retry_budget: Some(retries::BUDGET.validate().expect("its settings are in range")),
             stack: Settings::default(),
         }
     }
@@ -136,8 +136,8 @@ impl ClientBuilder {
 
     /// Sets how long an established stream, or a call that waits for a lock, tries to reconnect.
     /// Default 30 s; with zero, it ends at the first interruption.
-    pub const fn patience(mut self, patience: Duration) -> Self {
-        self.patience = bounded(patience);
+    pub const fn reconnect_timeout(mut self, reconnect_timeout: Duration) -> Self {
+        self.reconnect_timeout = bounded(reconnect_timeout);
         self
     }
 
@@ -254,7 +254,7 @@ impl ClientBuilder {
     /// 250 ms. `None` disables retries: the first failure is returned, even if the node is just
     /// not the leader.
     ///
-    /// `max` also limits the pause that a node requests; `asked_max` and `attempt_min` are
+    /// `max` also limits the pause that a node requests; `pushback_max` and `attempt_min` are
     /// ignored. Streams and calls that wait for a lock always reconnect, and renewals of guards
     /// are always retried. A call that a breaker rejected was not sent, and does not count as an
     /// attempt.
@@ -428,7 +428,7 @@ impl ClientBuilder {
         };
         let router = Arc::new(Router::new(endpoints, balance));
         let following = self.discover.then(|| Arc::new(RegistryWatch::new(follow_registry)));
-        let (timeout, patience) = (self.timeout, self.patience);
+        let (timeout, reconnect_timeout) = (self.timeout, self.reconnect_timeout);
         let retries = Arc::new(Retries::new(self.retry_budget));
         let stack = Arc::new(Stack::new(self.stack));
         let ids = Arc::new(RequestIds::new());
@@ -437,7 +437,7 @@ impl ClientBuilder {
             router,
             following,
             timeout,
-            patience,
+            reconnect_timeout,
             parent,
             interceptors,
             credential,

@@ -47,7 +47,7 @@ pub struct Client {
     /// this client is dropped. `None` if disabled.
     pub(super) following: Option<Arc<RegistryWatch>>,
     pub(super) timeout: Duration,
-    pub(super) patience: Duration,
+    pub(super) reconnect_timeout: Duration,
     pub(super) parent: Option<TraceParent>,
     /// The interceptors of this clone; those of all clones are in the balancer.
     pub(super) interceptors: Interceptors,
@@ -209,7 +209,7 @@ impl Client {
     /// The same client for releases that no caller waits for. They outlast an outage as streams do,
     /// because what belongs to a session does not expire by itself.
     pub(super) fn for_cleanup(&self) -> Self {
-        self.for_renewals().with_timeout(self.timeout.max(self.patience))
+        self.for_renewals().with_timeout(self.timeout.max(self.reconnect_timeout))
     }
 
     pub(super) fn for_release(&self, is_awaited: bool) -> Self {
@@ -272,8 +272,8 @@ impl Client {
 
     /// How long an established stream, or a call that waits for a lock, tries to reconnect.
     #[must_use]
-    pub const fn patience(&self) -> Duration {
-        self.patience
+    pub const fn reconnect_timeout(&self) -> Duration {
+        self.reconnect_timeout
     }
 
     /// The known nodes as `host:port`: the configured endpoints, leaders named by other nodes, and

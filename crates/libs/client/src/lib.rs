@@ -37,7 +37,7 @@
 //!   `request_id` both times: the second call returns the response of the first.
 //! * **Withdrawn**: a request for a lock, a leadership, a session or a registration leaves nothing held.
 //!   A background task releases what was granted, while the runtime lives. It also does so after an
-//!   unknown outcome, and tries for the client's [patience](ClientBuilder::patience). A request with your
+//!   unknown outcome, and tries for the client's [reconnect timeout](ClientBuilder::reconnect_timeout). A request with your
 //!   own `request_id` is left for you to repeat.
 
 mod auth;

@@ -354,7 +354,7 @@ impl SqlResult {
     /// FAILED_PRECONDITION if the query fails on an event or exceeds its limit; RESOURCE_EXHAUSTED
     /// if the node's memory for queries is full; OUT_OF_RANGE if events were removed before it read
     /// them; UNAVAILABLE if its node stopped or cannot serve. EMIT CHANGES then continues on any node
-    /// within the client's patience, and fails only if that could omit or repeat a row. A new query
+    /// within the client's reconnect timeout, and fails only if that could omit or repeat a row. A new query
     /// starts with the first row again.
     pub async fn next(&mut self) -> Result<Option<Part>, Error> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await.transpose()

@@ -399,7 +399,7 @@ async fn a_node_that_has_too_much_to_do_is_asked_again() {
 /// A client with its own retry budget: a share of the calls, and a minimum number per second.
 fn with_budget(node: &Node, limit: Duration, ratio: f64, per_second_min: u32) -> Client {
     let share = Share { ratio, per_second_min, window: Duration::from_secs(1) };
-    let budget = Config::Share(share).validate().expect("its figures are in range");
+    let budget = Config::Share(share).validate().expect("its settings are in range");
     Client::builder()
         .endpoints([node.endpoint()])
         .timeout(limit)

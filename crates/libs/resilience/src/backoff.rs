@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_cannot_work_are_refused() {
+    fn settings_that_cannot_work_are_refused() {
         let default = Config::default();
         for (config, wrong) in [
             (Config { base: Duration::ZERO, ..default }, "base"),

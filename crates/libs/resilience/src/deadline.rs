@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_cannot_work_are_refused() {
+    fn settings_that_cannot_work_are_refused() {
         let default = Config::default();
         for (config, wrong) in [
             (Config { default: Some(Duration::ZERO), ..default }, "default"),

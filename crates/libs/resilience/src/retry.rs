@@ -9,7 +9,7 @@
 //! | the failed attempt | decision |
 //! |---|---|
 //! | may have had an effect, and the call cannot safely be executed twice | give up: `NotRepeatable` |
-//! | the other side requests no retries, or a pause above `asked_max` | give up: `PushedBack` |
+//! | the other side requests no retries, or a pause above `pushback_max` | give up: `PushedBack` |
 //! | was the last of `attempts_max` | give up: `Attempts` |
 //! | the next attempt could not end before the deadline | give up: `Deadline` |
 //! | the budget is exhausted | give up: `Budget` |
@@ -34,7 +34,7 @@ pub struct Config {
     pub max: Duration,
     /// The maximum pause that the other side can request; if it requests more, the call fails.
     /// Default 10 s.
-    pub asked_max: Duration,
+    pub pushback_max: Duration,
     /// The minimum duration of an attempt: none is started with less time left until the deadline.
     /// Default 1 ms.
     pub attempt_min: Duration,
@@ -47,7 +47,7 @@ impl Default for Config {
             base: Duration::from_millis(50),
             factor: 2.0,
             max: Duration::from_secs(2),
-            asked_max: Duration::from_secs(10),
+            pushback_max: Duration::from_secs(10),
             attempt_min: Duration::from_millis(1),
         }
     }
@@ -80,10 +80,10 @@ impl Default for ValidConfig {
 
 /// What the other side requests about further attempts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Asked {
+pub enum Pushback {
     /// Nothing.
     #[default]
-    Nothing,
+    None,
     /// To retry after this time at the earliest.
     After(Duration),
     /// Not to retry.
@@ -99,7 +99,7 @@ pub struct Failed {
     /// safely be executed twice.
     pub may_repeat: bool,
     /// What the other side requests.
-    pub asked: Asked,
+    pub pushback: Pushback,
     /// The deadline of the call.
     pub deadline: Deadline,
 }
@@ -110,12 +110,12 @@ pub enum Decision {
     /// Repeat it at this time.
     After(Instant),
     /// Do not repeat it.
-    GiveUp(Why),
+    GiveUp(GiveUpCause),
 }
 
 /// Why a call is not repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Why {
+pub enum GiveUpCause {
     /// It may have had an effect, and cannot safely be executed twice.
     NotRepeatable,
     /// The other side requested no retries, or too long a pause.
@@ -135,7 +135,7 @@ impl ValidConfig {
     /// ```
     /// use quorate_resilience::{
     ///     deadline::Deadline,
-    ///     retry::{Asked, Decision, Failed, ValidConfig, Why},
+    ///     retry::{Pushback, Decision, Failed, ValidConfig, GiveUpCause},
     ///     Duration,
     ///     Instant,
     ///     Rng,
@@ -145,14 +145,14 @@ impl ValidConfig {
     /// let failed = Failed {
     ///     attempts: 1,
     ///     may_repeat: true,
-    ///     asked: Asked::After(Duration::from_millis(300)),
+    ///     pushback: Pushback::After(Duration::from_millis(300)),
     ///     deadline: Deadline::after(now, Duration::from_secs(1)),
     /// };
     /// let Decision::After(at) = config.decide(&failed, now, &mut rng, || true) else { panic!() };
     /// assert!(at >= now.after(Duration::from_millis(300)));
     /// let late = now.after(Duration::from_millis(900));
     /// let decision = config.decide(&failed, late, &mut rng, || true);
-    /// assert_eq!(decision, Decision::GiveUp(Why::Deadline));
+    /// assert_eq!(decision, Decision::GiveUp(GiveUpCause::Deadline));
     /// ```
     pub fn decide(
         &self,
@@ -163,26 +163,26 @@ impl ValidConfig {
     ) -> Decision {
         let config = &self.0;
         if !failed.may_repeat {
-            return Decision::GiveUp(Why::NotRepeatable);
+            return Decision::GiveUp(GiveUpCause::NotRepeatable);
         }
-        let pause = match failed.asked {
-            Asked::Never => return Decision::GiveUp(Why::PushedBack),
-            Asked::After(span) if span > config.asked_max => {
-                return Decision::GiveUp(Why::PushedBack);
+        let pause = match failed.pushback {
+            Pushback::Never => return Decision::GiveUp(GiveUpCause::PushedBack),
+            Pushback::After(span) if span > config.pushback_max => {
+                return Decision::GiveUp(GiveUpCause::PushedBack);
             }
             // Clients that got the same request should not return at once either.
-            Asked::After(span) => span.saturating_add(rng.between(Duration::ZERO, config.base)),
-            Asked::Nothing => self.pause(failed.attempts, rng),
+            Pushback::After(span) => span.saturating_add(rng.between(Duration::ZERO, config.base)),
+            Pushback::None => self.pause(failed.attempts, rng),
         };
         if failed.attempts >= config.attempts_max {
-            return Decision::GiveUp(Why::Attempts);
+            return Decision::GiveUp(GiveUpCause::Attempts);
         }
         let at = now.after(pause);
         if failed.deadline.has_passed(at.after(config.attempt_min)) {
-            return Decision::GiveUp(Why::Deadline);
+            return Decision::GiveUp(GiveUpCause::Deadline);
         }
         if !withdraw() {
-            return Decision::GiveUp(Why::Budget);
+            return Decision::GiveUp(GiveUpCause::Budget);
         }
         Decision::After(at)
     }
@@ -202,7 +202,7 @@ impl ValidConfig {
 
     /// The parameters.
     #[must_use]
-    pub const fn figures(&self) -> &Config {
+    pub const fn config(&self) -> &Config {
         &self.0
     }
 
@@ -230,15 +230,15 @@ impl Pauses {
 
     /// Records a failed attempt and returns the pause before the next one: at least what the other
     /// side `asked` for and up to half as much again, but at most [`Config::max`].
-    pub fn next_pause(&mut self, asked: Option<Duration>) -> Duration {
+    pub fn next_pause(&mut self, pushback: Option<Duration>) -> Duration {
         self.failures = self.failures.saturating_add(1);
         let pause = self.config.pause(self.failures, &mut self.rng);
-        let Some(asked) = asked else { return pause };
+        let Some(pushback) = pushback else { return pause };
         let longest = self.config.0.max;
-        let asked = asked.min(longest);
+        let pushback = pushback.min(longest);
         // Clients that got the same request to wait should not return at the same time.
-        let spread = self.rng.between(Duration::ZERO, asked / 2);
-        asked.saturating_add(spread).min(longest).max(pause)
+        let spread = self.rng.between(Duration::ZERO, pushback / 2);
+        pushback.saturating_add(spread).min(longest).max(pause)
     }
 
     /// The pause while the retry budget is exhausted.
@@ -263,8 +263,12 @@ mod tests {
         Instant::ZERO.after(millis(count))
     }
 
-    const FAILED: Failed =
-        Failed { attempts: 1, may_repeat: true, asked: Asked::Nothing, deadline: Deadline::NEVER };
+    const FAILED: Failed = Failed {
+        attempts: 1,
+        may_repeat: true,
+        pushback: Pushback::None,
+        deadline: Deadline::NEVER,
+    };
 
     fn decide(failed: Failed) -> Decision {
         ValidConfig::default().decide(&failed, at(1_000), &mut Rng::new(3), || true)
@@ -282,11 +286,14 @@ mod tests {
         }
         assert!(all.iter().all(|pause| *pause < longest), "{all:?}");
         assert!(all.iter().any(|pause| *pause > longest / 2), "{all:?}");
-        let asked = millis(100);
-        let first = |seed| Pauses::new(config, Rng::new(seed)).next_pause(Some(asked));
+        let pushback = millis(100);
+        let first = |seed| Pauses::new(config, Rng::new(seed)).next_pause(Some(pushback));
         let spread: Vec<_> = (0..50).map(first).collect();
-        assert!(spread.iter().all(|pause| (asked..=asked * 3 / 2).contains(pause)), "{spread:?}");
-        assert!(spread.iter().any(|pause| *pause > asked * 5 / 4), "{spread:?}");
+        assert!(
+            spread.iter().all(|pause| (pushback..=pushback * 3 / 2).contains(pause)),
+            "{spread:?}"
+        );
+        assert!(spread.iter().any(|pause| *pause > pushback * 5 / 4), "{spread:?}");
         assert_eq!(pauses.next_pause(Some(Duration::from_secs(9))), longest);
     }
 
@@ -303,28 +310,36 @@ mod tests {
     #[test]
     fn a_call_that_does_harm_twice_is_given_up() {
         let decision = decide(Failed { may_repeat: false, ..FAILED });
-        assert_eq!(decision, Decision::GiveUp(Why::NotRepeatable));
+        assert_eq!(decision, Decision::GiveUp(GiveUpCause::NotRepeatable));
     }
 
     #[test]
     fn attempts_are_bounded() {
-        assert_eq!(decide(Failed { attempts: 4, ..FAILED }), Decision::GiveUp(Why::Attempts));
+        assert_eq!(
+            decide(Failed { attempts: 4, ..FAILED }),
+            Decision::GiveUp(GiveUpCause::Attempts)
+        );
     }
 
     #[test]
     fn the_other_side_says_when_and_whether() {
-        let asked = |asked| decide(Failed { asked, attempts: 3, ..FAILED });
-        let Decision::After(then) = asked(Asked::After(millis(700))) else { panic!("given up") };
+        let pushback = |pushback| decide(Failed { pushback, attempts: 3, ..FAILED });
+        let Decision::After(then) = pushback(Pushback::After(millis(700))) else {
+            panic!("given up")
+        };
         assert!(then >= at(1_700) && then < at(1_750), "the base is the spread: {then:?}");
-        assert_eq!(asked(Asked::Never), Decision::GiveUp(Why::PushedBack));
-        assert_eq!(asked(Asked::After(millis(10_001))), Decision::GiveUp(Why::PushedBack));
+        assert_eq!(pushback(Pushback::Never), Decision::GiveUp(GiveUpCause::PushedBack));
+        assert_eq!(
+            pushback(Pushback::After(millis(10_001))),
+            Decision::GiveUp(GiveUpCause::PushedBack)
+        );
     }
 
     #[test]
     fn no_attempt_is_begun_that_cannot_end_in_time() {
         let before = |deadline| decide(Failed { deadline: Deadline::at(at(deadline)), ..FAILED });
-        assert_eq!(before(1_001), Decision::GiveUp(Why::Deadline));
-        assert_eq!(before(900), Decision::GiveUp(Why::Deadline));
+        assert_eq!(before(1_001), Decision::GiveUp(GiveUpCause::Deadline));
+        assert_eq!(before(900), Decision::GiveUp(GiveUpCause::Deadline));
         assert!(matches!(before(1_051), Decision::After(_)));
     }
 
@@ -332,10 +347,10 @@ mod tests {
     fn the_budget_is_asked_last_and_has_the_last_word() {
         let (config, mut rng) = (ValidConfig::default(), Rng::new(3));
         let decision = config.decide(&FAILED, at(0), &mut rng, || false);
-        assert_eq!(decision, Decision::GiveUp(Why::Budget));
+        assert_eq!(decision, Decision::GiveUp(GiveUpCause::Budget));
         let over = Failed { deadline: Deadline::at(at(0)), ..FAILED };
         let decision = config.decide(&over, at(0), &mut rng, || panic!("it is not asked"));
-        assert_eq!(decision, Decision::GiveUp(Why::Deadline));
+        assert_eq!(decision, Decision::GiveUp(GiveUpCause::Deadline));
     }
 
     #[test]
@@ -349,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_cannot_work_are_refused() {
+    fn settings_that_cannot_work_are_refused() {
         let default = Config::default();
         for (config, wrong) in [
             (Config { attempts_max: 0, ..default }, "attempts_max"),
@@ -363,11 +378,11 @@ mod tests {
         }
     }
 
-    fn asked() -> impl Strategy<Value = Asked> {
+    fn pushback() -> impl Strategy<Value = Pushback> {
         prop_oneof![
-            Just(Asked::Nothing),
-            Just(Asked::Never),
-            (0_u64..20_000).prop_map(|span| Asked::After(millis(span))),
+            Just(Pushback::None),
+            Just(Pushback::Never),
+            (0_u64..20_000).prop_map(|span| Pushback::After(millis(span))),
         ]
     }
 
@@ -376,7 +391,7 @@ mod tests {
         fn a_retry_keeps_every_rule_at_once(
             attempts in 1_u32..10,
             may_repeat: bool,
-            asked in asked(),
+            pushback in pushback(),
             left in proptest::option::of(0_u64..30_000),
             budget: bool,
             seed: u64,
@@ -384,7 +399,7 @@ mod tests {
             let config = Config::default();
             let now = at(5_000);
             let deadline = left.map_or(Deadline::NEVER, |left| Deadline::after(now, millis(left)));
-            let failed = Failed { attempts, may_repeat, asked, deadline };
+            let failed = Failed { attempts, may_repeat, pushback, deadline };
             let valid = config.validate().expect("it works");
             let mut withdrawn = false;
             let decision = valid.decide(&failed, now, &mut Rng::new(seed), || {
@@ -394,23 +409,23 @@ mod tests {
             match decision {
                 Decision::After(then) => {
                     prop_assert!(may_repeat && budget && attempts < config.attempts_max);
-                    prop_assert!(withdrawn && asked != Asked::Never);
+                    prop_assert!(withdrawn && pushback != Pushback::Never);
                     prop_assert!(!deadline.has_passed(then.after(config.attempt_min)));
                     let pause = then.since(now);
-                    match asked {
-                        Asked::After(span) => {
-                            prop_assert!(span <= config.asked_max);
+                    match pushback {
+                        Pushback::After(span) => {
+                            prop_assert!(span <= config.pushback_max);
                             prop_assert!(pause >= span && pause <= span + config.base);
                         }
                         _ => prop_assert!(pause <= valid.step(attempts)),
                     }
                 }
                 Decision::GiveUp(why) => {
-                    prop_assert_eq!(withdrawn, why == Why::Budget, "nothing is taken in vain");
-                    let may_come_back = match asked {
-                        Asked::Nothing => true,
-                        Asked::Never => false,
-                        Asked::After(span) => span <= config.asked_max,
+                    prop_assert_eq!(withdrawn, why == GiveUpCause::Budget, "nothing is taken in vain");
+                    let may_come_back = match pushback {
+                        Pushback::None => true,
+                        Pushback::Never => false,
+                        Pushback::After(span) => span <= config.pushback_max,
                     };
                     let allowed = may_repeat && budget && attempts < config.attempts_max;
                     prop_assert!(!(allowed && may_come_back && left.is_none()), "{:?}", why);

@@ -187,7 +187,7 @@ impl Default for ChannelBuilder {
             queue_wait_max: seconds(1),
             ..concurrency_limit::Config::fixed(1_024)
         };
-        let retry = retry::Config { asked_max: seconds(2), ..Default::default() };
+        let retry = retry::Config { pushback_max: seconds(2), ..Default::default() };
         let hedge = hedge::Config { copies_max: 1, ..Default::default() };
         let valid = "the defaults are valid";
         Self {

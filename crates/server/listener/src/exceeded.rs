@@ -65,7 +65,7 @@ pub(crate) struct ExceededLog {
 
 impl Default for ExceededLog {
     fn default() -> Self {
-        let lines = RateLimiter::new(LINES.validate().expect("these figures work"));
+        let lines = RateLimiter::new(LINES.validate().expect("these settings are valid"));
         Self { clock: Clock::start(), lines, left_out: 0.into() }
     }
 }

@@ -105,7 +105,7 @@ pub(crate) struct SlowLog {
 impl SlowLog {
     /// Logs requests that take at least this long; zero disables it.
     pub(crate) fn new(threshold: Duration) -> Self {
-        let lines = RateLimiter::new(LINES.validate().expect("these figures work"));
+        let lines = RateLimiter::new(LINES.validate().expect("these settings are valid"));
         let log = Self { threshold: 0.into(), clock: Clock::start(), lines, left_out: 0.into() };
         log.set_threshold(threshold);
         log

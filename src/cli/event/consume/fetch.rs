@@ -38,7 +38,7 @@ impl Fetcher {
             group: group.to_owned(),
             consumer: consumer.to_owned(),
             left: if limit == 0 { u64::MAX } else { limit },
-            reconnect_timeout: context.waiting_client()?.patience(),
+            reconnect_timeout: context.waiting_client()?.reconnect_timeout(),
             is_established: false,
         })
     }

@@ -323,7 +323,7 @@ impl Handler {
         let began = Instant::now();
         loop {
             let answer = call().await;
-            let has_time = began.elapsed() < self.client.patience();
+            let has_time = began.elapsed() < self.client.reconnect_timeout();
             if !answer.as_ref().is_err_and(is_transient)
                 || !has_time
                 || self.aborting.is_cancelled()

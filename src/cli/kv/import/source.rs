@@ -183,7 +183,7 @@ impl Source {
             preferred: Cell::new(0),
             credential: RefCell::new(None),
             timeout: client.timeout(),
-            reconnect_timeout: client.patience(),
+            reconnect_timeout: client.reconnect_timeout(),
             has_answered: Cell::new(false),
         })
     }

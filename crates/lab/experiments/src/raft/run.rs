@@ -129,7 +129,7 @@ impl<'a> Run<'a> {
         for packet in self.cluster.take_arrived(now) {
             self.arrive(packet);
         }
-        let timeout_ms = self.settings.patience_ms;
+        let timeout_ms = self.settings.client_timeout_ms;
         self.clients.give_up(&mut self.scene, "timeout", |open| now - open.since >= timeout_ms);
         let Some(interval) = self.load_ms else { return };
         if now.is_multiple_of(interval) {

@@ -26,7 +26,7 @@ pub(super) struct Settings {
     /// The most entries in one message.
     pub(super) append_entries: u64,
     /// How long a client waits for an answer.
-    pub(super) patience_ms: u64,
+    pub(super) client_timeout_ms: u64,
     /// For how long, by its own clock, a leader answers reads alone after a quorum confirmed one.
     pub(super) lease_ms: u64,
     /// If set, the check is that writes never fail for longer; otherwise it is linearizability.
@@ -41,7 +41,7 @@ impl Default for Settings {
             learners: 0,
             seed: 0,
             append_entries: 100,
-            patience_ms: 2_000,
+            client_timeout_ms: 2_000,
             lease_ms: 0,
             outage_ms: None,
             step: Vec::new(),
@@ -110,7 +110,7 @@ impl Script {
             ("nodes", settings.nodes, 1..=7),
             ("learners", settings.learners, 0..=settings.nodes.saturating_sub(1)),
             ("append_entries", settings.append_entries, 1..=1_000),
-            ("patience_ms", settings.patience_ms, 1..=SPAN_MS_MAX),
+            ("client_timeout_ms", settings.client_timeout_ms, 1..=SPAN_MS_MAX),
         ] {
             number(&value.to_string(), range).map_err(|error| format!("{name}: {error}"))?;
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Asked, Backend};
+use super::{Backend, PickInfo};
 use crate::policy::mix;
 use quorate_types::Instant;
 
@@ -25,7 +25,7 @@ const SUCCESS_RATE_MIN: f64 = 0.9;
 
 /// The position of a call's key, evenly distributed even if keys are small numbers. A call without
 /// a key gets a random position.
-pub(super) fn position(call: &Asked) -> u64 {
+pub(super) fn position(call: &PickInfo) -> u64 {
     call.key.map_or(call.chance, mix)
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Asked, Backend, Candidates, Picker, Policy};
+use super::{Backend, Candidates, PickInfo, Picker, Policy};
 use quorate_types::Instant;
 
 /// Compares two random endpoints and chooses the one with fewer calls in flight. (Mitzenmacher:
@@ -40,7 +40,7 @@ fn busyness(backend: &Backend, now: Instant) -> f64 {
 struct Two;
 
 impl Picker for Two {
-    fn pick(&self, ready: &[Arc<Backend>], call: &Asked) -> usize {
+    fn pick(&self, ready: &[Arc<Backend>], call: &PickInfo) -> usize {
         call.lesser_of_two(ready, busyness)
     }
 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use super::{
-    Asked, Backend, Candidates, Picker, Policy,
+    Backend, Candidates, PickInfo, Picker, Policy,
     bounded::{self, Bound},
 };
 use crate::{Endpoint, policy::mix};
@@ -98,7 +98,7 @@ struct Table {
 }
 
 impl Picker for Table {
-    fn pick(&self, ready: &[Arc<Backend>], call: &Asked) -> usize {
+    fn pick(&self, ready: &[Arc<Backend>], call: &PickInfo) -> usize {
         let size = self.places.len() as u64;
         let key = bounded::position(call);
         let at = ((u128::from(key) * u128::from(size)) >> 64) as u64;

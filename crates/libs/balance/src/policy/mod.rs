@@ -67,12 +67,12 @@ pub enum Connects {
 pub trait Picker: fmt::Debug + Send + Sync + 'static {
     /// Returns the index of the endpoint for a call, in the list `ready` for which the picker was
     /// created. Takes well below a microsecond; without a lock or an allocation.
-    fn pick(&self, ready: &[Arc<Backend>], call: &Asked) -> usize;
+    fn pick(&self, ready: &[Arc<Backend>], call: &PickInfo) -> usize;
 }
 
 /// The information about a call that a picker can use.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct PickInfo {
     /// The call's key, if it has one ([`crate::HashKey`]).
     pub key: Option<u64>,
     /// 64 random bits, new for each pick.
@@ -81,7 +81,7 @@ pub struct Asked {
     pub now: Instant,
 }
 
-impl Asked {
+impl PickInfo {
     /// A random number below `bound`, from the upper half of `chance`.
     #[must_use]
     pub const fn below(&self, bound: usize) -> usize {
@@ -200,9 +200,9 @@ pub(crate) mod testing {
     }
 
     /// Calls with random keys and bits, from a seed.
-    pub(crate) fn asked(seed: u64) -> impl Iterator<Item = Asked> {
+    pub(crate) fn asked(seed: u64) -> impl Iterator<Item = PickInfo> {
         let mut rng = Rng::new(seed);
-        std::iter::repeat_with(move || Asked {
+        std::iter::repeat_with(move || PickInfo {
             key: Some(rng.next_u64()),
             chance: rng.next_u64(),
             now: Instant::ZERO,
@@ -210,8 +210,8 @@ pub(crate) mod testing {
     }
 
     /// A call with this key.
-    pub(crate) const fn keyed(key: u64) -> Asked {
-        Asked { key: Some(key), chance: 1, now: Instant::ZERO }
+    pub(crate) const fn keyed(key: u64) -> PickInfo {
+        PickInfo { key: Some(key), chance: 1, now: Instant::ZERO }
     }
 
     /// The number of picks of each backend, one pick after the other.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Asked, Backend, Candidates, Connects, Picker, Policy};
+use super::{Backend, Candidates, Connects, PickInfo, Picker, Policy};
 
 /// Uses the first endpoint that accepts a connection, in the resolver's order, until the
 /// connection is lost. If connecting takes long, the next endpoint is tried as well.
@@ -31,7 +31,7 @@ impl Policy for PickFirst {
 struct First;
 
 impl Picker for First {
-    fn pick(&self, _: &[Arc<Backend>], _: &Asked) -> usize {
+    fn pick(&self, _: &[Arc<Backend>], _: &PickInfo) -> usize {
         0
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Asked, Backend, Candidates, Picker, Policy};
+use super::{Backend, Candidates, PickInfo, Picker, Policy};
 
 /// Chooses endpoints with equal probability. Ignores the load: mainly for comparisons, and for
 /// many independent callers with few calls each.
@@ -23,7 +23,7 @@ impl Policy for Random {
 struct Any;
 
 impl Picker for Any {
-    fn pick(&self, ready: &[Arc<Backend>], call: &Asked) -> usize {
+    fn pick(&self, ready: &[Arc<Backend>], call: &PickInfo) -> usize {
         call.below(ready.len())
     }
 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use super::{
-    Asked, Backend, Candidates, Picker, Policy,
+    Backend, Candidates, PickInfo, Picker, Policy,
     bounded::{self, Bound},
 };
 
@@ -112,7 +112,7 @@ impl Ring {
 }
 
 impl Picker for Ring {
-    fn pick(&self, ready: &[Arc<Backend>], call: &Asked) -> usize {
+    fn pick(&self, ready: &[Arc<Backend>], call: &PickInfo) -> usize {
         let key = bounded::position(call);
         let at = self.points.partition_point(|point| *point < key);
         let at = if at == self.points.len() { 0 } else { at };
@@ -192,7 +192,7 @@ mod tests {
         let ring = Ring::new(160, None, &ready);
         let (first, last) = (ring.places[0], ring.places[ring.places.len() - 1]);
         assert_ne!(first, last, "or nothing would be shown");
-        let end = Asked { key: None, chance: u64::MAX, now: Instant::ZERO };
+        let end = PickInfo { key: None, chance: u64::MAX, now: Instant::ZERO };
         assert_eq!(ring.pick(&ready, &end), first as usize);
     }
 

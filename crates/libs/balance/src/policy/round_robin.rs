@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use super::{Asked, Backend, Candidates, Picker, Policy};
+use super::{Backend, Candidates, PickInfo, Picker, Policy};
 
 /// Uses the endpoints in turn, in the resolver's order. A new picker continues where the previous
 /// one stopped.
@@ -36,7 +36,7 @@ impl Policy for RoundRobin {
 struct Turns(Arc<AtomicUsize>);
 
 impl Picker for Turns {
-    fn pick(&self, ready: &[Arc<Backend>], _: &Asked) -> usize {
+    fn pick(&self, ready: &[Arc<Backend>], _: &PickInfo) -> usize {
         self.0.fetch_add(1, Ordering::Relaxed) % ready.len()
     }
 }

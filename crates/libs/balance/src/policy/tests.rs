@@ -160,7 +160,7 @@ fn calls_without_a_key_go_anywhere() {
     for policy in by_key(1.25) {
         let ready = backends(5);
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });
-        let unkeyed = asked(1).map(|call| Asked { key: None, ..call });
+        let unkeyed = asked(1).map(|call| PickInfo { key: None, ..call });
         let places = unkeyed.take(200).map(|call| picker.pick(&ready, &call));
         assert_eq!(places.collect::<BTreeSet<_>>().len(), 5, "{}", policy.name());
     }

@@ -11,7 +11,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use super::{Asked, Backend, Candidates, Picker, Policy};
+use super::{Backend, Candidates, PickInfo, Picker, Policy};
 
 /// 2^64 divided by the golden ratio: the step of each pick.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -81,7 +81,7 @@ struct Shares {
 }
 
 impl Picker for Shares {
-    fn pick(&self, _: &[Arc<Backend>], call: &Asked) -> usize {
+    fn pick(&self, _: &[Arc<Backend>], call: &PickInfo) -> usize {
         let Some(total) = self.ends.last() else { return 0 };
         let point = (u128::from(self.line.next(call.chance)) * u128::from(*total)) >> 64;
         self.ends.partition_point(|end| u128::from(*end) <= point)

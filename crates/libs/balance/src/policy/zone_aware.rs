@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Asked, Backend, Candidates, Connects, Picker, Policy};
+use super::{Backend, Candidates, Connects, PickInfo, Picker, Policy};
 use crate::{Endpoint, policy::mix};
 
 /// Envoy's default: up to 28 % of a zone can be unavailable before calls go to other zones.
@@ -119,7 +119,7 @@ struct Zones {
 }
 
 impl Picker for Zones {
-    fn pick(&self, _: &[Arc<Backend>], call: &Asked) -> usize {
+    fn pick(&self, _: &[Arc<Backend>], call: &PickInfo) -> usize {
         // Uses separate random bits, because the inner policy uses the call's.
         let drawn = match call.key {
             Some(key) if self.by_key => mix(mix(key)),
@@ -157,7 +157,7 @@ impl Part {
         Some(Self { ready: ready.into(), places: places.into(), picker })
     }
 
-    fn pick(&self, call: &Asked) -> usize {
+    fn pick(&self, call: &PickInfo) -> usize {
         self.places[self.picker.pick(&self.ready, call)]
     }
 }
@@ -256,7 +256,7 @@ mod tests {
         let picker = policy.picker(&Candidates { ready: &ready, all: &all });
         for key in 0..100 {
             let places = (0..20)
-                .map(|chance| picker.pick(&ready, &Asked { chance: mix(chance), ..keyed(key) }));
+                .map(|chance| picker.pick(&ready, &PickInfo { chance: mix(chance), ..keyed(key) }));
             let places: std::collections::BTreeSet<_> = places.collect();
             assert_eq!(places.len(), 1, "key {key}: {places:?}");
         }

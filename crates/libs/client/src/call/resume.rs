@@ -171,7 +171,7 @@ impl<Q: Resume> Resuming<Q> {
     ///
     /// # Errors
     /// The node's refusal, such as OUT_OF_RANGE if history was compacted; UNAVAILABLE if no node
-    /// accepted the request within the client's timeout at first, or within its patience once the
+    /// accepted the request within the client's timeout at first, or within its reconnect timeout once the
     /// stream was established.
     pub async fn next(&mut self) -> Result<Option<Q::Response>, Error> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await.transpose()
@@ -289,7 +289,7 @@ async fn connect<Q: Resume>(
     opened: bool,
     broken: Option<Broken>,
 ) -> Result<Connected<Q::Response>, Error> {
-    let within = if opened { client.patience } else { client.timeout };
+    let within = if opened { client.reconnect_timeout } else { client.timeout };
     let limit = Limit::Outage { first: within, established: within };
     if let Some((address, since, error)) = broken {
         let mut attempts = Attempts::new(&client, Effect::Read, limit);

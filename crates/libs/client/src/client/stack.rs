@@ -86,9 +86,9 @@ pub(crate) struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            circuit_breaker: Some(breaker().validate().expect("its figures are in range")),
-            concurrency_limit: Some(limit().validate().expect("its figures are in range")),
-            retry: Some(retry().validate().expect("its figures are in range")),
+            circuit_breaker: Some(breaker().validate().expect("its settings are in range")),
+            concurrency_limit: Some(limit().validate().expect("its settings are in range")),
+            retry: Some(retry().validate().expect("its settings are in range")),
             hedge: true,
             batching: true,
         }

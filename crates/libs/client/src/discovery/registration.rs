@@ -232,7 +232,7 @@ pub enum RegistrationState {
 /// registers its instance again once the id is free.
 ///
 /// Dropping the handle deregisters the instance without waiting: the background task tries for the
-/// client's patience. If the runtime has ended by then, or no node is
+/// client's reconnect timeout. If the runtime has ended by then, or no node is
 /// reachable, the instance expires after its TTL. To wait for it, use
 /// [`Registration::deregister`].
 #[must_use = "the instance is deregistered when its handle is dropped"]

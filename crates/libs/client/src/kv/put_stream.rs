@@ -365,7 +365,8 @@ impl StreamSender {
     async fn send_all(&mut self) -> Result<(), Error> {
         let client = self.client.clone();
         let mut outage = None;
-        let mut limit = Limit::Outage { first: client.timeout, established: client.patience };
+        let mut limit =
+            Limit::Outage { first: client.timeout, established: client.reconnect_timeout };
         loop {
             let (started, before) = (Instant::now(), self.acknowledged());
             let attempts = outage.get_or_insert_with(|| {
@@ -383,7 +384,10 @@ impl StreamSender {
             // An idle stream was established too, if it lasted until its token expired.
             let has_expired = error.is_denied() && started.elapsed() >= ESTABLISHED_AFTER;
             if self.acknowledged() > before || has_expired {
-                limit = Limit::Outage { first: client.patience, established: client.patience };
+                limit = Limit::Outage {
+                    first: client.reconnect_timeout,
+                    established: client.reconnect_timeout,
+                };
                 outage = None;
             }
             let attempts = outage.get_or_insert_with(|| {

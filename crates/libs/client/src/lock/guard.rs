@@ -197,7 +197,7 @@ awaited!(LockRequest, acquire -> LockGuard);
 /// ```
 ///
 /// Dropping the guard releases the lock without waiting: the background task tries for the
-/// client's patience. If the runtime has ended by then, as at the end of `main`,
+/// client's reconnect timeout. If the runtime has ended by then, as at the end of `main`,
 /// or no node is reachable, the lock expires after its TTL. To wait for the release, use
 /// [`LockGuard::release`]. A lock with a [`LockRequest::lock_delay`] is not released by a drop.
 #[must_use = "the lock is released when its guard is dropped"]

@@ -68,9 +68,9 @@ impl Locks {
     /// was used before and that grant has ended; DEADLINE_EXCEEDED with an unknown outcome;
     /// UNAVAILABLE if no node accepted the request.
     pub async fn acquire(&self, request: AcquireRequest) -> Result<AcquireResponse, Error> {
-        let Client { timeout, patience, .. } = self.client;
+        let Client { timeout, reconnect_timeout, .. } = self.client;
         let limit = match &request.wait {
-            None => Limit::Outage { first: timeout, established: patience.max(timeout) },
+            None => Limit::Outage { first: timeout, established: reconnect_timeout.max(timeout) },
             Some(wait) => {
                 let wait = Duration::try_from(*wait)
                     .map_err(|_| Error::invalid("wait must not be negative"))?;

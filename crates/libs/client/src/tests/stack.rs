@@ -44,7 +44,7 @@ fn permanently_open() -> circuit_breaker::ValidConfig {
         open: backoff::Config { base: LONG, factor: 1.0, jitter: 0.0, max: LONG },
         ..circuit_breaker::Config::default()
     };
-    config.validate().expect("its figures are in range")
+    config.validate().expect("its settings are in range")
 }
 
 fn thrice() -> retry::ValidConfig {
@@ -180,7 +180,7 @@ async fn long_pauses_leave_time_for_the_attempt_that_no_breaker_stops() {
     let node = Node::start([]).await;
     let pauses = retry::Config { base: LONG / 60, max: LONG / 60, ..retry::Config::default() };
     let builder = builder(&[&node], Duration::from_secs(2))
-        .retry(Some(pauses.validate().expect("its figures are in range")));
+        .retry(Some(pauses.validate().expect("its settings are in range")));
     let (client, breakers) = built(builder);
     breakers.force_open();
     for _ in 0..3 {
@@ -425,7 +425,7 @@ async fn one_restart_leaves_no_node_out() {
 #[tokio::test]
 async fn a_limit_may_be_infinite() {
     let node = Node::start([Turn::Break, Turn::Break]).await;
-    let client = builder(&[&node], Duration::MAX).patience(Duration::MAX).build();
+    let client = builder(&[&node], Duration::MAX).reconnect_timeout(Duration::MAX).build();
     let client = client.expect("well formed");
     put(&client).await.expect("it is sent again");
     node.script().turns.push_back(Turn::Revisions(vec![3]));

@@ -17,7 +17,8 @@ use crate::{
     backoff::Backoff,
     callback::Panics,
     circuit_breaker::{
-        Reason, Refused, State, Stats, Tally, Transition, ValidConfig, Verdict, Why, window::Window,
+        Reason, RefusalCause, Refused, State, Stats, Tally, Transition, ValidConfig, Verdict,
+        window::Window,
     },
 };
 use quorate_types::{Duration, Instant, Rng};
@@ -175,7 +176,7 @@ impl Breaker {
             }
             OPEN if now.as_nanos() < self.until.load(Relaxed) => {
                 let until = Instant::from_nanos(self.until.load(Relaxed));
-                Err(Refused { why: Why::Open, until: Some(until) })
+                Err(Refused { cause: RefusalCause::Open, until: Some(until) })
             }
             _ => self.try_probe(now),
         };
@@ -334,9 +335,9 @@ impl Breaker {
         let admitted = match core.state {
             // The state has changed since the word was read.
             State::Closed | State::ForcedClosed => Ok(core.permit(now, 0)),
-            State::ForcedOpen => Err(Refused { why: Why::ForcedOpen, until: None }),
+            State::ForcedOpen => Err(Refused { cause: RefusalCause::ForcedOpen, until: None }),
             State::Open { until } if now < until => {
-                Err(Refused { why: Why::Open, until: Some(until) })
+                Err(Refused { cause: RefusalCause::Open, until: Some(until) })
             }
             State::Open { .. } => {
                 transition = Some(self.become_half_open(&mut core, now));
@@ -500,7 +501,7 @@ impl Core {
         self.probes.retain(|(_, started)| now < ends(*started));
         if self.probes.len() >= config.probes() {
             let until = self.probes.iter().map(|(_, started)| ends(*started)).min();
-            return Err(Refused { why: Why::ProbesOut, until });
+            return Err(Refused { cause: RefusalCause::ProbesOut, until });
         }
         self.probe += 1;
         self.probes.push((self.probe, now));

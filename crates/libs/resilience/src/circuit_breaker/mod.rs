@@ -31,5 +31,5 @@ mod tests;
 
 pub use breaker::{Breaker, Permit};
 pub use config::{Config, SlowRate, ValidConfig, Window};
-pub use report::{Reason, Refused, State, Stats, Transition, Verdict, Why};
+pub use report::{Reason, RefusalCause, Refused, State, Stats, Transition, Verdict};
 pub use window::Tally;

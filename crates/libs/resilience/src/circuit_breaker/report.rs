@@ -74,7 +74,7 @@ pub struct Transition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The reason.
-    pub why: Why,
+    pub cause: RefusalCause,
     /// The latest time at which the breaker will permit a call: the end of the open state, or of
     /// the longest wait for a probe's slot. `None` if it is forced open.
     pub until: Option<Instant>,
@@ -82,7 +82,7 @@ pub struct Refused {
 
 /// Why a call is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum RefusalCause {
     /// The breaker is open.
     Open,
     /// It is half-open, and all probe slots are occupied.

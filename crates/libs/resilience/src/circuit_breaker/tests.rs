@@ -35,7 +35,7 @@ fn in_a_row(failures: u32) -> Config {
 type Reported = Arc<Mutex<Vec<Transition>>>;
 
 fn watched(config: Config) -> (Breaker, Reported) {
-    let breaker = Breaker::new(config.validate().expect("the figures work"), Rng::new(1));
+    let breaker = Breaker::new(config.validate().expect("the settings are valid"), Rng::new(1));
     let reported = Reported::default();
     let notifier = Arc::clone(&reported);
     breaker.observe(move |transition| notifier.lock().expect("not poisoned").push(*transition));
@@ -68,7 +68,7 @@ fn failures_in_a_row_open_it_and_a_success_between_does_not() {
     call(&breaker, Verdict::Failure, at(2));
     assert_eq!(breaker.state(), State::Open { until: at(102) });
     assert_eq!(reported(&heard), [("closed", "open", Reason::FailuresInARow(3))]);
-    let refused = Refused { why: Why::Open, until: Some(at(102)) };
+    let refused = Refused { cause: RefusalCause::Open, until: Some(at(102)) };
     assert_eq!(breaker.try_acquire(at(101)).unwrap_err(), refused);
     let Stats { permitted, refused, successes, failures, neutral, opened, .. } = breaker.stats();
     assert_eq!((permitted, refused, successes, failures, neutral, opened), (7, 1, 1, 5, 1, 1));
@@ -218,7 +218,7 @@ fn chance_spreads_the_time_that_it_is_open() {
         .map(|seed| {
             let config = in_a_row(1);
             let open = backoff::Config { jitter: 0.5, ..config.open };
-            let config = Config { open, ..config }.validate().expect("the figures work");
+            let config = Config { open, ..config }.validate().expect("the settings are valid");
             let breaker = Breaker::new(config, Rng::new(seed));
             call(&breaker, Verdict::Failure, at(0));
             breaker
@@ -239,7 +239,7 @@ fn probes_are_limited_and_enough_successes_close_it() {
     call(&breaker, Verdict::Failure, at(0));
     let first = breaker.try_acquire(at(100)).expect("it permits");
     let second = breaker.try_acquire(at(101)).expect("it permits");
-    let refused = Refused { why: Why::ProbesOut, until: Some(at(10_100)) };
+    let refused = Refused { cause: RefusalCause::ProbesOut, until: Some(at(10_100)) };
     assert_eq!(breaker.try_acquire(at(102)).unwrap_err(), refused);
     breaker.record(first, Verdict::Success, at(103));
     call(&breaker, Verdict::Success, at(104));
@@ -302,7 +302,7 @@ fn forced_states_stay_until_they_are_taken_back() {
     let (breaker, heard) = watched(in_a_row(2));
     breaker.force_open(at(1));
     breaker.force_open(at(2));
-    let refused = Refused { why: Why::ForcedOpen, until: None };
+    let refused = Refused { cause: RefusalCause::ForcedOpen, until: None };
     assert_eq!(breaker.try_acquire(at(1_000_000)).unwrap_err(), refused);
     breaker.force_close(at(3));
     for _ in 0..10 {
@@ -351,8 +351,10 @@ fn an_idle_one_remembers_nothing_against_the_other_side() {
 
 #[test]
 fn an_observer_may_ask_the_breaker() {
-    let breaker =
-        Arc::new(Breaker::new(in_a_row(1).validate().expect("the figures work"), Rng::new(1)));
+    let breaker = Arc::new(Breaker::new(
+        in_a_row(1).validate().expect("the settings are valid"),
+        Rng::new(1),
+    ));
     let (asked, states) = (Arc::downgrade(&breaker), Arc::new(Mutex::new(Vec::new())));
     let seen = Arc::clone(&states);
     breaker.observe(move |change| {
@@ -366,7 +368,7 @@ fn an_observer_may_ask_the_breaker() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let slow =
         |percent, millis| Some(SlowRate { percent, threshold: Duration::from_millis(millis) });
     let default = Config::default();

@@ -50,7 +50,7 @@ impl Limit {
 #[test]
 fn a_fixed_limit_stays() {
     let config = Config { window: Duration::ZERO, ..Config::fixed(7) };
-    let mut limit = Limit::new(config.validate().expect("the figures work"), Rng::new(7));
+    let mut limit = Limit::new(config.validate().expect("the settings are valid"), Rng::new(7));
     assert_eq!(limit.answered(7, ms(1)), 7);
     assert_eq!(limit.dropped(7), 7);
     assert_eq!(limit.baseline(), None);
@@ -188,7 +188,7 @@ fn a_call_that_says_nothing_changes_nothing() {
 fn a_window_is_evaluated_once_when_it_is_old_and_full_enough() {
     let algorithm = Algorithm::Aimd(Aimd { latency_max: ms(50), ..Aimd::default() });
     let config = Config { algorithm, initial: 20, ..Config::default() };
-    let mut limit = Limit::new(config.validate().expect("the figures work"), Rng::new(7));
+    let mut limit = Limit::new(config.validate().expect("the settings are valid"), Rng::new(7));
     let sample = |latency| Sample { in_flight: 20, ended: Ended::Answered(ms(latency)) };
     for _ in 0..30 {
         assert_eq!(limit.record(sample(1), at(0)), None, "not old enough");
@@ -344,7 +344,7 @@ fn who_does_not_wait_goes_behind_those_who_do() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let default = Config::default();
     let aimd =
         |backoff, latency_max| Algorithm::Aimd(Aimd { backoff, latency_max, ..Aimd::default() });
@@ -378,8 +378,8 @@ fn figures_that_cannot_work_are_refused() {
         let refused: ConfigError = config.validate().expect_err(wrong);
         assert!(refused.to_string().starts_with(wrong), "{refused}");
     }
-    let drawn = Config { initial: 5_000, ..default }.validate().expect("the figures work");
-    assert_eq!(drawn.figures().initial, 1_000, "the start is drawn into the bounds");
+    let drawn = Config { initial: 5_000, ..default }.validate().expect("the settings are valid");
+    assert_eq!(drawn.config().initial, 1_000, "the start is drawn into the bounds");
 }
 
 fn algorithms() -> impl Strategy<Value = Algorithm> {
@@ -510,7 +510,7 @@ proptest! {
             queue_wait_max: ms(30),
             shares: if shared { [100, 80, 60, 40, 20, 20, 10, 1] } else { [100; CLASSES] },
         };
-        let mut limiter = Limiter::new(config.validate().expect("the figures work"), Rng::new(seed));
+        let mut limiter = Limiter::new(config.validate().expect("the settings are valid"), Rng::new(seed));
         let mut model = Model::default();
         for event in events {
             let before = limiter.stats().in_flight;
@@ -541,7 +541,7 @@ proptest! {
             window: Duration::ZERO,
             ..Config::default()
         };
-        let mut limit = Limit::new(config.validate().expect("the figures work"), Rng::new(1));
+        let mut limit = Limit::new(config.validate().expect("the settings are valid"), Rng::new(1));
         for (in_flight, nanos, kind) in samples {
             let ended = match kind {
                 0 => Ended::Dropped,

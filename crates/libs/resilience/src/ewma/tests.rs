@@ -110,7 +110,7 @@ fn what_begins_anew_is_a_guess_until_something_is_seen() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let default = Config::default();
     for (config, wrong) in [
         (Config { decay: Duration::from_millis(9), ..default }, "decay"),

@@ -23,7 +23,7 @@ mod tests;
 
 pub use latencies::Latencies;
 
-use crate::{ConfigError, retry::Asked};
+use crate::{ConfigError, retry::Pushback};
 use quorate_types::{Duration, Instant};
 
 /// When and how often to send copies of a call.
@@ -159,16 +159,16 @@ impl Hedge {
 /// The copies of one call.
 ///
 /// ```
-/// use quorate_resilience::{hedge::{Hedge, ValidConfig}, retry::Asked, Duration, Instant};
+/// use quorate_resilience::{hedge::{Hedge, ValidConfig}, retry::Pushback, Duration, Instant};
 ///
 /// let hedge = Hedge::new(ValidConfig::default());
 /// let mut race = hedge.start(Instant::ZERO);
 /// let second = race.next_at().expect("it may be hedged");
 /// race.sent(second);
 /// assert_eq!(race.next_at(), None, "at most two attempts");
-/// race.failed(second, Asked::Nothing);
+/// race.failed(second, Pushback::None);
 /// assert!(!race.is_over(), "the other attempt may succeed");
-/// race.failed(second, Asked::Nothing);
+/// race.failed(second, Pushback::None);
 /// assert!(race.is_over());
 /// ```
 #[derive(Clone, Debug)]
@@ -208,16 +208,16 @@ impl Race {
     ///
     /// # Panics
     /// If no copy was in flight.
-    pub fn failed(&mut self, now: Instant, asked: Asked) {
+    pub fn failed(&mut self, now: Instant, pushback: Pushback) {
         assert!(self.open > 0, "no copy was open");
         self.open -= 1;
         if self.open == 0 {
             self.next = None;
         }
-        match asked {
-            Asked::Nothing => {}
-            Asked::After(span) => self.next = self.next.map(|next| next.max(now.after(span))),
-            Asked::Never => self.next = None,
+        match pushback {
+            Pushback::None => {}
+            Pushback::After(span) => self.next = self.next.map(|next| next.max(now.after(span))),
+            Pushback::Never => self.next = None,
         }
     }
 

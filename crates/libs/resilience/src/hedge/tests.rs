@@ -36,10 +36,10 @@ fn one_copy_is_no_race() {
 fn while_others_are_open_a_failure_decides_nothing() {
     let mut race = race(3);
     race.sent(at(110));
-    race.failed(at(112), Asked::Nothing);
+    race.failed(at(112), Pushback::None);
     assert!(!race.is_over());
     assert_eq!(race.next_at(), Some(at(120)), "nor does it make the next one sooner");
-    race.failed(at(113), Asked::Nothing);
+    race.failed(at(113), Pushback::None);
     assert!(race.is_over());
     assert_eq!(race.next_at(), None);
 }
@@ -47,7 +47,7 @@ fn while_others_are_open_a_failure_decides_nothing() {
 #[test]
 fn a_first_copy_that_fails_early_is_not_hedged() {
     let mut race = race(3);
-    race.failed(at(105), Asked::After(millis(1)));
+    race.failed(at(105), Pushback::After(millis(1)));
     assert!(race.is_over());
     assert_eq!(race.next_at(), None);
 }
@@ -56,15 +56,15 @@ fn a_first_copy_that_fails_early_is_not_hedged() {
 fn push_back_delays_or_stops_the_next() {
     let mut later = race(3);
     later.sent(at(110));
-    later.failed(at(112), Asked::After(millis(50)));
+    later.failed(at(112), Pushback::After(millis(50)));
     assert_eq!(later.next_at(), Some(at(162)));
     let mut sooner = race(3);
     sooner.sent(at(110));
-    sooner.failed(at(112), Asked::After(millis(1)));
+    sooner.failed(at(112), Pushback::After(millis(1)));
     assert_eq!(sooner.next_at(), Some(at(120)), "the delay stays");
     let mut never = race(3);
     never.sent(at(110));
-    never.failed(at(112), Asked::Never);
+    never.failed(at(112), Pushback::Never);
     assert_eq!(never.next_at(), None);
     assert!(!never.is_over(), "the other one is open");
 }
@@ -92,7 +92,7 @@ fn the_delay_follows_what_was_seen_within_its_bounds() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let with = |percentile| Config { copies_max: 2, delay: Delay::Percentile(percentile) };
     let default = Percentile::default();
     for (config, wrong) in [
@@ -112,16 +112,16 @@ fn figures_that_cannot_work_are_refused() {
 enum Event {
     Due,
     Dry,
-    Failed(Asked),
+    Failed(Pushback),
 }
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         4 => Just(Event::Due),
         1 => Just(Event::Dry),
-        3 => Just(Event::Failed(Asked::Nothing)),
-        1 => (0_u64..50).prop_map(|span| Event::Failed(Asked::After(millis(span)))),
-        1 => Just(Event::Failed(Asked::Never)),
+        3 => Just(Event::Failed(Pushback::None)),
+        1 => (0_u64..50).prop_map(|span| Event::Failed(Pushback::After(millis(span)))),
+        1 => Just(Event::Failed(Pushback::Never)),
     ]
 }
 
@@ -151,11 +151,11 @@ proptest! {
                     race.stop();
                     stopped = true;
                 }
-                Event::Failed(asked) if open > 0 => {
-                    race.failed(at(now), asked);
+                Event::Failed(pushback) if open > 0 => {
+                    race.failed(at(now), pushback);
                     open -= 1;
-                    stopped |= asked == Asked::Never || open == 0;
-                    if let Asked::After(span) = asked {
+                    stopped |= pushback == Pushback::Never || open == 0;
+                    if let Pushback::After(span) = pushback {
                         not_before = not_before.max(now + span.as_millis() as u64);
                     }
                 }

@@ -18,7 +18,7 @@ use super::{
     marks::{FailFast, RefusedHere},
     outcome::status_of,
 };
-use crate::retry::Asked;
+use crate::retry::Pushback;
 use quorate_types::Duration;
 
 /// The header with which a server requests a pause before the next attempt, or no further attempts.
@@ -37,7 +37,7 @@ pub(super) struct Failure {
     pub(super) not_done: bool,
     /// Whether it claims to have had no effect, even without proof.
     pub(super) claims_not_done: bool,
-    pub(super) asked: Asked,
+    pub(super) pushback: Pushback,
 }
 
 impl Failure {
@@ -63,13 +63,13 @@ impl Failure {
         let refusal = status.get_details_error_info();
         let refusal = refusal.as_ref().map(|info| (info.domain.as_str(), info.reason.as_str()));
         let here = response.extensions().get::<RefusedHere>().is_some();
-        let asked = match asked(headers, &status) {
-            _ if response.extensions().get::<FailFast>().is_some() => Asked::Never,
+        let pushback = match pushback(headers, &status) {
+            _ if response.extensions().get::<FailFast>().is_some() => Pushback::Never,
             // The breaker of one server says nothing about the others, so do not wait for it.
-            Asked::After(_) if !here && refusal == Some((REFUSAL_DOMAIN, CIRCUIT_OPEN)) => {
-                Asked::Nothing
+            Pushback::After(_) if !here && refusal == Some((REFUSAL_DOMAIN, CIRCUIT_OPEN)) => {
+                Pushback::None
             }
-            asked => asked,
+            pushback => pushback,
         };
         let claims_not_done = here
             || match refusal {
@@ -78,12 +78,12 @@ impl Failure {
                 None => false,
             };
         let not_done = here || (trusts_details && claims_not_done);
-        let failure = Self { code, not_done, claims_not_done, asked };
+        let failure = Self { code, not_done, claims_not_done, pushback };
         let may_pass = match code {
             Code::Unavailable => true,
             // Without a request to retry, the error is permanent, for example if a message is too
             // large.
-            Code::ResourceExhausted => failure.not_done || asked != Asked::Nothing,
+            Code::ResourceExhausted => failure.not_done || pushback != Pushback::None,
             _ => refusal == Some((QUORATE_DOMAIN, OUTCOME_UNKNOWN)),
         };
         may_pass.then_some(failure)
@@ -91,8 +91,8 @@ impl Failure {
 
     fn in_error(error: &(dyn Error + 'static)) -> Option<Self> {
         let failure = |not_done| {
-            let (code, asked) = (Code::Unavailable, Asked::Nothing);
-            Some(Self { code, not_done, claims_not_done: not_done, asked })
+            let (code, pushback) = (Code::Unavailable, Pushback::None);
+            Some(Self { code, not_done, claims_not_done: not_done, pushback })
         };
         if NotSent::is_in(error) || causes(error).any(is_refused) {
             return failure(true);
@@ -129,13 +129,14 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
 
 /// What a status says about further attempts: by push-back, else by `RetryInfo`. A negative or
 /// malformed push-back means none.
-fn asked(headers: &HeaderMap, status: &Status) -> Asked {
+fn pushback(headers: &HeaderMap, status: &Status) -> Pushback {
     if let Some(value) = headers.get(PUSHBACK) {
         let millis = value.to_str().ok().and_then(|text| text.parse().ok());
-        return millis.map_or(Asked::Never, |millis| Asked::After(Duration::from_millis(millis)));
+        return millis
+            .map_or(Pushback::Never, |millis| Pushback::After(Duration::from_millis(millis)));
     }
     let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);
-    delay.map_or(Asked::Nothing, Asked::After)
+    delay.map_or(Pushback::None, Pushback::After)
 }
 
 #[cfg(test)]
@@ -150,8 +151,8 @@ mod tests {
         Failure::of(&Ok(status.into_http()), true)
     }
 
-    fn failure(code: Code, not_done: bool, asked: Asked) -> Failure {
-        Failure { code, not_done, claims_not_done: not_done, asked }
+    fn failure(code: Code, not_done: bool, pushback: Pushback) -> Failure {
+        Failure { code, not_done, claims_not_done: not_done, pushback }
     }
 
     fn of_error(error: impl Into<BoxError>) -> Option<Failure> {
@@ -168,7 +169,10 @@ mod tests {
     fn our_own_refusals_say_that_nothing_was_done() {
         for reason in [Reason::NotLeader, Reason::Draining, Reason::Overloaded] {
             let failure = of(from_refusal(refusal(reason, "no"))).expect("it passes");
-            assert!(failure.not_done && matches!(failure.asked, Asked::After(_)), "{reason:?}");
+            assert!(
+                failure.not_done && matches!(failure.pushback, Pushback::After(_)),
+                "{reason:?}"
+            );
         }
         let lost = of(from_refusal(refusal(Reason::OutcomeUnknown, "lost"))).expect("it passes");
         assert!(!lost.not_done);
@@ -181,7 +185,7 @@ mod tests {
     fn what_came_over_the_wire_is_believed_only_where_the_caller_allows_it() {
         let reported = from_refusal(refusal(Reason::NotLeader, "of a service further on"));
         let doubted = Failure::of(&Ok(reported.into_http()), false).expect("it passes");
-        assert!(!doubted.not_done && matches!(doubted.asked, Asked::After(_)), "{doubted:?}");
+        assert!(!doubted.not_done && matches!(doubted.pushback, Pushback::After(_)), "{doubted:?}");
         assert!(doubted.claims_not_done, "the layers above may rely on it");
         let here = Refusal {
             code: Code::Unavailable,
@@ -199,7 +203,7 @@ mod tests {
         for code in [Code::Unavailable, Code::ResourceExhausted] {
             let details = ErrorDetails::with_error_info("FULL", REFUSAL_DOMAIN, []);
             let status = Status::with_error_details(code, "no place is free", details);
-            let expected = failure(code, true, Asked::Nothing);
+            let expected = failure(code, true, Pushback::None);
             assert_eq!(of(status), Some(expected));
         }
     }
@@ -207,14 +211,14 @@ mod tests {
     #[test]
     fn what_others_answer_is_doubtful_even_if_it_invites_back() {
         let plain = of(Status::unavailable("a proxy")).expect("it passes");
-        assert!(!plain.not_done && plain.asked == Asked::Nothing);
+        assert!(!plain.not_done && plain.pushback == Pushback::None);
         assert_eq!(of(Status::resource_exhausted("too large")), None);
         assert_eq!(of(Status::unknown("a bug")), None);
         assert_eq!(of(Status::ok("")), None);
         let delay = Duration::from_millis(70);
         let details = ErrorDetails::with_retry_info(Some(delay));
         let status = Status::with_error_details(Code::ResourceExhausted, "busy", details);
-        let expected = failure(Code::ResourceExhausted, false, Asked::After(delay));
+        let expected = failure(Code::ResourceExhausted, false, Pushback::After(delay));
         assert_eq!(of(status), Some(expected));
     }
 
@@ -224,19 +228,19 @@ mod tests {
             let answer = Response::builder().status(status).body(Body::new("<html>".to_owned()));
             Failure::of(&Ok(answer.expect("a status of HTTP")), true)
         };
-        let expected = failure(Code::Unavailable, false, Asked::Nothing);
+        let expected = failure(Code::Unavailable, false, Pushback::None);
         assert_eq!((answer(502), answer(503)), (Some(expected), Some(expected)));
         assert_eq!((answer(404), answer(500)), (None, None));
     }
 
     #[test]
     fn a_push_back_is_obeyed_and_a_negative_one_says_never() {
-        let after = Asked::After(Duration::from_millis(250));
+        let after = Pushback::After(Duration::from_millis(250));
         let failure = pushed_back(Code::Unavailable, "250").expect("it passes");
-        assert_eq!((failure.asked, failure.not_done), (after, false));
+        assert_eq!((failure.pushback, failure.not_done), (after, false));
         for never in ["-1", "soon", "", "99999999999999999999999"] {
             let failure = pushed_back(Code::Unavailable, never).expect("it is reported");
-            assert_eq!((failure.asked, failure.not_done), (Asked::Never, false), "{never:?}");
+            assert_eq!((failure.pushback, failure.not_done), (Pushback::Never, false), "{never:?}");
         }
         assert_eq!(pushed_back(Code::NotFound, "250"), None, "final is final");
     }

@@ -203,7 +203,7 @@ impl Stack {
             open,
             ..circuit_breaker::Config::default()
         };
-        let works = "the figures work";
+        let works = "the settings are valid";
         let shed = GrpcLoadShedLayer::new(load_shed::ValidConfig::default());
         let breakers = GrpcCircuitBreakerLayer::new(breaker.validate().expect(works)).by_path();
         let limit = GrpcConcurrencyLimitLayer::new(in_all.validate().expect(works)).count_streams();

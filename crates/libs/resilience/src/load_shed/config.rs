@@ -71,7 +71,7 @@ impl Default for ValidConfig {
 impl ValidConfig {
     /// The parameters.
     #[must_use]
-    pub const fn figures(&self) -> &Config {
+    pub const fn config(&self) -> &Config {
         &self.0
     }
 

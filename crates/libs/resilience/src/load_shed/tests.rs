@@ -214,7 +214,7 @@ fn without_anyone_the_pressure_falls_too() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let default = Config::default();
     for (config, wrong) in [
         (Config { target: Duration::ZERO, ..default }, "target"),

@@ -49,7 +49,7 @@ pub enum Event<K> {
         /// The host.
         host: K,
         /// The detection.
-        why: Why,
+        cause: EjectionCause,
         /// It returns at the first sweep after this time.
         until: Instant,
         /// The multiplier of its ejection time: 1 for the first ejection, one more for each that
@@ -65,7 +65,7 @@ pub enum Event<K> {
 
 /// The detection that found a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum EjectionCause {
     /// Its success rate was far below that of the others.
     SuccessRate,
     /// Its failure percentage exceeded the threshold.
@@ -107,8 +107,8 @@ impl<K: Ord + Clone> Detector<K> {
             .filter(|(_, host)| host.tally.take_tripped())
             .map(|(key, _)| key.clone())
             .collect();
-        let why = Why::ConsecutiveFailures;
-        self.eject(&tripped, rule.enforcement_percentage, why, now, rng)
+        let cause = EjectionCause::ConsecutiveFailures;
+        self.eject(&tripped, rule.enforcement_percentage, cause, now, rng)
     }
 
     /// Performs a sweep if it is due (see [`next_deadline`](Self::next_deadline)): evaluates the
@@ -128,12 +128,18 @@ impl<K: Ord + Clone> Detector<K> {
         if let Some(rule) = self.config.0.success_rate {
             let outliers = named(sweep::by_success_rate(&rule, &counts));
             let enforcement = rule.enforcement_percentage;
-            events.extend(self.eject(&outliers, enforcement, Why::SuccessRate, now, rng));
+            events.extend(self.eject(&outliers, enforcement, EjectionCause::SuccessRate, now, rng));
         }
         if let Some(rule) = self.config.0.failure_percentage {
             let outliers = named(sweep::by_failure_percentage(&rule, &counts));
             let enforcement = rule.enforcement_percentage;
-            events.extend(self.eject(&outliers, enforcement, Why::FailurePercentage, now, rng));
+            events.extend(self.eject(
+                &outliers,
+                enforcement,
+                EjectionCause::FailurePercentage,
+                now,
+                rng,
+            ));
         }
         self.release(now, &mut events);
         events
@@ -163,7 +169,7 @@ impl<K: Ord + Clone> Detector<K> {
         &mut self,
         suspects: &[K],
         enforcement_percentage: u32,
-        why: Why,
+        cause: EjectionCause,
         now: Instant,
         rng: &mut Rng,
     ) -> Vec<Event<K>> {
@@ -182,7 +188,7 @@ impl<K: Ord + Clone> Detector<K> {
             host.ejected = Some(now);
             host.multiplier = host.multiplier.saturating_add(1);
             let until = now.after(ejection_time(config, host.multiplier));
-            events.push(Event::Ejected { host: key.clone(), why, until, times: host.multiplier });
+            events.push(Event::Ejected { host: key.clone(), cause, until, times: host.multiplier });
         }
         events
     }

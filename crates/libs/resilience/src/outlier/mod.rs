@@ -17,5 +17,5 @@ mod tally;
 mod tests;
 
 pub use config::{Config, ConsecutiveFailures, FailurePercentage, SuccessRate, ValidConfig};
-pub use detector::{Detector, Event, Why};
+pub use detector::{Detector, EjectionCause, Event};
 pub use tally::Tally;

@@ -57,8 +57,8 @@ fn only_consecutive() -> Config {
     Config { consecutive_failures: Some(ConsecutiveFailures::default()), ..Config::off() }
 }
 
-const fn ejected(host: u64, why: Why, until: Instant, times: u32) -> Event<u64> {
-    Event::Ejected { host, why, until, times }
+const fn ejected(host: u64, cause: EjectionCause, until: Instant, times: u32) -> Event<u64> {
+    Event::Ejected { host, cause, until, times }
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn the_defaults_are_those_of_a50_and_envoy() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let default = Config::default();
     let rate = SuccessRate { enforcement_percentage: 101, ..SuccessRate::default() };
     let percentage = FailurePercentage { threshold: 101, ..FailurePercentage::default() };
@@ -105,7 +105,7 @@ fn a_host_with_a_poor_success_rate_is_ejected_at_the_sweep() {
     bench.all_good();
     bench.calls(2, 0, 100);
     assert_eq!(bench.tick(9), [], "not before the interval is over");
-    assert_eq!(bench.tick(10), [ejected(2, Why::SuccessRate, at(40), 1)]);
+    assert_eq!(bench.tick(10), [ejected(2, EjectionCause::SuccessRate, at(40), 1)]);
     assert!(bench.detector.is_ejected(&2) && !bench.detector.is_ejected(&1));
     assert_eq!(bench.detector.next_deadline(), Some(at(20)));
 }
@@ -115,7 +115,7 @@ fn a_host_that_fails_too_much_is_ejected_whatever_the_others_do() {
     let mut bench = Bench::new(only_percentage(), 5);
     bench.calls(4, 5, 45);
     (0..4).for_each(|host| bench.calls(host, 10, 40));
-    assert_eq!(bench.tick(10), [ejected(4, Why::FailurePercentage, at(40), 1)]);
+    assert_eq!(bench.tick(10), [ejected(4, EjectionCause::FailurePercentage, at(40), 1)]);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_host_found_by_two_detections_is_ejected_once() {
     let mut bench = Bench::new(config, 5);
     (0..4).for_each(|host| bench.calls(host, 100, 0));
     bench.calls(4, 0, 100);
-    assert_eq!(bench.tick(10), [ejected(4, Why::SuccessRate, at(40), 1)]);
+    assert_eq!(bench.tick(10), [ejected(4, EjectionCause::SuccessRate, at(40), 1)]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn failures_in_a_row_eject_at_once() {
     assert_eq!(bench.tallies[3].run(), 0);
     let woken: Vec<_> = (0..7).map(|_| bench.tallies[3].record(false)).collect();
     assert_eq!(woken, [false, false, false, false, true, false, false], "said once");
-    assert_eq!(bench.enforce(2), [ejected(3, Why::ConsecutiveFailures, at(32), 1)]);
+    assert_eq!(bench.enforce(2), [ejected(3, EjectionCause::ConsecutiveFailures, at(32), 1)]);
     assert_eq!(bench.enforce(2), [], "a second call does nothing");
 }
 
@@ -163,7 +163,7 @@ fn a_success_after_the_run_does_not_take_it_back() {
 fn a_missed_wake_up_is_made_up_for_by_the_sweep() {
     let mut bench = Bench::new(only_consecutive(), 1);
     (0..5).for_each(|_| _ = bench.tallies[0].record(false));
-    assert_eq!(bench.tick(10), [ejected(0, Why::ConsecutiveFailures, at(40), 1)]);
+    assert_eq!(bench.tick(10), [ejected(0, EjectionCause::ConsecutiveFailures, at(40), 1)]);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_run_without_disk_space_must_be_failed_anew() {
 fn a_host_returns_at_the_first_sweep_after_its_time() {
     let mut bench = Bench::new(only_consecutive(), 3);
     (0..5).for_each(|_| _ = bench.tallies[1].record(false));
-    assert_eq!(bench.enforce(10), [ejected(1, Why::ConsecutiveFailures, at(40), 1)]);
+    assert_eq!(bench.enforce(10), [ejected(1, EjectionCause::ConsecutiveFailures, at(40), 1)]);
     (0..4).for_each(|_| _ = bench.tallies[1].record(false));
     for sweep in [20, 30, 40] {
         assert_eq!(bench.tick(sweep), [], "at {sweep} s; at 40 s the time is not yet over");
@@ -247,8 +247,8 @@ fn at_most_the_share_is_ejected_and_the_worst_first() {
     bench.calls(7, 0, 1_000);
     bench.calls(5, 0, 500);
     let until = at(40);
-    let why = Why::FailurePercentage;
-    assert_eq!(bench.tick(10), [ejected(7, why, until, 1), ejected(5, why, until, 1)]);
+    let cause = EjectionCause::FailurePercentage;
+    assert_eq!(bench.tick(10), [ejected(7, cause, until, 1), ejected(5, cause, until, 1)]);
     assert_eq!(bench.detector.ejected(), 2);
 }
 

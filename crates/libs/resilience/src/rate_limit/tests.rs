@@ -14,7 +14,7 @@ fn at(millis: u64) -> Instant {
 /// One call per 10 ms.
 fn limiter(burst: u32) -> RateLimiter {
     let config = Config { rate: 100, period: Duration::from_secs(1), burst };
-    RateLimiter::new(config.validate().expect("the figures work"))
+    RateLimiter::new(config.validate().expect("the settings are valid"))
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_reservation_given_back_frees_capacity_if_it_was_the_last() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let default = Config::default();
     for (config, wrong) in [
         (Config { rate: 0, ..default }, "rate"),
@@ -92,7 +92,7 @@ fn figures_that_cannot_work_are_refused() {
     }
     let year = Config { rate: 1, period: Duration::from_secs(86_400), burst: 366 };
     assert!(Config { burst: 367, ..year }.validate().is_err());
-    let limiter = RateLimiter::new(year.validate().expect("the figures work"));
+    let limiter = RateLimiter::new(year.validate().expect("the settings are valid"));
     let late = Instant::from_nanos(u64::MAX - 1);
     for now in [at(0), late] {
         assert_eq!(limiter.try_take(366, now), Ok(()), "nothing overflows");
@@ -108,7 +108,7 @@ proptest! {
         calls in prop::collection::vec((0_u64..20_000_000, 1_u32..4, 0_u64..40, any::<bool>()), 1..150),
     ) {
         let period = Duration::from_secs(1);
-        let limiter = RateLimiter::new(Config { rate, period, burst }.validate().expect("the figures work"));
+        let limiter = RateLimiter::new(Config { rate, period, burst }.validate().expect("the settings are valid"));
         let (mut now, mut sent) = (Instant::ZERO, Vec::new());
         for (later, n, wait_ms, keeps) in calls {
             now = now.after(Duration::from_nanos(later));

@@ -103,7 +103,7 @@ fn what_was_paid_in_is_forgotten_after_the_window() {
 }
 
 #[test]
-fn figures_that_cannot_work_are_refused() {
+fn settings_that_cannot_work_are_refused() {
     let budgets = [
         (Config::Tokens(Tokens { max: 0, ratio: 0.1 }), "max"),
         (Config::Tokens(Tokens { max: 1_001, ratio: 0.1 }), "max"),

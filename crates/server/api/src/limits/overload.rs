@@ -202,7 +202,8 @@ impl Overload {
             shares: CLASS_SHARES_PERCENT,
             ..concurrency_limit::Config::default()
         };
-        let limit = limit.validate().expect("these figures work, and a node takes at least a call");
+        let limit =
+            limit.validate().expect("these settings are valid, and a node takes at least a call");
         let limit = Arc::new(Entry::new(limit, Clock::start(), "this node".to_owned()));
         let shed = load_shed::Config {
             target: DELAY_TARGET,
@@ -210,7 +211,7 @@ impl Overload {
             classes: 4,
             never_shed: 1,
         };
-        let shed = LoadShedHandle::new(shed.validate().expect("these figures work"));
+        let shed = LoadShedHandle::new(shed.validate().expect("these settings are valid"));
         let (of, read) = (Arc::clone(&limit), shed.clone());
         metrics.read_overload(move || {
             let stats = of.stats();

@@ -10,7 +10,7 @@ use crate::models::parameters::instant;
 use crate::recorder::{Ended, Recorder, list};
 use quorate_client::balance::{
     Endpoint, LeastRequests, Policy, Random,
-    policy::{self, Asked, Candidates},
+    policy::{self, Candidates, PickInfo},
 };
 use quorate_resilience::{
     deadline::{self, Deadline},
@@ -197,7 +197,8 @@ impl<'a> Run<'a> {
             0 => self.backends[at].load(),
             _ => self.backends[at].reported,
         };
-        let asked = Asked { key: None, chance: self.rng.next_u64(), now: instant(self.scene.now) };
+        let asked =
+            PickInfo { key: None, chance: self.rng.next_u64(), now: instant(self.scene.now) };
         let policy: &dyn Policy = match self.model.policy {
             Balancing::Random => &Random,
             Balancing::LeastRequests => &LeastRequests,

@@ -11,7 +11,9 @@ use tonic::{Code, body::Body};
 
 use crate::{
     callback::Panics,
-    circuit_breaker::{Breaker, Reason, Refused, State, Transition, ValidConfig, Verdict, Why},
+    circuit_breaker::{
+        Breaker, Reason, RefusalCause, Refused, State, Transition, ValidConfig, Verdict,
+    },
     hang,
     layers::{
         Outcome,
@@ -168,24 +170,24 @@ impl Circuit {
         let of = self.key.as_deref().unwrap_or("this service");
         let last = self.breaker.last_transition();
         // Only a probe that has just begun is worth waiting for.
-        let may_close_soon = refused.why == Why::ProbesOut
+        let may_close_soon = refused.cause == RefusalCause::ProbesOut
             && last.is_some_and(|last| now.since(last.at) < PROBES_OUT_RETRY);
         let last = last.map(|last| last.reason);
-        let retry_after = match refused.why {
-            Why::Open => refused.until.map(|until| until.since(now)),
-            Why::ProbesOut => Some(PROBES_OUT_RETRY),
-            Why::ForcedOpen => None,
+        let retry_after = match refused.cause {
+            RefusalCause::Open => refused.until.map(|until| until.since(now)),
+            RefusalCause::ProbesOut => Some(PROBES_OUT_RETRY),
+            RefusalCause::ForcedOpen => None,
         };
-        let message = match (refused.why, last) {
-            (Why::ForcedOpen, _) => {
+        let message = match (refused.cause, last) {
+            (RefusalCause::ForcedOpen, _) => {
                 format!(
                     "the circuit breaker of {of} was opened manually; wait until an operator closes it"
                 )
             }
-            (Why::ProbesOut, _) => format!(
+            (RefusalCause::ProbesOut, _) => format!(
                 "the circuit breaker of {of} is half-open and waits for its probes; retry soon"
             ),
-            (Why::Open, reason) => {
+            (RefusalCause::Open, reason) => {
                 let reason = reason.unwrap_or(Reason::ProbeFailed);
                 let wait = retry_after.unwrap_or_default();
                 format!(

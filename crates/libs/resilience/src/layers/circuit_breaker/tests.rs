@@ -61,7 +61,7 @@ fn config() -> Config {
 }
 
 fn layer() -> GrpcCircuitBreakerLayer {
-    GrpcCircuitBreakerLayer::new(config().validate().expect("the figures work"))
+    GrpcCircuitBreakerLayer::new(config().validate().expect("the settings are valid"))
 }
 
 fn trailers(code: Code) -> Result<Frame<Bytes>, Status> {
@@ -168,7 +168,7 @@ async fn a_refusal_says_who_why_and_when_and_is_not_sent() {
         "the circuit breaker of this service is open because 2 consecutive calls failed; \
          retry in 600ms or use another endpoint"
     );
-    let info = refused.get_details_error_info().expect("it says why");
+    let info = refused.get_details_error_info().expect("it says cause");
     assert_eq!((info.reason.as_str(), info.domain.as_str()), (CIRCUIT_OPEN, REFUSAL_DOMAIN));
     assert_eq!(info.metadata["state"], "open");
     let retry = refused.get_details_retry_info().expect("it says when").retry_delay;
@@ -233,7 +233,7 @@ async fn each_method_has_its_own_breaker_where_it_is_asked_for() {
         Code::Ok
     );
     let refused = call(&mut client, "/a").await.expect("it answers").expect("it has a status");
-    assert_eq!(refused.get_details_error_info().expect("it says why").metadata["key"], "/a");
+    assert_eq!(refused.get_details_error_info().expect("it says cause").metadata["key"], "/a");
     let handle = layer.handle();
     let names: Vec<_> = handle
         .states()
@@ -365,7 +365,7 @@ async fn it_stands_between_a_tonic_client_and_a_tonic_server() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has ports");
     let address = listener.local_addr().expect("it is bound");
     let two = rate_limit::Config { rate: 1, period: Duration::from_secs(3_600), burst: 2 };
-    let limit = GrpcRateLimitLayer::new(two.validate().expect("the figures work")).by_path();
+    let limit = GrpcRateLimitLayer::new(two.validate().expect("the settings are valid")).by_path();
     let limit = limit.limit_health_checks();
     let limited = limit.handle();
     let (_reporter, health) = tonic_health::server::health_reporter();
@@ -411,7 +411,7 @@ async fn what_its_deadline_ends_counts_as_a_failure() {
     *says.lock().expect("not poisoned") = Answer::Never;
     let limit = deadline::Config { default: Some(Duration::from_millis(20)), ..Default::default() };
     let mut stack =
-        GrpcDeadlineLayer::new(limit.validate().expect("the figures work")).layer(client);
+        GrpcDeadlineLayer::new(limit.validate().expect("the settings are valid")).layer(client);
     for _ in 0..2 {
         assert_eq!(code_of(&mut stack).await, Code::DeadlineExceeded);
     }
@@ -422,7 +422,7 @@ async fn what_its_deadline_ends_counts_as_a_failure() {
 async fn what_a_layer_further_in_refuses_says_nothing_of_the_other_side() {
     let layer = layer();
     let one = rate_limit::Config { rate: 1, burst: 1, ..rate_limit::Config::default() };
-    let limit = GrpcRateLimitLayer::new(one.validate().expect("the figures work"));
+    let limit = GrpcRateLimitLayer::new(one.validate().expect("the settings are valid"));
     let inside = tower::service_fn(async |_: Request<Body>| {
         Ok::<_, BoxError>(Status::ok("").into_http::<Body>())
     });
@@ -440,7 +440,7 @@ async fn what_its_deadline_ends_after_its_headers_counts_too() {
     let (client, says) = client(&layer);
     *says.lock().expect("not poisoned") = Answer::EndlessBody;
     let limit = deadline::Config { default: Some(Duration::from_millis(20)), ..Default::default() };
-    let deadline = GrpcDeadlineLayer::new(limit.validate().expect("the figures work"));
+    let deadline = GrpcDeadlineLayer::new(limit.validate().expect("the settings are valid"));
     let mut stack = BoxCloneService::new(deadline.layer(client));
     for _ in 0..2 {
         let status = call(&mut stack, "/a").await.expect("it answers").expect("it has a status");
@@ -461,7 +461,7 @@ async fn what_its_deadline_ends_after_its_headers_counts_too() {
 async fn a_stream_that_continues_for_long_is_not_slow() {
     let slow = SlowRate { percent: 50, threshold: Duration::from_secs(1) };
     let config = Config { slow_rate: Some(slow), minimum_calls: 2, ..config() };
-    let layer = GrpcCircuitBreakerLayer::new(config.validate().expect("the figures work"));
+    let layer = GrpcCircuitBreakerLayer::new(config.validate().expect("the settings are valid"));
     let (mut client, says) = client(&layer);
     *says.lock().expect("not poisoned") = Answer::LongStream;
     for _ in 0..5 {

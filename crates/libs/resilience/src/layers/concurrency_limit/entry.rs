@@ -91,7 +91,7 @@ impl fmt::Debug for ConcurrencyLimitHandle {
 
 /// Why a call got no slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum RefusalCause {
     /// The queue was full.
     Full,
     /// It was displaced from the queue by more important calls.
@@ -101,7 +101,7 @@ pub enum Why {
 }
 
 /// The message to a waiting call.
-type Turn = Result<Permit, Why>;
+type Turn = Result<Permit, RefusalCause>;
 
 /// A limit and its queue.
 pub struct Entry {
@@ -194,7 +194,7 @@ impl Entry {
         self: &Arc<Self>,
         class: u8,
         give_up_at: Option<TokioInstant>,
-    ) -> Result<Permit, Why> {
+    ) -> Result<Permit, RefusalCause> {
         match self.arrive(class) {
             Arrival::Reported(entered) => entered,
             Arrival::Queued(queued) => queued.turn(give_up_at).await,
@@ -215,11 +215,11 @@ impl Entry {
                 self.report_delay(class, Duration::ZERO, now);
                 Arrival::Reported(Ok(Permit::new(Arc::clone(self), permit)))
             }
-            Admission::Refused => Arrival::Reported(Err(self.refused(Why::Full))),
+            Admission::Refused => Arrival::Reported(Err(self.refused(RefusalCause::Full))),
             Admission::Queued { ticket, until, displaced } => {
                 if let Some(displaced) = displaced {
                     // If its caller has just left, there is no receiver.
-                    let _ = displaced.send(Err(Why::Displaced));
+                    let _ = displaced.send(Err(RefusalCause::Displaced));
                 }
                 let turn = turn.expect("a queued call has made its waiter");
                 let waiting = Waiting { entry: Arc::clone(self), ticket };
@@ -231,7 +231,7 @@ impl Entry {
     /// Takes a slot if one is free now. The caller reports a rejection.
     pub fn try_enter(self: &Arc<Self>, class: u8) -> Option<Permit> {
         let Some(permit) = self.machine().try_arrive(class) else {
-            self.refused(Why::Full);
+            self.refused(RefusalCause::Full);
             return None;
         };
         self.report_delay(class, Duration::ZERO, self.clock.now());
@@ -260,7 +260,7 @@ impl Entry {
             match next {
                 None => break,
                 Some(Next::Expired(waiter)) => {
-                    let _ = waiter.send(Err(Why::Expired));
+                    let _ = waiter.send(Err(RefusalCause::Expired));
                 }
                 Some(Next::Admitted { waiter, permit, class, since }) => {
                     self.report_delay(class, now.since(since), now);
@@ -288,7 +288,7 @@ impl Entry {
     }
 
     /// Records a rejection.
-    fn refused(&self, why: Why) -> Why {
+    fn refused(&self, why: RefusalCause) -> RefusalCause {
         if self.refuses.started(self.clock.now()) {
             let (name, Stats { limit, in_flight, queued, .. }) = (&self.name, self.stats());
             tracing::warn!(name, limit, in_flight, queued, "concurrency limit rejects calls");
@@ -297,12 +297,12 @@ impl Entry {
     }
 
     /// The response to a call without a slot.
-    pub fn answer(&self, why: Why) -> Response<Body> {
+    pub fn answer(&self, why: RefusalCause) -> Response<Body> {
         let limit = self.stats().limit;
         let why = match why {
-            Why::Full => "the queue is full",
-            Why::Displaced => "it was displaced from the queue by more important calls",
-            Why::Expired => "it waited in the queue for too long",
+            RefusalCause::Full => "the queue is full",
+            RefusalCause::Displaced => "it was displaced from the queue by more important calls",
+            RefusalCause::Expired => "it waited in the queue for too long",
         };
         let message = format!(
             "the concurrency limit of {name} rejected the call before it began: {why} (limit: {limit} \
@@ -353,7 +353,7 @@ impl Queued {
         let until = entry.clock.at(until);
         let until = give_up_at.map_or(until, |give_up_at| give_up_at.min(until));
         let got = waiting.turn(turn, until).await;
-        if matches!(got, Err(Why::Expired)) {
+        if matches!(got, Err(RefusalCause::Expired)) {
             let gone = entry.clock.now();
             entry.report_delay(class, gone.since(since), gone);
         }
@@ -370,13 +370,13 @@ struct Waiting {
 impl Waiting {
     async fn turn(self, mut turn: oneshot::Receiver<Turn>, until: TokioInstant) -> Turn {
         if let Ok(reported) = timeout_at(until, &mut turn).await {
-            return reported.unwrap_or(Err(Why::Expired));
+            return reported.unwrap_or(Err(RefusalCause::Expired));
         }
         if self.entry.machine().leave(self.ticket, true).is_some() {
-            return Err(Why::Expired);
+            return Err(RefusalCause::Expired);
         }
         // It has just left the queue, and the message is about to arrive.
-        turn.await.unwrap_or(Err(Why::Expired))
+        turn.await.unwrap_or(Err(RefusalCause::Expired))
     }
 }
 

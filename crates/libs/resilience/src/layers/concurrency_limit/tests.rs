@@ -479,7 +479,7 @@ fn adaptive() -> GrpcConcurrencyLimitLayer {
 async fn what_a_layer_further_in_refuses_says_nothing_about_load() {
     let layer = adaptive();
     let one = rate_limit::Config { rate: 1, burst: 1, ..rate_limit::Config::default() };
-    let rate = GrpcRateLimitLayer::new(one.validate().expect("the figures work"));
+    let rate = GrpcRateLimitLayer::new(one.validate().expect("the settings are valid"));
     let fine = service_fn(|_: Request<Body>| async {
         Ok::<_, Infallible>(Status::ok("").into_http::<Body>())
     });

@@ -233,7 +233,7 @@ where
             drop(running);
             return settle(answered, Copy(copy), fed);
         };
-        race.failed(now, failure.asked);
+        race.failed(now, failure.pushback);
         if race.is_over() {
             fed.iter().for_each(|budget| budget.failed());
             return doubtful.filter(|_| failure.claims_not_done).unwrap_or(answered);

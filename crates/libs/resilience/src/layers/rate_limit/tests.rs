@@ -20,7 +20,7 @@ type Client = BoxCloneService<Request<Body>, Response<Body>, BoxError>;
 /// One call per 100 ms, and a burst of two.
 fn layer() -> GrpcRateLimitLayer {
     let config = Config { rate: 10, period: Duration::from_secs(1), burst: 2 };
-    GrpcRateLimitLayer::new(config.validate().expect("the figures work"))
+    GrpcRateLimitLayer::new(config.validate().expect("the settings are valid"))
 }
 
 fn client(layer: &GrpcRateLimitLayer) -> Client {
@@ -126,7 +126,7 @@ async fn each_key_has_its_own_rate_and_idle_keys_are_evicted() {
 #[test]
 fn threads_together_get_no_more_than_the_burst() {
     let config = Config { rate: 1, period: Duration::from_secs(1), burst: 1_000 };
-    let limiter = Arc::new(RateLimiter::new(config.validate().expect("the figures work")));
+    let limiter = Arc::new(RateLimiter::new(config.validate().expect("the settings are valid")));
     let threads: Vec<_> = (0..4)
         .map(|_| {
             let limiter = Arc::clone(&limiter);
@@ -148,7 +148,7 @@ async fn no_call_waits_longer_than_leaves_time_for_an_answer() {
         Ok::<_, BoxError>(Status::ok("").into_http::<Body>())
     };
     let deadline = deadline::Config { default: Some(Duration::from_secs(1)), ..Default::default() };
-    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the figures work"));
+    let deadline = GrpcDeadlineLayer::new(deadline.validate().expect("the settings are valid"));
     let client = deadline.layer(layer.layer(tower::service_fn(answers)));
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..150 {

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     deadline::Deadline,
-    retry::{Decision, Failed, ValidConfig, Why},
+    retry::{Decision, Failed, GiveUpCause, ValidConfig},
     retry_budget::RetryBudget,
 };
 use quorate_runtime::Clock;
@@ -261,7 +261,7 @@ where
                 budget.failed();
             }
             let may_repeat = repeatable || failure.not_done;
-            let failed = Failed { attempts, may_repeat, asked: failure.asked, deadline };
+            let failed = Failed { attempts, may_repeat, pushback: failure.pushback, deadline };
             let now = layer.clock.now();
             match layer.decide(&failed, now) {
                 Decision::GiveUp(why) => {
@@ -317,10 +317,10 @@ impl Counters {
         }
     }
 
-    fn gave_up(&self, why: Why, parts: &Parts, failure: &Failure, now: Instant) {
+    fn gave_up(&self, why: GiveUpCause, parts: &Parts, failure: &Failure, now: Instant) {
         self.given_up(why).fetch_add(1, Relaxed);
         let path = parts.uri.path();
-        if why == Why::Budget && self.dry.started(now) {
+        if why == GiveUpCause::Budget && self.dry.started(now) {
             tracing::warn!(path, "too many calls fail, retry budget exhausted");
         }
         tracing::debug!(path, ?why, %failure, "call failed, not retrying");

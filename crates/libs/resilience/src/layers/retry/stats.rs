@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::{log_limit::LogOnce, retry::Why};
+use crate::{log_limit::LogOnce, retry::GiveUpCause};
 
 /// The statistics of a retry layer since it was created, including its clones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Stats {
     pub given_up: GivenUp,
 }
 
-/// Failed calls that were not repeated, by reason; see [`Why`].
+/// Failed calls that were not repeated, by reason; see [`GiveUpCause`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GivenUp {
     /// They may have had an effect, and cannot safely be executed twice.
@@ -47,7 +47,7 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) const fn given_up(&self, why: Why) -> &AtomicU64 {
+    pub(super) const fn given_up(&self, why: GiveUpCause) -> &AtomicU64 {
         &self.given_up[why as usize]
     }
 
@@ -59,11 +59,11 @@ impl Counters {
             recovered: self.recovered.load(Relaxed),
             sent_once: self.sent_once.load(Relaxed),
             given_up: GivenUp {
-                not_repeatable: given_up(Why::NotRepeatable),
-                pushed_back: given_up(Why::PushedBack),
-                attempts: given_up(Why::Attempts),
-                deadline: given_up(Why::Deadline),
-                budget: given_up(Why::Budget),
+                not_repeatable: given_up(GiveUpCause::NotRepeatable),
+                pushed_back: given_up(GiveUpCause::PushedBack),
+                attempts: given_up(GiveUpCause::Attempts),
+                deadline: given_up(GiveUpCause::Deadline),
+                budget: given_up(GiveUpCause::Budget),
             },
         }
     }

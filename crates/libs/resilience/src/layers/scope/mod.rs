@@ -21,7 +21,7 @@
 //!
 //! | cause | [`Reason`] | scope of the cancellation |
 //! |---|---|---|
-//! | [`Scope::cancel`], [`Scope::close`] | `Asked` | the scope and everything below |
+//! | [`Scope::cancel`], [`Scope::close`] | `Requested` | the scope and everything below |
 //! | [`Scope::with_deadline`] | `Deadline` | the scope and everything below |
 //! | the scope, or a `join` of it, is dropped | `Dropped` | the scope and everything below; does not block |
 //! | a task fails or panics, a cleanup panics or takes too long | `Failed` | the whole tree, up to the next scope that is [`Scope::contained`] |
@@ -54,7 +54,7 @@
 //! assert_eq!(sum.await, Some(42));
 //!
 //! let outcome = scope.close("the example ends").await;
-//! assert_eq!(outcome.cancelled, Some(Reason::Asked("the example ends".into())));
+//! assert_eq!(outcome.cancelled, Some(Reason::Requested("the example ends".into())));
 //! assert_eq!((outcome.counts.done, outcome.counts.cleanups), (2, 1));
 //! assert!(outcome.failure.is_none());
 //! assert_eq!(receiver.recv().await, Some("applied"));

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 16;
 #[non_exhaustive]
 pub enum Reason {
     /// It was cancelled explicitly, with this reason.
-    Asked(Cow<'static, str>),
+    Requested(Cow<'static, str>),
     /// Its deadline expired.
     Deadline,
     /// It was dropped, or the future that joined it.
@@ -27,7 +27,7 @@ pub enum Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Asked(words) => f.write_str(words),
+            Self::Requested(words) => f.write_str(words),
             Self::Deadline => f.write_str("the deadline expired"),
             Self::Dropped => f.write_str("the scope was dropped"),
             Self::Failed(task) => write!(f, "task {task} failed"),

@@ -68,7 +68,7 @@ impl Diary {
 }
 
 fn asked(words: &'static str) -> Option<Reason> {
-    Some(Reason::Asked(words.into()))
+    Some(Reason::Requested(words.into()))
 }
 
 fn task_that_failed(outcome: &Outcome) -> Option<&'static str> {

@@ -203,7 +203,7 @@ impl Handle {
     /// Cancels the scope and everything below it; the outcome contains the reason. Only the first
     /// reason counts. Returns immediately.
     pub fn cancel(&self, reason: impl Into<Cow<'static, str>>) {
-        self.0.cancel(Reason::Asked(reason.into()));
+        self.0.cancel(Reason::Requested(reason.into()));
     }
 
     /// Whether the scope is cancelled or joined.

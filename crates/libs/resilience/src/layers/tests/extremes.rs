@@ -101,15 +101,16 @@ async fn extreme_settings_of_deadlines_retries_and_hedges_are_refused_or_work() 
     works(GrpcResponseTimeoutLayer::new(Duration::MAX)).await;
     works(GrpcResponseTimeoutLayer::new(Duration::MAX - Duration::from_nanos(1))).await;
     for config in accepted!(retry::Config, retry::Config::validate;
-        attempts_max "ny", base "nn", factor "nnnn", max "ny", asked_max "yy", attempt_min "yy")
+        attempts_max "ny", base "nn", factor "nnnn", max "ny", pushback_max "yy", attempt_min "yy")
     {
         works(GrpcRetryLayer::new(config)).await;
-        let (asked, deadline) = (retry::Asked::After(Duration::MAX), deadline::Deadline::NEVER);
-        let failed = retry::Failed { attempts: 1, may_repeat: true, asked, deadline };
+        let (pushback, deadline) =
+            (retry::Pushback::After(Duration::MAX), deadline::Deadline::NEVER);
+        let failed = retry::Failed { attempts: 1, may_repeat: true, pushback, deadline };
         let decision = config.decide(&failed, Instant::ZERO, &mut Rng::new(1), || true);
         assert!(matches!(decision, retry::Decision::GiveUp(_)));
         let pause = retry::Pauses::new(config, Rng::new(1)).next_pause(Some(Duration::MAX));
-        assert_eq!(pause, config.figures().max);
+        assert_eq!(pause, config.config().max);
     }
     let shares = accepted!(budget::Share, |config| Share(config).validate();
         ratio "ynnn", per_second_min "yn", window "nn");
