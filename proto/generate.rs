@@ -104,7 +104,8 @@ pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dy
 fn compare(fresh: &Path, committed: &Path, renew: bool) -> Result<(), Box<dyn Error>> {
     for entry in fs::read_dir(fresh)? {
         let name = entry?.file_name();
-        let (new, path) = (fs::read(fresh.join(&name))?, committed.join(name));
+        let new = fs::read(fresh.join(&name))?;
+        let path = committed.join(name);
         if fs::read(&path).is_ok_and(|old| old == new) {
             continue;
         }
@@ -146,7 +147,8 @@ fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         if path.extension().is_some_and(|extension| extension == "rs") {
-            let (wrong, right) = (format!("{DEEP}\n{derive}"), format!("{derive}\n{DEEP}"));
+            let wrong = format!("{DEEP}\n{derive}");
+            let right = format!("{derive}\n{DEEP}");
             let code = fs::read_to_string(&path)?.replace(&wrong, &right);
             fs::write(&path, erase_unary_handlers(&code))?;
         }

@@ -7,7 +7,8 @@ use super::options::{Reason, Rpc};
 /// For `quorate-proto`: the `Method` of each request, and `Unary` for those of unary RPCs.
 pub(super) fn requests(rpcs: &[Rpc]) -> String {
     lines(rpcs, |rpc| {
-        let (request, response) = (local(&rpc.method.input()), local(&rpc.method.output()));
+        let request = local(&rpc.method.input());
+        let response = local(&rpc.method.output());
         let method = format!(
             "const METHOD: Method = Method {{ service: {:?}, name: {:?}, path: {:?}, effect: Effect::{}, is_small: {} }};",
             rpc.method.parent_service().full_name(),
@@ -59,7 +60,8 @@ pub(super) fn reasons(reasons: &[Reason]) -> String {
 
 /// For `quorate-api`: the requests that one command carries out.
 pub(super) fn changes(pool: &DescriptorPool, rpcs: &[Rpc]) -> Result<String, String> {
-    let (commands, outcomes) = (variants(pool, "Command"), variants(pool, "Outcome"));
+    let commands = variants(pool, "Command");
+    let outcomes = variants(pool, "Outcome");
     let mut rows = String::new();
     for rpc in rpcs {
         let request = Kind::Message(rpc.method.input());
@@ -95,7 +97,8 @@ pub(super) fn reads(rpcs: &[Rpc]) -> String {
 pub(super) fn methods(rpcs: &[Rpc]) -> String {
     let rows = lines(rpcs, |rpc| {
         let class = rpc.class.as_deref().map(|class| format!("Class::{}, ", camel_case(class)));
-        let (row, class) = (rpc.kind.to_lowercase(), class.unwrap_or_default());
+        let row = rpc.kind.to_lowercase();
+        let class = class.unwrap_or_default();
         format!("    rows::{row}({:?}, {class}{}),", rpc.path(), rpc.permission)
     });
     format!("methods! {{\n{rows}}}\n")
@@ -107,7 +110,8 @@ pub(super) fn services(rpcs: &[Rpc]) -> String {
     let rules = lines(by_service, |rpcs| {
         let rows = rpcs.iter().filter_map(|rpc| Some((rpc, handler(rpc)?)));
         let rows = lines(rows, |(Rpc { method, .. }, handler)| {
-            let (name, request) = (snake_case(method.name()), foreign(&method.input()));
+            let name = snake_case(method.name());
+            let request = foreign(&method.input());
             format!("            r#{name}({request}) => {handler},")
         });
         let service = rpcs[0].method.parent_service().name();

@@ -281,9 +281,10 @@ async fn diff(context: &Context, args: DiffArgs) -> Result<(), Error> {
             .header(&(label(&old) + part), &format!("{new_label}{part}"))
             .to_string();
     }
-    match context.show.is_json() {
-        false => context.show.bytes(text.as_bytes()),
-        true => context.show.line(&serde_json::json!({ "diff": text }).to_string()),
+    if context.show.is_json() {
+        context.show.line(&serde_json::json!({ "diff": text }).to_string())
+    } else {
+        context.show.bytes(text.as_bytes())
     }
 }
 
@@ -341,12 +342,12 @@ fn change(event: &DocumentEvent) -> String {
         event.document.clone().unwrap_or_default();
     let part =
         |before: &str, text: String| if text.is_empty() { text } else { format!("{before}{text}") };
-    let (author, comment) = (part(" by ", author), part(": ", comment));
-    printable(&match event.deleted {
-        true => format!("revision {revision}: {name}: deleted"),
-        false => {
-            format!("revision {revision}: {name}: published version {version}{author}{comment}")
-        }
+    let author = part(" by ", author);
+    let comment = part(": ", comment);
+    printable(&if event.deleted {
+        format!("revision {revision}: {name}: deleted")
+    } else {
+        format!("revision {revision}: {name}: published version {version}{author}{comment}")
     })
 }
 

@@ -99,7 +99,8 @@ pub enum ElectionCommand {
 
 impl ElectionCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (elections, show) = (context.client.elections(), context.show);
+        let elections = context.client.elections();
+        let show = context.show;
         match self {
             Self::List { prefix, stale } => {
                 let all = held_locks(context, election_lock(&prefix.text()), stale).await?;

@@ -287,7 +287,8 @@ async fn run_while_held(
     let status = match ending {
         Ok(Ending::Ended(status) | Ending::NotStarted(status)) => Ok(status),
         Ok(Ending::Stopped) => {
-            let (command, name) = (command[0].to_string_lossy(), guard.name());
+            let command = command[0].to_string_lossy();
+            let name = guard.name();
             let what = format!("stopped {command:?} because lock {name:?} was lost");
             return Err(Error::LockLost(what));
         }

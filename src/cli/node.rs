@@ -61,9 +61,12 @@ impl NodeArgs {
             let line = format!("the settings are valid; the next start {next}");
             return Show::new(OutputFormat::Table).line(&line).or_else(Error::unless_closed);
         }
-        server::run(sources).await.map_err(|error| match error.is_usage() {
-            true => Error::Usage(error.to_string()),
-            false => Error::failed(error.to_string()),
+        server::run(sources).await.map_err(|error| {
+            if error.is_usage() {
+                Error::Usage(error.to_string())
+            } else {
+                Error::failed(error.to_string())
+            }
         })
     }
 }

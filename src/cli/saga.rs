@@ -393,7 +393,8 @@ async fn list_open(
     page: Option<String>,
     limit: u64,
 ) -> Result<Rows, saga::Error> {
-    let (mut rows, mut next) = (Vec::new(), page.map(Into::into));
+    let mut rows = Vec::new();
+    let mut next = page.map(Into::into);
     loop {
         // With a state, most sagas of a page may be omitted.
         let size = if state.is_some() { u64::MAX } else { limit.saturating_add(1) };
@@ -501,7 +502,8 @@ async fn metrics(
     queue: String,
     counts: Arc<Counts>,
 ) -> (StatusCode, String) {
-    let (mut open, mut stuck) = (0_u64, 0_u64);
+    let mut open = 0_u64;
+    let mut stuck = 0_u64;
     let mut count = |listed: Listed| {
         open += 1;
         stuck += u64::from(listed.is_stuck());

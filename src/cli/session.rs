@@ -95,10 +95,12 @@ impl IdArgs {
 
 impl SessionCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (sessions, show) = (context.client.sessions(), context.show);
+        let sessions = context.client.sessions();
+        let show = context.show;
         match self {
             Self::Open { ttl, owner } => {
-                let (ttl, owner) = (Some(to_proto(ttl, "--ttl")?), owner.unwrap_or_default());
+                let ttl = Some(to_proto(ttl, "--ttl")?);
+                let owner = owner.unwrap_or_default();
                 let request = OpenSessionRequest { ttl, owner, ..Default::default() };
                 show.answer(&sessions.open(request).await?, |opened| {
                     opened.session_id.to_string().into()

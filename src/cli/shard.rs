@@ -133,7 +133,8 @@ pub struct DefineArgs {
 
 impl ShardsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (shards, show) = (context.client.shards(), context.show);
+        let shards = context.client.shards();
+        let show = context.show;
         match self {
             Self::Define(args) => define(context, *args).await,
             Self::List { prefix, stale } => {
@@ -424,7 +425,8 @@ async fn watch(context: &Context, set: String) -> Result<(), Error> {
     let mut breaks = 0;
     loop {
         let update = watch.next().await?;
-        let (revision, caught_up) = (update.revision.value(), update.is_snapshot);
+        let revision = update.revision.value();
+        let caught_up = update.is_snapshot;
         if caught_up && std::mem::replace(&mut breaks, watch.breaks()) < watch.breaks() {
             say("connection lost, resumed with a new snapshot");
         }

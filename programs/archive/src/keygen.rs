@@ -27,7 +27,8 @@ impl KeygenArgs {
         reason = "a post-quantum key has 2,000 letters, and every age reads this one"
     )]
     pub(crate) fn run(self, settings: &Settings) -> Result<(), Failure> {
-        let (secret, name) = (x25519::Identity::generate(), self.file.display());
+        let secret = x25519::Identity::generate();
+        let name = self.file.display();
         let public = secret.to_public().to_string();
         let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&self.file);
         let mut file = created.map_err(|error| match error.kind() {

@@ -57,7 +57,8 @@ impl PurgeArgs {
         if self.before > units::now_ms() + CLOCK_ERROR_MS {
             return Err(Failure::usage(format!("--before {before} is in the future; use `now`")));
         }
-        let (client, recipients) = (settings.client()?, self.keys.load()?);
+        let client = settings.client()?;
+        let recipients = self.keys.load()?;
         // Only an administrator may list them.
         client.cluster().archives().await?;
         let cluster_id = client.cluster().status(StatusRequest { local: true }).await?.cluster_id;

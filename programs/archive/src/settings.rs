@@ -44,7 +44,8 @@ impl Settings {
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let (globals, table) = (&self.globals, &self.file.client);
+        let globals = &self.globals;
+        let table = &self.file.client;
         let mut builder = globals.cluster.builder(table).map_err(Failure::usage)?;
         let timeout = table.timeout.as_deref().map(duration).transpose().map_err(Failure::usage)?;
         if let Some(timeout) = globals.timeout.or(timeout) {

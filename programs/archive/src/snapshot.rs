@@ -51,7 +51,8 @@ impl Snapshot {
     }
 
     async fn copy(&mut self) -> Result<(), Failure> {
-        let (mut chunks, mut bytes) = (0, 0);
+        let mut chunks = 0;
+        let mut bytes = 0;
         loop {
             match self.parts.next().await?.and_then(|next| next.part) {
                 Some(Part::Chunk(chunk)) if crc32c::crc32c(&chunk.data) == chunk.crc32c => {

@@ -57,6 +57,7 @@ pub(crate) fn to_timestamp(time_ms: u64) -> Timestamp {
 }
 
 pub(crate) fn from_timestamp(time: Timestamp) -> u64 {
-    let (seconds, nanos) = (time.seconds.max(0) as u64, time.nanos.max(0) as u64);
+    let seconds = time.seconds.max(0) as u64;
+    let nanos = time.nanos.max(0) as u64;
     seconds.saturating_mul(1_000).saturating_add(nanos / 1_000_000)
 }

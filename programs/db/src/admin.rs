@@ -112,7 +112,8 @@ impl<T: Health> Admin<T> {
     }
 
     fn readiness(&self) -> (StatusCode, String) {
-        let (mut status, mut text) = (StatusCode::OK, String::new());
+        let mut status = StatusCode::OK;
+        let mut text = String::new();
         for (name, health) in &self.0 {
             let (is_ready, state) = health.with(|health| health.state());
             if !is_ready {

@@ -36,7 +36,8 @@ pub(crate) async fn run(command: Outbox, settings: &Settings) -> Result<(), Fail
                 return Err(Failure::usage(why));
             }
             let client = settings.client()?;
-            let (mut tasks, mut admin) = (Tasks::default(), Admin::default());
+            let mut tasks = Tasks::default();
+            let mut admin = Admin::default();
             for target in settings.targets(&databases)? {
                 let mut relay = Relay::new(client.clone(), target.outbox()).interval(interval);
                 if let Some(stream) = target.stream.as_deref().or(stream.as_deref()) {
@@ -88,7 +89,8 @@ fn check_stream(stream: &str) -> Result<(), Failure> {
 }
 
 async fn move_row(settings: &Settings, row: &Row, parks: bool) -> Result<(), Failure> {
-    let (id, targets) = (row.id, settings.targets(&row.databases)?);
+    let id = row.id;
+    let targets = settings.targets(&row.databases)?;
     let [target] = &targets[..] else {
         return Err(Failure::usage("--config has several databases; name one after the row's id"));
     };
@@ -127,7 +129,8 @@ async fn run_relay(
     health: Arc<Shared<RelayHealth>>,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let (outbox, mut stopped) = (target.outbox(), pin!(stopped));
+    let outbox = target.outbox();
+    let mut stopped = pin!(stopped);
     tokio::select! {
         () = &mut stopped => return Ok(()),
         checked = outbox.check() => if let Err(error @ (Error::NoTable | Error::Unfit(_))) = checked {

@@ -35,7 +35,8 @@ pub(crate) async fn run(command: Transactions, settings: &Settings) -> Result<()
             check(settings, &client, &named(settings, &databases)?).await
         }
         Transactions::Resolve { databases, interval, abort_after, service } => {
-            let (mut tasks, mut admin) = (Tasks::default(), Admin::default());
+            let mut tasks = Tasks::default();
+            let mut admin = Admin::default();
             for database in named(settings, &databases)? {
                 let health = admin.add(database.name());
                 tasks.spawn(resolve(client.clone(), database, interval, abort_after, health));
@@ -69,7 +70,8 @@ async fn check(
     client: &Client,
     databases: &[Database],
 ) -> Result<(), Failure> {
-    let (mut rows, mut failed) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut failed = Vec::new();
     for database in databases {
         let findings = match database.check(client).await {
             Ok(findings) => findings,

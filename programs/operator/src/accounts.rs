@@ -56,7 +56,8 @@ pub async fn trust(client: &Client) -> Result<Option<Trust>> {
 }
 
 pub async fn create(client: &Client, issuer: Issuer) -> Result<()> {
-    let (name, Issuer { url, jwks_url, ca, audiences }) = (ISSUER.to_owned(), issuer);
+    let name = ISSUER.to_owned();
+    let Issuer { url, jwks_url, ca, audiences } = issuer;
     let request =
         pb::CreateIssuerRequest { name, url, jwks_url, ca, audiences, ..Default::default() };
     client.auth().create_issuer(request).await?;

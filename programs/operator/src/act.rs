@@ -126,7 +126,8 @@ impl<'a> Actor<'a> {
     }
 
     async fn apply(&self, object: &Object) -> Result<()> {
-        let (names, kind) = (&self.snapshot.names, object.kind());
+        let names = &self.snapshot.names;
+        let kind = object.kind();
         let (resource, name) = names.object(kind);
         let mut new = DynamicObject::new(&name, &resource).data(self.manifests.body(object));
         new.metadata = names.metadata(name, true);
@@ -160,7 +161,8 @@ impl<'a> Actor<'a> {
             }
             _ => return Ok(()),
         };
-        let (names, mut pod) = (&self.snapshot.names, template.clone());
+        let names = &self.snapshot.names;
+        let mut pod = template.clone();
         pod["metadata"]["generateName"] = format!("{}-", new.name_any()).into();
         pod["metadata"]["ownerReferences"] = json!([names.owner()]);
         let data =
@@ -181,7 +183,8 @@ impl<'a> Actor<'a> {
     }
 
     async fn issue(&self, plan: &Certificate) -> Result<()> {
-        let (names, old) = (&self.snapshot.names, self.snapshot.tls.as_ref());
+        let names = &self.snapshot.names;
+        let old = self.snapshot.tls.as_ref();
         let earlier = old.and_then(|secret| serde_json::from_str(annotation(secret, ISSUED)).ok());
         let keeps_ca =
             earlier.is_some_and(|issued: Certificate| issued.ca_issued == plan.ca_issued);

@@ -88,8 +88,8 @@ async fn main() -> ExitCode {
 
 async fn run(options: Options) -> Result<()> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-    let (mut terminate, mut interrupt) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let client = Client::try_default().await.context("cannot find Kubernetes; set KUBECONFIG")?;
     if let Some(address) = options.health_listen {
         let listener = TcpListener::bind(address).await;
@@ -125,7 +125,8 @@ async fn run(options: Options) -> Result<()> {
 
 /// Watches only the resources. A round must ask the nodes anyway, so it reads the rest afresh.
 async fn control(context: Arc<Context>, namespace: Option<&str>) {
-    let (client, resource) = (context.client.clone(), names::resource());
+    let client = context.client.clone();
+    let resource = names::resource();
     let api = match namespace {
         Some(namespace) => Api::namespaced_with(client, namespace, &resource),
         None => Api::all_with(client, &resource),

@@ -132,7 +132,8 @@ impl Names {
 
     pub fn owner(&self) -> OwnerReference {
         let ApiResource { api_version, kind, .. } = resource();
-        let (name, uid) = (self.name.clone(), self.uid.clone());
+        let name = self.name.clone();
+        let uid = self.uid.clone();
         OwnerReference { api_version, kind, name, uid, ..OwnerReference::default() }
     }
 

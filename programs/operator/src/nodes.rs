@@ -48,7 +48,8 @@ impl Nodes {
     }
 
     pub async fn ask(&self, names: &Names) -> Cluster {
-        let (cluster, auth) = (self.client.cluster(), self.client.auth());
+        let cluster = self.client.cluster();
+        let auth = self.client.auth();
         let (members, caller, archiver, trust) = tokio::join!(
             cluster.members(pb::ListMembersRequest::default()),
             auth.status(auth::StatusRequest::default()),
@@ -136,11 +137,13 @@ impl Nodes {
     /// Creates the archiver's user as an administrator, with the token in the Secret and no other.
     pub async fn register_archive_token(&self, validity: Duration) -> Result<()> {
         let token = self.archive_token.as_ref().context("the Secret has no archiver's token")?;
-        let (name, client) = (ARCHIVER.to_owned(), self.client.auth());
+        let name = ARCHIVER.to_owned();
+        let client = self.client.auth();
         let tokens = match self.archiver().await? {
             Some(user) => user.tokens,
             None => {
-                let (name, roles) = (name.clone(), vec!["admin".to_owned()]);
+                let name = name.clone();
+                let roles = vec!["admin".to_owned()];
                 let request = auth::CreateUserRequest { name, roles, ..Default::default() };
                 client.create_user(request).await?;
                 Vec::new()

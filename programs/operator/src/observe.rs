@@ -60,7 +60,8 @@ impl Snapshot {
         };
         let spec = Spec::deserialize(&resource.data["spec"]).map_err(|error| error.to_string());
         let given = spec.as_ref().ok().and_then(|spec| spec.tls.secret_name.clone());
-        let (tls, admin) = (given.unwrap_or_else(|| names.tls()), names.admin());
+        let tls = given.unwrap_or_else(|| names.tls());
+        let admin = names.admin();
         let selector = ListParams::default().labels(&format!("{CLUSTER}={}", names.name));
         let secrets = Api::<Secret>::namespaced(client.clone(), &names.namespace);
         let pods = Api::<Pod>::namespaced(client.clone(), &names.namespace);

@@ -81,7 +81,8 @@ pub fn retry(
 
 /// Returns the pause until the next round.
 async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
-    let (client, name) = (context.client.clone(), cached.name_any());
+    let client = context.client.clone();
+    let name = cached.name_any();
     let namespace = cached.namespace().unwrap_or_default();
     let api = Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &names::resource());
     let resource = api.get_opt(&name).await?;

@@ -104,7 +104,8 @@ impl AuthCommand {
                 })?;
             }
             Self::CommonNames { state } => {
-                let (context, common_names) = (context()?, Some(state == "on"));
+                let context = context()?;
+                let common_names = Some(state == "on");
                 let request = SetModeRequest { common_names, ..Default::default() };
                 let answer = context.client.auth().set_mode(request).await?;
                 context.show.answer(&answer, |_| format!("common names are {state}").into())?;

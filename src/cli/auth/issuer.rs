@@ -183,7 +183,8 @@ impl Tokens {
 
 impl IssuerCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (auth, show) = (context.client.auth(), context.show);
+        let auth = context.client.auth();
+        let show = context.show;
         match self {
             Self::Create { name, url, audience, subject_claim, settings } => {
                 let given = settings.request(name.clone(), audience)?;

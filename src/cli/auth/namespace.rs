@@ -84,7 +84,8 @@ impl QuotaArgs {
 
 impl NamespaceCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (auth, show) = (context.client.auth(), context.show);
+        let auth = context.client.auth();
+        let show = context.show;
         match self {
             Self::Create(args) => {
                 let (name, quotas) = args.split();

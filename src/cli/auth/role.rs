@@ -78,7 +78,8 @@ impl GrantArgs {
 
 impl RoleCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (auth, show) = (context.client.auth(), context.show);
+        let auth = context.client.auth();
+        let show = context.show;
         match self {
             Self::Create { name } => {
                 let done = format!("created role {name}");
@@ -87,7 +88,8 @@ impl RoleCommand {
             }
             Self::Grant(args) => show.answer(&grant(&auth, &args).await?, description),
             Self::Revoke(args) => {
-                let (remove_grants, name) = (args.grants()?, args.role);
+                let remove_grants = args.grants()?;
+                let name = args.role;
                 let request = UpdateRoleRequest { name, remove_grants, ..Default::default() };
                 show.answer(&auth.update_role(request).await?.role.unwrap_or_default(), description)
             }
@@ -109,7 +111,8 @@ impl RoleCommand {
 }
 
 async fn grant(auth: &Auth, args: &GrantArgs) -> Result<Role, Error> {
-    let (name, grants) = (args.role.clone(), args.grants()?);
+    let name = args.role.clone();
+    let grants = args.grants()?;
     let request =
         UpdateRoleRequest { name: name.clone(), add_grants: grants.clone(), ..Default::default() };
     let role = match auth.update_role(request).await {

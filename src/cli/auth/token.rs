@@ -130,7 +130,8 @@ pub(super) fn print(
     token: &Token,
     created: &pb::Token,
 ) -> Result<(), Error> {
-    let (id, expires) = (created.token_id, time(created.expire_time.as_ref()));
+    let id = created.token_id;
+    let expires = time(created.expire_time.as_ref());
     let json = json!({"token": token.expose(), "tokenId": id.to_string(), "expireTime": expires});
     if context.show.is_json() {
         return context.show.json(&json);

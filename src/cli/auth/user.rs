@@ -108,7 +108,8 @@ fn parse_dns(text: &str) -> Result<String, &'static str> {
 
 impl UserCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (auth, show) = (context.client.auth(), context.show);
+        let auth = context.client.auth();
+        let show = context.show;
         match self {
             Self::Create { name, added: Added { role: roles, uri, dns, common_name } } => {
                 let done = format!("created user {name}");

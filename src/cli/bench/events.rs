@@ -20,12 +20,14 @@ use quorate_types::Duration;
 const DELIVERY_LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) async fn append(run: &Run, drive: Drive, args: &AppendArgs) -> Result<Report, Error> {
-    let (batch, size) = (args.batch, args.value_size);
+    let batch = args.batch;
+    let size = args.value_size;
     let body = |number: u64, mut worker: Worker| {
         let events = run.client(number).events();
         let stream = format!("{}/{number:05}", run.name);
         async move {
-            let (mut last, mut gaps) = (0, 0_u64);
+            let mut last = 0;
+            let mut gaps = 0_u64;
             while worker.drive.take() {
                 let request = request(&stream, batch, size, 0);
                 if let Some(answer) = worker.measure(events.append(request)).await {
@@ -107,7 +109,8 @@ async fn follow(
     mut written: Written,
     mut worker: Worker,
 ) -> (Worker, (u64, u64)) {
-    let (mut seen, mut disordered) = (0, 0_u64);
+    let mut seen = 0;
+    let mut disordered = 0_u64;
     let request = SubscribeRequest { stream, from: 1, ..Default::default() };
     let mut subscription = match events.subscribe(request).await {
         Ok(subscription) => subscription,

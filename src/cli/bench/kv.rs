@@ -20,11 +20,14 @@ use quorate_proto::kv::v1::{PutRequest, RangeRequest};
 const PREPARE_CLIENTS: u64 = 16;
 
 pub(super) async fn put(run: &Run, drive: Drive, args: &PutArgs) -> Result<Report, Error> {
-    let (keys, verify, clients) = (args.keys, args.verify, args.load.clients);
+    let keys = args.keys;
+    let verify = args.verify;
+    let clients = args.load.clients;
     let value = filled(args.value_size);
     let body = |number: u64, mut worker: Worker| {
         let kv = run.client(number).kv();
-        let (prefix, value) = (client_prefix(&run.name, number), value.clone());
+        let prefix = client_prefix(&run.name, number);
+        let value = value.clone();
         let shared = run.name.clone();
         async move {
             let mut acknowledged = Vec::new();
@@ -117,14 +120,17 @@ async fn versions(client: &Client, prefix: &str) -> Result<BTreeMap<u64, u64>, E
 }
 
 pub(super) async fn get(run: &Run, drive: Drive, args: &GetArgs) -> Result<Report, Error> {
-    let (keys, stale, clients) = (args.keys, args.stale, args.load.clients);
+    let keys = args.keys;
+    let stale = args.stale;
+    let clients = args.load.clients;
     prepare(run, &drive, args).await?;
     let drive = drive.restarted();
     let body = |number: u64, mut worker: Worker| {
         let kv = run.client(number).kv();
         let name = run.name.clone();
         async move {
-            let (mut sequence, mut absent) = (number, 0_u64);
+            let mut sequence = number;
+            let mut absent = 0_u64;
             while worker.drive.take() {
                 let key = format!("{name}/{:08}", sequence % keys).into();
                 let request = RangeRequest { key, stale, ..Default::default() };
@@ -153,7 +159,9 @@ async fn prepare(run: &Run, drive: &Drive, args: &GetArgs) -> Result<(), Error> 
     let keys = args.keys;
     let mut tasks = tokio::task::JoinSet::new();
     for number in 0..PREPARE_CLIENTS {
-        let (kv, name, value) = (run.client(number).kv(), run.name.clone(), value.clone());
+        let kv = run.client(number).kv();
+        let name = run.name.clone();
+        let value = value.clone();
         let drive = drive.clone();
         tasks.spawn(async move {
             let mut key = number;

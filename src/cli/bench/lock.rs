@@ -24,7 +24,8 @@ pub(super) async fn lock(run: &Run, drive: Drive, args: &LockArgs) -> Result<Rep
         let locks = run.client(number).locks();
         let name = format!("{}/{number:05}", run.name);
         async move {
-            let (mut last, mut not_grown) = (0, 0_u64);
+            let mut last = 0;
+            let mut not_grown = 0_u64;
             while worker.drive.take() {
                 let request = AcquireRequest { name: name.clone(), ttl, ..Default::default() };
                 let pair = async {

@@ -26,12 +26,15 @@ pub(super) async fn put_stream(
     drive: Drive,
     args: &PutStreamArgs,
 ) -> Result<Report, Error> {
-    let (keys, verify, streams) = (args.keys, args.verify, args.load.clients);
+    let keys = args.keys;
+    let verify = args.verify;
+    let streams = args.load.clients;
     let value = kv::filled(args.value_size);
     let message_puts = usize::try_from(args.batch).expect("at most 10,000");
     let body = |number: u64, worker: Worker| {
         let puts = run.client(number).kv().put_stream_of(message_puts);
-        let (prefix, value) = (kv::client_prefix(&run.name, number), value.clone());
+        let prefix = kv::client_prefix(&run.name, number);
+        let value = value.clone();
         let shared = run.name.clone();
         async move {
             let times = Times::default();

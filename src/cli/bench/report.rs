@@ -70,9 +70,10 @@ impl Report {
         connections: usize,
         show: Show,
     ) -> Result<(), Error> {
-        match show.is_json() {
-            true => show.json(&self.json(bench, clients, connections)),
-            false => show.shown(&self.people(bench, clients, connections)),
+        if show.is_json() {
+            show.json(&self.json(bench, clients, connections))
+        } else {
+            show.shown(&self.people(bench, clients, connections))
         }
     }
 

@@ -117,7 +117,9 @@ fn processes() -> Option<Vec<Process>> {
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
         let mut id = || fields.next()?.parse().ok().map(Pid::from_raw);
-        let (pid, parent, group) = (id()?, id()?, id()?);
+        let pid = id()?;
+        let parent = id()?;
+        let group = id()?;
         // For `getsid`, 0 is this process; on macOS it is also the kernel's id.
         if fields.next()?.starts_with('Z') || pid.as_raw() == 0 {
             return None;

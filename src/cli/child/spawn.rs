@@ -102,16 +102,18 @@ pub(crate) fn check_program(program: &OsStr) -> Result<(), Error> {
         env::split_paths(&folders).map(|folder| folder.join(program)).collect()
     };
     files.retain(|file| file.exists());
-    let (mut why, mut code) = match files.is_empty() {
-        true => ("it was not found".to_owned(), NOT_FOUND),
-        false => ("it is not executable".to_owned(), NOT_RUN),
+    let (mut why, mut code) = if files.is_empty() {
+        ("it was not found".to_owned(), NOT_FOUND)
+    } else {
+        ("it is not executable".to_owned(), NOT_RUN)
     };
     files.retain(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok());
     for file in &files {
         let Some(missing) = interpreter(file).filter(|path| !Path::new(path).exists()) else {
             return Ok(());
         };
-        (why, code) = (format!("its interpreter {missing:?} was not found"), NOT_FOUND);
+        why = format!("its interpreter {missing:?} was not found");
+        code = NOT_FOUND;
     }
     Err(Error::failed(format!("cannot run {}: {why}", program.display())).exiting_with(Some(code)))
 }

@@ -126,7 +126,9 @@ impl Tree {
         // Once a group is empty, its id may be used again.
         let group =
             self.own_group().filter(|group| members.iter().any(|member| member.group == *group));
-        if let Some(group) = group.filter(|_| to.group) {
+        if let Some(group) = group
+            && to.group
+        {
             let _ = killpg(group, signal);
         }
         for member in members {
@@ -210,7 +212,8 @@ fn parse(stat: &[u8]) -> Option<Process> {
     let (pid, rest) = stat.split_once(" (")?;
     let fields: Vec<_> = rest.rsplit_once(") ")?.1.split(' ').collect();
     // A process whose first thread has ended looks like a zombie.
-    let (state, threads) = (*fields.first()?, *fields.get(17)?);
+    let state = *fields.first()?;
+    let threads = *fields.get(17)?;
     if matches!(state, "Z" | "X") && matches!(threads, "0" | "1") {
         return None;
     }

@@ -156,7 +156,8 @@ impl Watch {
         if let Some(mut founder) = founder {
             let _ = founder.wait();
         }
-        let (command, group) = (started?, group.unwrap_or_else(getpgrp));
+        let command = started?;
+        let group = group.unwrap_or_else(getpgrp);
         self.tree.started(command, group);
         if !is_linux() {
             FLAGS.get_or_init(|| AFTER_MARKER.map(|signal| (signal, flag(signal))));
@@ -186,7 +187,8 @@ impl Watch {
             for event in first.into_iter().chain(events.try_iter().take(EVENTS_MAX)) {
                 match event {
                     Event::Order(Order::Deadline { at, grace }) => {
-                        (self.start.deadline, self.start.grace) = (Some(at), grace);
+                        self.start.deadline = Some(at);
+                        self.start.grace = grace;
                     }
                     Event::Order(Order::Forward(signal)) => self.forward(signal),
                     Event::Order(Order::Notify(signal)) => {
@@ -212,7 +214,8 @@ impl Watch {
                 if let Err(error) = self.restart() {
                     return not_started(&error);
                 }
-                (ended_at, is_reported) = (None, false);
+                ended_at = None;
+                is_reported = false;
             }
             self.forward_unreported();
             let Some(status) = self.tree.status else { continue };

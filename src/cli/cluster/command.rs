@@ -126,7 +126,9 @@ async fn scrub(context: &Context) -> Result<(), Error> {
     let answer = context.client.cluster().scrub(ScrubRequest {}).await?;
     let shown = context.show.answer(&answer, |answer| {
         let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
-        let (nodes, rows, revision) = (equal.join(", "), answer.rows, answer.revision);
+        let nodes = equal.join(", ");
+        let rows = answer.rows;
+        let revision = answer.revision;
         let verdict = match equal.len() {
             0 => "too few members could be compared".to_owned(),
             1 => format!("node {nodes} has an intact state: {rows} rows, revision {revision}"),

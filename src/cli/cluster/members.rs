@@ -105,7 +105,9 @@ pub enum MembersCommand {
 
 impl MembersCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let (cluster, show, request_id) = (context.client.cluster(), context.show, String::new());
+        let cluster = context.client.cluster();
+        let show = context.show;
+        let request_id = String::new();
         let stale = matches!(self, Self::Members { stale: true, .. });
         let mut list = cluster.members(ListMembersRequest { stale }).await?;
         let joins = matches!(self, Self::Add { .. } | Self::Replace { .. });
@@ -189,7 +191,8 @@ async fn wait_while(
     let others = known.members.iter().map(|member| &member.client_address);
     let endpoints = context.endpoints.iter().chain(others.filter(|address| !address.is_empty()));
     let cluster = context.following(&endpoints.cloned().collect::<Vec<_>>())?.cluster();
-    let (began, mut said) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut said = Vec::new();
     loop {
         let list = cluster.members(ListMembersRequest::default()).await?;
         let open: Vec<String> =
@@ -230,9 +233,10 @@ fn table(list: &ListMembersResponse) -> Table {
         let state = state_name(member.state());
         table.row([
             member.node_id.into(),
-            match member.node_id == list.leader_id {
-                true => Cell::painted(format!("{state}, leader"), Paint::Good),
-                false => state.into(),
+            if member.node_id == list.leader_id {
+                Cell::painted(format!("{state}, leader"), Paint::Good)
+            } else {
+                state.into()
             },
             optional(&member.client_address).into(),
             optional(&member.peer_address).into(),

@@ -111,7 +111,8 @@ impl<E: Into<StoppedError>> From<E> for Failure {
 
 impl SalvageArgs {
     pub(crate) fn run(self, globals: &Globals) -> Result<(), Error> {
-        let (data_dir, output_dir) = (self.data_dir.display(), self.output_dir.display());
+        let data_dir = self.data_dir.display();
+        let output_dir = self.output_dir.display();
         if is_within(&self.output_dir, &self.data_dir) {
             return Err(Error::Usage(format!(
                 "{output_dir} is in {data_dir}; use another directory"
@@ -120,7 +121,8 @@ impl SalvageArgs {
         if self.output_dir.read_dir().is_ok_and(|mut files| files.next().is_some()) {
             return Err(Error::Usage(format!("{output_dir} is not empty; use a new directory")));
         }
-        let (until, config) = (self.until.map(LogIndex::new), crate::server::machine_config());
+        let until = self.until.map(LogIndex::new);
+        let config = crate::server::machine_config();
         let member = DamagedMember::open(&self.data_dir, until, config);
         let summary = export(&member.map_err(|error| Failure::from(error).0)?, &self.output_dir)?;
         let show = Show::new(globals.output.unwrap_or_default());
@@ -153,8 +155,10 @@ fn export(member: &DamagedMember, directory: &Path) -> Result<Summary, Error> {
     private::create_dir_all(directory).map_err(|error| write_error(directory, &error))?;
     let create = |name| Lines::create(directory, name);
     let (mut keys, mut session_keys) = (create("keys.jsonl")?, create("session-keys.jsonl")?);
-    let (mut events, mut audit_events) = (create("events.jsonl")?, create("audit.jsonl")?);
-    let (mut skipped, mut progress) = (create("skipped.jsonl")?, Progress::every(PROGRESS_LINES));
+    let mut events = create("events.jsonl")?;
+    let mut audit_events = create("audit.jsonl")?;
+    let mut skipped = create("skipped.jsonl")?;
+    let mut progress = Progress::every(PROGRESS_LINES);
     let mut take = |salvaged| {
         let done = keys.count + events.count;
         progress.show(done, || format!("{done} keys and events"));

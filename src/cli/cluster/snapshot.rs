@@ -123,7 +123,10 @@ impl SnapshotCommand {
             _ = signals.next() => return Err(Error::failed("interrupted")),
         };
         context.show.answer(&summary, described)?;
-        if let Some(report) = summary.restore.filter(|_| is_verify && !context.show.is_json()) {
+        if let Some(report) = summary.restore
+            && is_verify
+            && !context.show.is_json()
+        {
             let lines = quorate_state_machine::restore_lines(&report).join("\n");
             output::say(&format!("\nIf you restore it now, with the default settings:\n{lines}"));
         }
@@ -149,7 +152,8 @@ async fn save(context: &Context, mut args: SaveArgs) -> Result<SnapshotSummary, 
         && !args.file.is_sequential()
         && is_within(&args.file.target(), directory)
     {
-        let (file, directory) = (&args.file, directory.display());
+        let file = &args.file;
+        let directory = directory.display();
         return Err(Error::Usage(format!("{file} is in {directory}; save it somewhere else")));
     }
     let Some(keep) = args.keep else { return save_to(context, &args).await };
@@ -172,7 +176,8 @@ async fn save(context: &Context, mut args: SaveArgs) -> Result<SnapshotSummary, 
     }
     let suffix = if args.recipients.is_some() { ENCRYPTED_SUFFIX } else { "" };
     let name = dated_name(OffsetDateTime::now_utc()) + suffix;
-    let (saved, path) = (work.join(&name), directory.join(&name));
+    let saved = work.join(&name);
+    let path = directory.join(&name);
     BackupFile::check(&path, false).map_err(|error| Error::failed(error.to_string()))?;
     fs::create_dir(&work).map_err(failed)?;
     let summary = receive(context, &saved, &args).await?;
@@ -213,7 +218,8 @@ pub(super) fn is_within(path: &Path, directory: &Path) -> bool {
 
 /// Such names sort by their time.
 fn dated_name(time: OffsetDateTime) -> String {
-    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    let (year, month, day) = time.to_calendar_date();
+    let (hour, minute, second) = time.to_hms();
     format!("quorate-{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z.qrb", month as u8)
 }
 
@@ -232,7 +238,8 @@ async fn save_to(context: &Context, args: &SaveArgs) -> Result<SnapshotSummary, 
         // A pipe cannot be read back, so it gets the backup after it was verified in a file.
         let stored = Stored::temporary();
         let summary = receive(context, &stored.path, args).await?;
-        let (verified, pipe) = (File::open(&stored.path), output.clone());
+        let verified = File::open(&stored.path);
+        let pipe = output.clone();
         drop(stored);
         let copied = blocking(move || io::copy(&mut verified?, &mut pipe.create()?)).await?;
         // A closed pipe is an error too: the exit code is 0 only for a complete backup.
@@ -277,7 +284,9 @@ async fn download(
         return Err(broken("it has no header"));
     };
     let mut file = args.create(path, &header)?;
-    let (mut chunks, mut bytes, mut progress) = (0, 0, Progress::every(PROGRESS_BYTES));
+    let mut chunks = 0;
+    let mut bytes = 0;
+    let mut progress = Progress::every(PROGRESS_BYTES);
     loop {
         match parts.next().await?.and_then(|part| part.part) {
             Some(Part::Chunk(chunk)) => {

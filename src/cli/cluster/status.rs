@@ -131,7 +131,8 @@ struct Roster {
 
 impl Roster {
     async fn read(context: &Context) -> Self {
-        let (cluster, discovery) = (context.client.cluster(), context.client.discovery());
+        let cluster = context.client.cluster();
+        let discovery = context.client.discovery();
         let nodes =
             ResolveRequest { service: NODE_SERVICE.into(), stale: true, ..Default::default() };
         let (list, nodes) = tokio::join!(
@@ -268,7 +269,8 @@ fn table(answer: &StatusResponse, roster: &Roster) -> Table {
 
 /// The feature level of a node's state, and what the node would allow beyond it.
 fn level(node: &NodeStatus) -> String {
-    let (level, supported) = (node.feature_level, node.supported_feature_level);
+    let level = node.feature_level;
+    let supported = node.supported_feature_level;
     match supported {
         0 => "-".to_owned(),
         _ if level == supported => level.to_string(),

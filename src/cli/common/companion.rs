@@ -70,9 +70,12 @@ impl Companion {
             command.envs(file.as_ref().map(|file| (name, file)));
         }
         let output = globals.output.and_then(|format| format.to_possible_value());
-        let limit = |limit: Duration| match limit == Duration::MAX {
-            true => "forever".to_owned(),
-            false => format!("{}ms", limit.as_millis()),
+        let limit = |limit: Duration| {
+            if limit == Duration::MAX {
+                "forever".to_owned()
+            } else {
+                format!("{}ms", limit.as_millis())
+            }
         };
         for (name, text) in [
             ("QUORATE_ENDPOINTS", globals.endpoints.as_ref().map(|all| all.join(","))),

@@ -35,14 +35,19 @@ static IS_STDOUT_TAKEN: AtomicBool = AtomicBool::new(false);
 
 /// Makes `-` an invalid value for each argument that is a plain path.
 pub(crate) fn refuse_dashes(command: clap::Command) -> clap::Command {
-    let named = |path: PathBuf| match path.as_os_str() == "-" {
-        true => Err("a directory, or a file that is read again later, needs a name"),
-        false => Ok(path),
+    let named = |path: PathBuf| {
+        if path.as_os_str() == "-" {
+            Err("a directory, or a file that is read again later, needs a name")
+        } else {
+            Ok(path)
+        }
     };
-    let refuse = |arg: clap::Arg| match arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
-    {
-        true => arg.value_parser(PathBufValueParser::new().try_map(named)),
-        false => arg,
+    let refuse = |arg: clap::Arg| {
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            arg.value_parser(PathBufValueParser::new().try_map(named))
+        } else {
+            arg
+        }
     };
     command.mut_args(refuse).mut_subcommands(refuse_dashes)
 }
@@ -206,9 +211,10 @@ impl Output {
 
     /// Opens it. An existing file is emptied.
     pub(crate) fn create(&self) -> io::Result<File> {
-        match self.is_stdout() {
-            true => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
-            false => File::create(&self.0),
+        if self.is_stdout() {
+            Ok(io::stdout().as_fd().try_clone_to_owned()?.into())
+        } else {
+            File::create(&self.0)
         }
     }
 
@@ -221,9 +227,10 @@ impl Output {
 
     /// The error of a failed write.
     pub(crate) fn error(&self, error: &io::Error) -> Error {
-        match self.is_stdout() {
-            true => Error::output(error),
-            false => Error::failed(format!("cannot write {self}: {error}")),
+        if self.is_stdout() {
+            Error::output(error)
+        } else {
+            Error::failed(format!("cannot write {self}: {error}"))
         }
     }
 }
@@ -245,9 +252,10 @@ pub(crate) fn reserve<'a>(outputs: impl IntoIterator<Item = &'a Output>) -> Resu
 
 /// Where a command prints its report: standard output, unless that carries a file.
 pub(crate) fn report() -> Box<dyn io::Write> {
-    match IS_STDOUT_TAKEN.load(Relaxed) {
-        true => Box::new(io::stderr().lock()),
-        false => Box::new(io::stdout().lock()),
+    if IS_STDOUT_TAKEN.load(Relaxed) {
+        Box::new(io::stderr().lock())
+    } else {
+        Box::new(io::stdout().lock())
     }
 }
 

@@ -233,14 +233,16 @@ impl Mirror {
 
     /// Returns whether the file had another content.
     async fn write(&self, document: &Document) -> Result<bool, String> {
-        let (path, content) = (self.path.clone(), document.content.clone());
+        let path = self.path.clone();
+        let content = document.content.clone();
         let seen = self.seen.borrow().clone();
         let written = blocking(move || {
             update(&path, content.as_bytes(), seen.as_ref())
                 .map(|is_written| (is_written, fs::metadata(&path).ok().or(seen)))
         })
         .await;
-        let (name, path) = (&self.name, self.path.display());
+        let name = &self.name;
+        let path = self.path.display();
         let (is_written, seen) = written
             .map_err(|error| error.to_string())?
             .map_err(|error| format!("cannot write {path}: {error}"))?;

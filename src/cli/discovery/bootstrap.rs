@@ -101,9 +101,10 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
     };
     let servers = Value::from_iter(servers.into_iter().map(entry));
     let file = json!({ "xds_servers": servers, "node": node });
-    match context.show.is_json() {
-        true => context.show.json(&file),
-        false => context.show.line(&format!("{file:#}")),
+    if context.show.is_json() {
+        context.show.json(&file)
+    } else {
+        context.show.line(&format!("{file:#}"))
     }
 }
 

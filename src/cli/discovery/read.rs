@@ -130,7 +130,8 @@ pub(super) async fn watch(context: &Context, args: WatchArgs) -> Result<(), Erro
 
 fn change(event: &InstanceEvent) -> String {
     let instance = event.instance.clone().unwrap_or_default();
-    let (service, id) = (printable(&instance.service), printable(&instance.instance_id));
+    let service = printable(&instance.service);
+    let id = printable(&instance.instance_id);
     match event.kind() {
         Kind::Removed => format!("{}  REMOVED     {service}  {id}", event.revision),
         _ => {

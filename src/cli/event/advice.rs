@@ -67,7 +67,8 @@ impl Named {
     }
 
     fn compare(&self, topic: &TopicSummary) -> Option<Advice> {
-        let (Self { stream, prefix, action }, name) = (self, &topic.name);
+        let Self { stream, prefix, action } = self;
+        let name = &topic.name;
         let is_grown = topic.first_stream == *name;
         let first = u32::from(is_grown);
         let is_numbered =

@@ -84,7 +84,8 @@ impl Batch {
 
     /// The error of an append of this batch, with its place in the input.
     pub(crate) fn failed(&self, error: quorate_client::Error) -> Error {
-        let (first, last) = (self.lines[0].0, self.lines[self.lines.len() - 1].0);
+        let first = self.lines[0].0;
+        let last = self.lines[self.lines.len() - 1].0;
         let invalid = (error.code() == Code::InvalidArgument).then(|| self.invalid()).flatten();
         let what = match invalid {
             Some((line, why)) => format!("line {line}: {why}"),

@@ -293,7 +293,8 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         if limit > 0 && left == 0 {
             break;
         }
-        let (caught_up, fell_behind) = (response.caught_up, response.fell_behind);
+        let caught_up = response.caught_up;
+        let fell_behind = response.fell_behind;
         markers.annotate(subscription.breaks(), caught_up, fell_behind, &place);
     }
     Ok(())

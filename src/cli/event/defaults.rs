@@ -32,7 +32,8 @@ fn parse_setting(text: &str) -> Result<(String, String), String> {
 }
 
 pub(super) async fn topic_defaults(context: &Context, args: DefaultsArgs) -> Result<(), Error> {
-    let (events, settings) = (context.client.events(), args.settings.into_iter().collect());
+    let events = context.client.events();
+    let settings = args.settings.into_iter().collect();
     let request = SetTopicDefaultsRequest { settings, ..Default::default() };
     let batch_bytes = request.settings.get("message.max.bytes").and_then(|text| text.parse().ok());
     if batch_bytes.is_some_and(|bytes: u64| bytes > 3 << 20) {

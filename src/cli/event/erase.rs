@@ -74,8 +74,10 @@ pub(crate) async fn erasure(context: &Context, args: ErasureArgs) -> Result<(), 
 
 /// Prints an erasure; with `waits`, once it is done. Waiting outlasts an outage of the cluster.
 async fn report(context: &Context, mut erasure: Erasure, waits: bool) -> Result<(), Error> {
-    let (erasure_id, mut said) = (erasure.erasure_id, String::new());
-    let (mut polls, mut status) = (interval(POLL_INTERVAL), state(&erasure));
+    let erasure_id = erasure.erasure_id;
+    let mut said = String::new();
+    let mut polls = interval(POLL_INTERVAL);
+    let mut status = state(&erasure);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while waits && erasure.state() != ErasureState::Done {
         if said != status {

@@ -96,7 +96,8 @@ impl LineFormat {
         let event = cloudevents::from_json(std::str::from_utf8(line).ok()?).ok()?;
         let members: BTreeMap<String, &RawValue> = serde_json::from_slice(line).ok()?;
         let number = |name: &str| members.get(name)?.get().trim_matches('"').parse::<u64>().ok();
-        let (version, position) = (number("quorateversion")?, number("quorateposition")?);
+        let version = number("quorateversion")?;
+        let position = number("quorateposition")?;
         Some(Last { stream: event.stream, version, position, id: event.id })
     }
 }
@@ -227,12 +228,13 @@ fn warn_of_headers(RecordedEvent { stream, version, headers, .. }: &RecordedEven
 async fn refuse_stream_as_file(events: &Events, name: &str) -> Result<(), Error> {
     let request = DescribeStreamRequest { stream: name.to_owned(), stale: false };
     let found = events.describe_stream(request).await.ok().and_then(|found| found.stream);
-    match found.is_some_and(|stream| stream.version > 0) {
-        true => Err(Error::Usage(format!(
+    if found.is_some_and(|stream| stream.version > 0) {
+        Err(Error::Usage(format!(
             "{name:?} is a stream, but the file comes first: `events export FILE {name}`; to export \
              all streams to a file of that name, write ./{name}"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -315,7 +317,8 @@ impl Export {
 
     /// Writes the events after `through`.
     async fn copy(&mut self, file: &File, is_new: bool) -> Result<(), Error> {
-        let (start, end) = (self.at.through + 1, self.kept.end);
+        let start = self.at.through + 1;
+        let end = self.kept.end;
         // Only a read without filters shows deletions, so a continued export filters by itself.
         let filters = if is_new { self.filters.clone() } else { Vec::new() };
         let is_complete = filters.is_empty();
@@ -401,7 +404,8 @@ fn open(path: &Path, format: LineFormat) -> io::Result<Option<(File, u64, Option
         file.seek(SeekFrom::Start(start))?;
         file.read_to_end(&mut bytes)?;
         let mut lines = bytes.rsplit(|byte| *byte == b'\n');
-        let (rest, line) = (lines.next().unwrap_or_default(), lines.next());
+        let rest = lines.next().unwrap_or_default();
+        let line = lines.next();
         if start > 0 && lines.next().is_none() {
             tail *= 4;
             continue;

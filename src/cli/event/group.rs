@@ -316,7 +316,8 @@ async fn describe(context: &Context, group: String, only_kafka: bool) -> Result<
         let filters: Vec<String> = group.filters.iter().map(filter_flags).collect();
         let consumers = answer.consumers.iter().map(|consumer| {
             let Consumer { name, in_flight_count, delivery_count, last_delivery_time } = consumer;
-            let (name, last) = (printable(name), time(last_delivery_time.as_ref()));
+            let name = printable(name);
+            let last = time(last_delivery_time.as_ref());
             let counts = format!("{in_flight_count} in flight, {delivery_count} received");
             ("consumer", format!("{name}: {counts}, last at {last}"))
         });
@@ -353,14 +354,16 @@ async fn update(context: &Context, args: UpdateArgs) -> Result<(), Error> {
     context.show.answer(&answer, |answer| {
         let Group { name, ack_timeout, max_attempts, .. } =
             answer.group.clone().unwrap_or_default();
-        let (name, timeout) = (printable(&name), duration(ack_timeout.as_ref()));
+        let name = printable(&name);
+        let timeout = duration(ack_timeout.as_ref());
         format!("{name}: ack timeout {timeout}, max attempts {max_attempts}").into()
     })
 }
 
 async fn refuse_parked(context: &Context, group: &str, why: &str) -> Result<(), Error> {
     let request = DescribeRequest { group: group.to_owned(), stale: false };
-    let (answer, name) = (context.client.groups().describe(request).await?, printable(group));
+    let answer = context.client.groups().describe(request).await?;
+    let name = printable(group);
     match answer.progress.map_or(0, |progress| progress.parked_count) {
         0 => Ok(()),
         count => Err(Error::with_hint(
@@ -372,7 +375,8 @@ async fn refuse_parked(context: &Context, group: &str, why: &str) -> Result<(), 
 
 async fn seek(context: &Context, args: SeekArgs) -> Result<(), Error> {
     let SeekArgs { group, from: start, drop_parked } = args;
-    let (groups, name) = (context.client.groups(), printable(&group));
+    let groups = context.client.groups();
+    let name = printable(&group);
     // From the start, all parked events are delivered again.
     if !drop_parked && start != Start::default() {
         refuse_parked(context, &group, "a seek drops those before its start").await?;

@@ -41,7 +41,8 @@ impl Listing for ListTopicsResponse {
         let mut table = Table::new(&["KAFKA TOPIC", "PARTITIONS", "STREAMS", "BYTES"]);
         for topic in &self.topics {
             let streams = streams_of(topic);
-            let (name, count) = (printable(&topic.name), topic.partition_count);
+            let name = printable(&topic.name);
+            let count = topic.partition_count;
             table.row([name.into(), count.into(), printable(&streams).into(), topic.bytes.into()]);
         }
         table.into()
@@ -145,7 +146,8 @@ fn to_json<M: Name + Default>(message: &M, format: OutputFormat) -> Result<Value
 
 /// Prints a group, its members and its partitions; CSV has only the partitions.
 pub(super) fn show_group(context: &Context, answer: &DescribeKafkaResponse) -> Result<(), Error> {
-    let (show, group) = (&context.show, answer.group.clone().unwrap_or_default());
+    let show = &context.show;
+    let group = answer.group.clone().unwrap_or_default();
     warn(&group);
     if show.format == OutputFormat::Table {
         let facts = [
@@ -157,7 +159,9 @@ pub(super) fn show_group(context: &Context, answer: &DescribeKafkaResponse) -> R
             ("lag", lag(&group)),
         ];
         let members = answer.members.iter().map(|member| {
-            let (id, client, host) = (&member.member_id, &member.client_id, &member.client_host);
+            let id = &member.member_id;
+            let client = &member.client_id;
+            let host = &member.client_host;
             ("member", format!("{id}: client {client:?} at {}", host.trim_start_matches('/')))
         });
         show.shown(&fields(facts.into_iter().chain(members)))?;

@@ -109,17 +109,23 @@ pub(crate) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Er
         StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age };
     if keep_all {
         let none = Some(prost_types::Duration::default());
-        (limits.max_age, limits.compaction_lag, limits.tombstone_age) = (none, none, none);
-        (limits.max_count, limits.max_bytes) = (Some(KEEP_ALL_COUNT), Some(0));
+        limits.max_age = none;
+        limits.compaction_lag = none;
+        limits.tombstone_age = none;
+        limits.max_count = Some(KEEP_ALL_COUNT);
+        limits.max_bytes = Some(0);
     }
     let limits = (limits != StreamLimits::default()).then_some(limits);
     let (name, is_prefix) = of.split()?;
-    if let Some(change) = limits.filter(|_| !inherit) {
+    if let Some(change) = limits
+        && !inherit
+    {
         refuse_inheriting(context, &name, is_prefix, change).await?;
     }
-    match is_prefix {
-        false => stream_limits(context, name, limits).await,
-        true => prefix_limits(context, name, limits).await,
+    if is_prefix {
+        prefix_limits(context, name, limits).await
+    } else {
+        stream_limits(context, name, limits).await
     }
 }
 
@@ -211,7 +217,8 @@ async fn prefix_limits(
 /// Reports the streams that a rule does not reach, such as the partitions of a topic with a retention.
 async fn note_own_limits(context: &Context, prefix: String) {
     let mut request = ListStreamsRequest { prefix, ..Default::default() };
-    let (mut names, mut bound) = (Vec::new(), "at least ");
+    let mut names = Vec::new();
+    let mut bound = "at least ";
     let has_own = |stream: &Stream| {
         stream.limits.is_some() && stream.limits_prefix.is_none() && !stream.name.starts_with('$')
     };
@@ -271,7 +278,8 @@ pub(crate) async fn trim(context: &Context, args: TrimArgs) -> Result<(), Error>
     let answer = context.client.events().trim_stream(request).await?;
     context.show.answer(&answer, |answer| {
         let events = counted(answer.trimmed_count, "event");
-        let (name, first) = (printable(&answer.stream), answer.first_version);
+        let name = printable(&answer.stream);
+        let first = answer.first_version;
         format!("{name}: deleted {events}, first version is now {first}").into()
     })
 }
@@ -292,7 +300,8 @@ pub(crate) async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Er
     let answer = context.client.events().delete_stream(request).await?;
     context.show.answer(&answer, |answer| {
         let events = counted(answer.deleted_count, "event");
-        let (name, last) = (printable(&answer.stream), answer.last_version);
+        let name = printable(&answer.stream);
+        let last = answer.last_version;
         format!("{name}: deleted {events}, last version was {last}").into()
     })
 }
@@ -314,7 +323,8 @@ fn words(limits: Option<StreamLimits>) -> Vec<String> {
     let span = |name, span: Option<_>| span.map(|span| format!("{name} {}", duration(Some(&span))));
     let age = span("age", max_age);
     let compact = compact.unwrap_or(false).then(|| "compacted".to_owned());
-    let (lag, tombstones) = (span("lag", compaction_lag), span("tombstones", tombstone_age));
+    let lag = span("lag", compaction_lag);
+    let tombstones = span("tombstones", tombstone_age);
     let count =
         max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|count| format!("count {count}"));
     let bytes = max_bytes.map(|bytes| format!("bytes {bytes}"));
@@ -350,9 +360,12 @@ pub(crate) fn table(streams: &[Stream]) -> Table {
     Table::of(streams)
         .column("STREAM", |stream| printable(&stream.name))
         .column("VERSION", |stream| stream.version)
-        .column("FIRST", |stream| match stream.first_version > stream.version {
-            true => Cell::from("-"),
-            false => stream.first_version.into(),
+        .column("FIRST", |stream| {
+            if stream.first_version > stream.version {
+                Cell::from("-")
+            } else {
+                stream.first_version.into()
+            }
         })
         .column("LAST POSITION", |stream| stream.last_position)
         .column("BYTES", |stream| stream.bytes)

@@ -279,7 +279,8 @@ impl Sender<'_> {
         batch: &Batch,
         expected: Option<Expected>,
     ) -> Result<(AppendResponse, bool), quorate_client::Error> {
-        let (client, start) = (&self.context.client, Instant::now());
+        let client = &self.context.client;
+        let start = Instant::now();
         let has_begun = self.summary.appended + self.summary.existing > 0;
         let mut is_in_doubt = false;
         loop {
@@ -308,9 +309,10 @@ impl Sender<'_> {
     }
 
     fn record(&mut self, answer: &AppendResponse, count: u64, is_new: bool) -> Result<(), Error> {
-        match is_new {
-            true => self.summary.appended += count,
-            false => self.summary.existing += count,
+        if is_new {
+            self.summary.appended += count
+        } else {
+            self.summary.existing += count
         }
         if is_new || self.existing == Existing::WholeBatches {
             self.summary.include(answer);

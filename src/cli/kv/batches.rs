@@ -16,7 +16,8 @@ pub(super) async fn delete_in_batches(
     mut rest: DeleteRangeRequest,
     on_batch: impl Fn(&DeleteRangeResponse) -> Result<(), Error>,
 ) -> Result<DeleteRangeResponse, Error> {
-    let (mut total, mut limit) = (DeleteRangeResponse::default(), BATCH_KEYS);
+    let mut total = DeleteRangeResponse::default();
+    let mut limit = BATCH_KEYS;
     loop {
         let (answer, next_key) = match delete_batch(kv, &rest, limit).await {
             Ok(done) => done,
@@ -30,7 +31,8 @@ pub(super) async fn delete_in_batches(
                 return Err(Error::Call(error).hinting(hint));
             }
         };
-        (total.deleted, total.revision) = (total.deleted + answer.deleted, answer.revision);
+        total.deleted = total.deleted + answer.deleted;
+        total.revision = answer.revision;
         on_batch(&answer)?;
         match next_key {
             Some(key) => rest.key = key,
@@ -45,7 +47,8 @@ async fn delete_batch(
     range: &DeleteRangeRequest,
     limit: u64,
 ) -> Result<(DeleteRangeResponse, Option<Bytes>), quorate_client::Error> {
-    let (key, range_end) = (range.key.clone(), range.range_end.clone());
+    let key = range.key.clone();
+    let range_end = range.range_end.clone();
     let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
     let page = kv.range(request).await?;
     let next_key = page.more.then_some(page.next_key);

@@ -425,7 +425,8 @@ fn changes(response: &WatchResponse) -> Shown {
 
 fn change(event: &KvEvent) -> String {
     let kv = event.kv.clone().unwrap_or_default();
-    let (revision, key) = (kv.mod_revision, text(&kv.key));
+    let revision = kv.mod_revision;
+    let key = text(&kv.key);
     let before = event.prev_kv.as_ref().map(|kv| format!("  (was {})", text(&kv.value)));
     let before = before.unwrap_or_default();
     match event.kind() {

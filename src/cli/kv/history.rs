@@ -64,7 +64,8 @@ async fn changes(
     kv: &Kv,
     HistoryArgs { key, limit }: &HistoryArgs,
 ) -> Result<(WatchResponse, u64), quorate_client::Error> {
-    let (mut events, mut omitted) = (VecDeque::new(), 0);
+    let mut events = VecDeque::new();
+    let mut omitted = 0;
     let compacted = kv.retention().await?.compact_revision;
     if compacted > 0 {
         // A compaction keeps the value that was current, however old it is.
@@ -105,7 +106,8 @@ fn table(answer: &WatchResponse) -> Shown {
 
 pub(super) async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Error> {
     let RollbackArgs { key, revision, fence } = args;
-    let (kv, require_lock) = (context.client.kv(), fence.lock()?);
+    let kv = context.client.kv();
+    let require_lock = fence.lock()?;
     let found = kv.range(Range::key(key.clone()).at(Revision::new(revision))).await?.kvs.pop();
     let Some(old) = found else {
         let what = format!("key {key:?} did not exist at revision {revision}");

@@ -65,9 +65,12 @@ pub(super) async fn describe(context: &Context, args: DescribeArgs) -> Result<()
     let DescribeResponse { session, time_left, .. } =
         binding(context, kv.session_id, stale).await?;
     let is_hidden = kv.session_id != 0 && session.is_none();
-    let span = |span: Option<&prost_types::Duration>| match is_hidden {
-        true => "unknown (its session is another user's, or has just ended)".to_owned(),
-        false => duration(span),
+    let span = |span: Option<&prost_types::Duration>| {
+        if is_hidden {
+            "unknown (its session is another user's, or has just ended)".to_owned()
+        } else {
+            duration(span)
+        }
     };
     let ttl = session.and_then(|session| session.ttl);
     let lease = (kv.lease_id != 0).then(|| lease_id(kv.lease_id));

@@ -60,7 +60,8 @@ pub(super) async fn load(context: &Context, LoadArgs { file }: LoadArgs) -> Resu
 }
 
 async fn send_lines(mut input: BufReader<File>, puts: &PutStream) -> Result<(), Error> {
-    let (mut line, mut number) = (String::new(), 0_u64);
+    let mut line = String::new();
+    let mut number = 0_u64;
     let mut progress = Progress::every(PROGRESS_KEYS);
     loop {
         line.clear();

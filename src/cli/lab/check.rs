@@ -160,7 +160,8 @@ impl CheckArgs {
         show.line(&format!("{}: {verdict}", printable(&checked.file)))?;
         show.line(&format!("  {}", counted(&report.counts)))?;
         let mut table = Table::new(&["  PART", "OPERATIONS", "VERDICT"]);
-        let (mut legal, mut shown) = (0, 0);
+        let mut legal = 0;
+        let mut shown = 0;
         for part in &report.parts {
             let paint = match part.verdict {
                 Verdict::Legal => Paint::Good,

@@ -163,9 +163,10 @@ impl LinkArgs {
         let nodes = nodes(context).await?;
         let sender = find(&nodes, self.from)?;
         find(&nodes, self.to)?;
-        let ways: &[_] = match self.both {
-            true => &[Direction::ToPeer, Direction::FromPeer],
-            false => &[Direction::ToPeer],
+        let ways: &[_] = if self.both {
+            &[Direction::ToPeer, Direction::FromPeer]
+        } else {
+            &[Direction::ToPeer]
         };
         let client = client_of(context, sender)?;
         for direction in ways {

@@ -107,9 +107,10 @@ impl RunArgs {
             runs.push(Run::new(variant, &events));
         }
         let original = catalogue().iter().find(|original| experiment.is_variation_of(original));
-        let shown = match show.is_json() {
-            true => show.json(&report(experiment, original, &runs)),
-            false => self.print(experiment, original, &runs, show),
+        let shown = if show.is_json() {
+            show.json(&report(experiment, original, &runs))
+        } else {
+            self.print(experiment, original, &runs, show)
         };
         shown.or_else(Error::unless_closed)?;
         if original.is_some() && self.variant.is_none() {
@@ -211,7 +212,8 @@ impl RunArgs {
 
 impl Run {
     fn new(variant: Variant, events: &[Event]) -> Self {
-        let (mut steps, mut ops) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut ops = Vec::new();
         let mut verdict = Verdict::default();
         for Event { t, what } in events {
             match what {

@@ -44,7 +44,8 @@ pub(super) async fn claim(
         start,
         period,
     };
-    let (kv, began) = (context.client.kv(), Instant::now());
+    let kv = context.client.kv();
+    let began = Instant::now();
     loop {
         match claim.attempt(&kv).await {
             Ok(Some(has_won)) => return Ok(has_won.then_some(claim)),

@@ -234,9 +234,10 @@ pub(crate) fn render(event: &RecordedEvent) -> String {
 /// Formats the notice of a deletion. Only such lines have the field `deletion`.
 pub(crate) fn render_deletion(notice: &Deletion) -> String {
     let Deletion { number, stream, version, redacted, position, stream_hash } = notice;
-    let name = match stream.is_empty() {
-        true => format!(r#""stream_hash":{}"#, json!(stream_hash)),
-        false => format!(r#""stream":{}"#, json!(stream)),
+    let name = if stream.is_empty() {
+        format!(r#""stream_hash":{}"#, json!(stream_hash))
+    } else {
+        format!(r#""stream":{}"#, json!(stream))
     };
     format!(
         r#"{{"deletion":{number},{name},"version":{version},"position":{position},"redacted":{redacted}}}"#
@@ -248,7 +249,9 @@ pub(crate) fn render_deletion(notice: &Deletion) -> String {
 pub(crate) fn nestable(text: &str) -> Option<&RawValue> {
     const DEPTH_MAX: usize = 100;
     let json = serde_json::from_str::<&RawValue>(text).ok()?;
-    let (mut depth, mut in_string, mut escaped) = (0, false, false);
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut escaped = false;
     for byte in text.bytes() {
         match byte {
             _ if escaped => escaped = false,
@@ -289,7 +292,8 @@ pub(crate) fn binary(bytes: &[u8]) -> serde_json::Value {
 /// JSON without white space between its tokens.
 pub(crate) fn compact(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
-    let (mut in_string, mut escaped) = (false, false);
+    let mut in_string = false;
+    let mut escaped = false;
     for c in json.chars() {
         if in_string {
             in_string = escaped || c != '"';

@@ -30,9 +30,10 @@ pub(crate) const EXACT_MAX: u64 = (1 << 53) - 1;
 /// The JSON of a message, indented or on one line.
 pub(crate) fn text(message: &dyn AnyMessage, is_pretty: bool) -> Result<String, Error> {
     let dynamic = json::dynamic(message);
-    let text = match is_pretty {
-        true => serde_json::to_string_pretty(&Message(&dynamic)),
-        false => serde_json::to_string(&Message(&dynamic)),
+    let text = if is_pretty {
+        serde_json::to_string_pretty(&Message(&dynamic))
+    } else {
+        serde_json::to_string(&Message(&dynamic))
     };
     text.map_err(|error| json::no_form(message, &error))
 }
@@ -62,7 +63,8 @@ fn delivery_line(delivery: &Delivery) -> Option<String> {
     let event = lines::render(delivery.event.as_ref()?);
     let Delivery { attempt, reason, park_time, .. } = delivery;
     let park_time = json!(park_time.as_ref().map(ToString::to_string));
-    let (event, reason) = (event.strip_suffix('}')?, json!(reason));
+    let event = event.strip_suffix('}')?;
+    let reason = json!(reason);
     Some(format!(r#"{event},"attempt":{attempt},"reason":{reason},"park_time":{park_time}}}"#))
 }
 

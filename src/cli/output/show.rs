@@ -106,7 +106,8 @@ impl Show {
             second: T,
         }
         let no_form = |error| json::no_form(first, &error);
-        let (first, second) = (&json::dynamic(first), &json::dynamic(second));
+        let first = &json::dynamic(first);
+        let second = &json::dynamic(second);
         let plain = Joined { first: plain::Message(first), second: plain::Message(second) };
         let text = match self.format {
             OutputFormat::ProtoJson => serde_json::to_string(&Joined { first, second }),

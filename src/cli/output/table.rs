@@ -192,7 +192,9 @@ pub(crate) fn span_text(span: std::time::Duration) -> String {
         let tenths = span.subsec_millis() / 100;
         return if tenths == 0 { format!("{seconds}s") } else { format!("{seconds}.{tenths}s") };
     }
-    let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let hours = seconds / 3600;
+    let minutes = seconds / 60 % 60;
+    let seconds = seconds % 60;
     let parts = [(hours, 'h'), (minutes, 'm'), (seconds, 's')];
     let mut out = String::new();
     for (count, unit) in parts.into_iter().filter(|(count, _)| *count > 0) {

@@ -42,7 +42,8 @@ pub(super) fn lay_out(program: Command) -> Command {
 
 /// The template of `quorate --help`.
 fn overview(program: &Command) -> String {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let mut lines = vec![TOP.to_owned()];
     for (heading, names) in HEADINGS {
         lines.push(format!("{header}{heading}:{header:#}"));

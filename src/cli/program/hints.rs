@@ -161,7 +161,8 @@ pub(super) fn summary(program: &Command, error: &clap::Error) -> Vec<String> {
     if error.kind() == ErrorKind::MissingSubcommand {
         return vec![format!("error: `{path}` needs a command"), format!("hint: {}", all(command))];
     }
-    let (mut what, mut tip) = (Vec::new(), None);
+    let mut what = Vec::new();
+    let mut tip = None;
     let lines = rendered.lines().map(str::trim).filter(|line| !line.is_empty());
     for line in
         lines.take_while(|line| !line.starts_with("Usage:") && !line.starts_with("For more"))
@@ -183,7 +184,8 @@ pub(super) fn summary(program: &Command, error: &clap::Error) -> Vec<String> {
 
 /// The command in which parsing ended, with the words that lead to it.
 fn place<'a>(program: &'a Command, rendered: &str) -> (String, &'a Command) {
-    let (mut path, mut command) = (program.get_name().to_owned(), program);
+    let mut path = program.get_name().to_owned();
+    let mut command = program;
     // clap sets `bin_name` when it enters a command. After `help`, only the usage shows where it was.
     while let Some(inner) = command.get_subcommands().find(|inner| {
         inner.get_bin_name().is_some()
@@ -275,9 +277,10 @@ fn meant(path: &str, parent: &Command, word: &str) -> Vec<String> {
 
 fn all(parent: &Command) -> String {
     let names = Vec::from_iter(visible(parent).map(Command::get_name));
-    match names.is_empty() {
-        true => format!("`{}` has no commands", parent.get_name()),
-        false => format!("the commands here are {}", names.join(", ")),
+    if names.is_empty() {
+        format!("`{}` has no commands", parent.get_name())
+    } else {
+        format!("the commands here are {}", names.join(", "))
     }
 }
 

@@ -72,9 +72,8 @@ fn with_aliases(mut parent: Command) -> Command {
         let name = name.to_owned();
         if parent.find_subcommand(word).is_none() && hints::special(&parent, word).is_none() {
             // Unlike `mut_subcommand`, this keeps the order.
-            parent = parent.mut_subcommands(|command| match command.get_name() == name {
-                true => command.alias(word),
-                false => command,
+            parent = parent.mut_subcommands(|command| {
+                if command.get_name() == name { command.alias(word) } else { command }
             });
         }
     }

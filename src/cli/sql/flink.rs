@@ -48,7 +48,8 @@ impl FlinkArgs {
         if options.iter().all(|(key, _)| *key != servers) {
             options.push((servers, addresses(context).await?));
         }
-        let (pieces, mut streams) = (split(script), Vec::new());
+        let pieces = split(script);
+        let mut streams = Vec::new();
         for (number, piece) in (1..).zip(&pieces) {
             let mut statement = catalog.statement(piece.text);
             while let Err(SqlError { missing: Some(name), .. }) = &statement

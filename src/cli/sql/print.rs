@@ -164,9 +164,12 @@ impl Printer {
         let updating = self.is_updating();
         let mut lines = Vec::new();
         if self.style == Style::Lines {
-            lines.extend(rows.into_iter().map(|row| match updating {
-                true => format!(r#"{{"op":"{}","row":{}}}"#, symbol(&row), row.json),
-                false => row.json,
+            lines.extend(rows.into_iter().map(|row| {
+                if updating {
+                    format!(r#"{{"op":"{}","row":{}}}"#, symbol(&row), row.json)
+                } else {
+                    row.json
+                }
             }));
         } else if self.style == Style::Csv {
             let columns = self.header.as_ref().map_or(&[][..], |header| &header.columns[..]);
@@ -178,9 +181,12 @@ impl Printer {
         } else {
             let cells: Vec<_> = rows.iter().map(|row| self.grid.cells(&row.json)).collect();
             cells.iter().for_each(|cells| self.needs_names |= self.grid.widen(cells));
-            let line = |op: &str, cells: &[String]| match updating {
-                true => format!("{op}  {}", self.grid.line(cells)),
-                false => self.grid.line(cells),
+            let line = |op: &str, cells: &[String]| {
+                if updating {
+                    format!("{op}  {}", self.grid.line(cells))
+                } else {
+                    self.grid.line(cells)
+                }
             };
             if mem::take(&mut self.needs_names) {
                 lines.push(self.show.bold(&line("op", &self.grid.names())));
@@ -209,7 +215,8 @@ impl Printer {
             [self.counts(), state + "; Ctrl-C ends the query"].map(|line| cut(&line, size.0)),
         );
         self.write(&lines.join("\n"))?;
-        (self.drawn, self.drawn_for) = (lines.len(), Some(size));
+        self.drawn = lines.len();
+        self.drawn_for = Some(size);
         Ok(())
     }
 
@@ -252,7 +259,10 @@ impl Printer {
             say(&format!("({}{})", self.counts(), if interrupted { "; interrupted" } else { "" }));
         }
         let has_ended = !(interrupted || failed || self.is_continuous());
-        if let Some(time) = log_time.filter(|_| self.shows_position && has_ended) {
+        if let Some(time) = log_time
+            && self.shows_position
+            && has_ended
+        {
             say(&format!("(at position {position}, log time {time})"));
         }
         if !last_skipped.is_empty() {

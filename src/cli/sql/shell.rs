@@ -164,9 +164,12 @@ impl Names {
         let names = self.0.iter().map(|of| &of.name).chain(columns);
         let mut found: BTreeSet<String> = names
             .filter(|name| name.starts_with(typed) && !name.contains(char::is_control))
-            .map(|name| match name.chars().all(is_word) && !is_quoted {
-                true => name.clone(),
-                false => format!("`{}`", name.replace('`', "``")),
+            .map(|name| {
+                if name.chars().all(is_word) && !is_quoted {
+                    name.clone()
+                } else {
+                    format!("`{}`", name.replace('`', "``"))
+                }
             })
             .collect();
         if found.is_empty() && !is_quoted {

@@ -58,7 +58,8 @@ pub(super) fn follow_successor(spec: &mut NodeSpec) {
         && old != new
     {
         say(format_args!("node {old} had a damaged log, and continues as node {new}"));
-        (spec.id, spec.bootstrap) = (new, false);
+        spec.id = new;
+        spec.bootstrap = false;
     }
 }
 
@@ -69,7 +70,8 @@ fn removed(dir: &Path) -> BTreeSet<u64> {
 
 /// The nodes in the directory of an existing cluster, ordered by id.
 pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>, Error> {
-    let (removed, mut specs) = (removed(dir), Vec::<NodeSpec>::new());
+    let removed = removed(dir);
+    let mut specs = Vec::<NodeSpec>::new();
     let directories = directories(dir);
     for (id, dir) in directories.iter().filter(|(id, _)| !removed.contains(id)).cloned() {
         if let Some((_, copy)) = directories.iter().find(|other| other.0 == id && other.1 != dir) {

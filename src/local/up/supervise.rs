@@ -212,9 +212,12 @@ impl Supervisor {
         if let Some(file) = &token {
             members.check_token(file).await;
         }
-        let (ca, token) = (ca.as_deref(), token.as_deref());
+        let ca = ca.as_deref();
+        let token = token.as_deref();
         let hints = Hints { typed_as: &options.typed_as, endpoints, ca, token };
-        if let Some(first) = specs.first().filter(|_| options.restore.is_some()) {
+        if let Some(first) = specs.first()
+            && options.restore.is_some()
+        {
             screen::restore_report(first);
         }
         if let Some(host) = &options.expose {
@@ -243,9 +246,10 @@ impl Supervisor {
             }
         };
         progress.clear();
-        let logs = match is_ephemeral {
-            true => "start without --ephemeral to keep the nodes' logs".to_owned(),
-            false => format!("see {}/node-*/node.log", dir.display()),
+        let logs = if is_ephemeral {
+            "start without --ephemeral to keep the nodes' logs".to_owned()
+        } else {
+            format!("see {}/node-*/node.log", dir.display())
         };
         led.map_err(|died| match died {
             None => Error::new(format!("no leader after {LEADER_LIMIT:?}"), logs),
@@ -422,7 +426,8 @@ async fn elected(specs: &[NodeSpec], progress: &mut Progress) -> u64 {
     let mut others_by = None;
     loop {
         ticks.tick().await;
-        let (mut ready, mut leader) = (0, None);
+        let mut ready = 0;
+        let mut leader = None;
         let answers = probe::all(specs.iter().map(|spec| spec.addresses.admin)).await;
         for readiness in answers.into_iter().flatten() {
             ready += usize::from(readiness.ready);
@@ -430,7 +435,8 @@ async fn elected(specs: &[NodeSpec], progress: &mut Progress) -> u64 {
                 readiness.ready && specs.iter().all(|spec| spec.id != readiness.leader_id);
             leader = leader.or((readiness.leads || elsewhere).then_some(readiness.leader_id));
         }
-        let (of, who) = (specs.len(), if leader.is_some() { "" } else { ", no leader yet" });
+        let of = specs.len();
+        let who = if leader.is_some() { "" } else { ", no leader yet" };
         progress.show(format!("starting: {ready} of {of} nodes are ready{who}"));
         if let Some(leader) = leader {
             let late = *others_by.get_or_insert_with(|| Instant::now() + FOLLOWERS_LIMIT);

@@ -10,7 +10,8 @@ use quorate_proto::{
 const DAY: prost_types::Duration = prost_types::Duration { seconds: 86_400, nanos: 0 };
 
 async fn report(client: &Client, first_index: u64, last_index: u64) {
-    let (name, retention) = ("a".to_owned(), Some(DAY));
+    let name = "a".to_owned();
+    let retention = Some(DAY);
     let archive = Some(Archive { name, first_index, last_index, retention, ..Archive::default() });
     let request = ReportArchiveRequest { archive, ..Default::default() };
     client.cluster().report_archive(request).await.expect("it is valid");
@@ -93,7 +94,8 @@ fn a_follower_sends_the_same_entries_as_the_leader_also_across_a_change_of_leade
     simulate(Setup::new(66, 3), async |world: World| {
         let leader = world.leader(&[]).await;
         let follower = leader % 3 + 1;
-        let (near, far) = (world.client_of([follower]), world.client_of([leader, follower]));
+        let near = world.client_of([follower]);
+        let far = world.client_of([leader, follower]);
         let mut readers = [&near, &far].map(|from| (from.cluster().follow_log("", 0), Vec::new()));
         // The second reader begins at the leader, because it reaches no other node.
         world.cut("client", &name(follower));

@@ -35,7 +35,8 @@ fn a_cluster_serves_through_the_crash_of_its_leader() {
 
 /// The error of a call with this timeout, and its duration.
 async fn timed(client: &Client, timeout: Duration) -> (Error, Duration) {
-    let (client, began) = (client.with_timeout(timeout), Instant::now());
+    let client = client.with_timeout(timeout);
+    let began = Instant::now();
     let error = client.kv().set("k", "v").await.expect_err("no node can serve this");
     (error, began.elapsed())
 }

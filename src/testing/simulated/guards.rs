@@ -51,16 +51,20 @@ fn a_seed_gives_the_same_grants_at_the_same_times_and_the_same_state() {
 }
 
 fn run(seed: u64) -> (Said, Vec<String>) {
-    let (said, stop) = (Rc::new(RefCell::new(Said::default())), CancellationToken::new());
+    let said = Rc::new(RefCell::new(Said::default()));
+    let stop = CancellationToken::new();
     let workers = |world: &World| {
         let worker = |number| -> Beside {
             let rng = Rng::new(seed).stream(&worker(number));
-            let (world, said, stop) = (world.clone(), Rc::clone(&said), stop.clone());
+            let world = world.clone();
+            let said = Rc::clone(&said);
+            let stop = stop.clone();
             (self::worker(number), Box::pin(work(number, world, said, rng, stop)))
         };
         (0..WORKERS).map(worker).collect()
     };
-    let (ended, seen) = (stop.clone(), Rc::clone(&said));
+    let ended = stop.clone();
+    let seen = Rc::clone(&said);
     let trace = simulate_beside(Setup::new(seed, 3), workers, async move |world: World| {
         let mut rng = Rng::new(seed).stream("faults");
         for _ in 0..ROUNDS {
@@ -82,7 +86,8 @@ fn worker(number: u64) -> String {
 
 /// Disconnects a worker from all nodes for a while: messages are delayed or lost.
 async fn cut_off(world: &World, rng: &mut Rng) {
-    let (worker, held) = (worker(rng.below(WORKERS)), rng.below(2) == 0);
+    let worker = worker(rng.below(WORKERS));
+    let held = rng.below(2) == 0;
     world.note(format!("{worker} is cut off, held: {held}"));
     for id in world.ids() {
         if held {

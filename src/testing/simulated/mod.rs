@@ -144,7 +144,8 @@ where
         .max_message_latency(latency_max)
         .build();
     for id in 1..=nodes {
-        let (world, config) = (world.clone(), config(id, nodes, dir.path(), settings));
+        let world = world.clone();
+        let config = config(id, nodes, dir.path(), settings);
         sim.host(name(id), move || serve(id, config.clone(), world.clone()));
     }
     let mut hosts = Vec::from_iter(world.ids().map(name));

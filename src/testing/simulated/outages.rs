@@ -119,11 +119,13 @@ fn a_node_without_a_leader_ends_and_refuses_every_rpc_that_stays_open() {
             client.elections().campaign("held", "").await.map(core::mem::forget).expect("free");
             client.groups().create(Group { name: "g".into(), ..Group::default() }).await.unwrap();
             client.sql("CREATE SOURCE t (n INT) FROM STREAM 't'").await.expect("it is new");
-            let (name, service) = ("held".into(), "web".into());
+            let name = "held".into();
+            let service = "web".into();
             let set = Some(shard::ShardSet { name, service, shard_count: 1, ..Default::default() });
             let define = shard::DefineRequest { set, ..Default::default() };
             client.shards().define(define).await.expect("it is new");
-            let (channel, mut open) = (channel(at).await, Vec::new());
+            let channel = channel(at).await;
+            let mut open = Vec::new();
             for method in open_ended() {
                 let (requests, expected) = cases(&method);
                 for request in requests {
@@ -175,7 +177,8 @@ fn the_client_continues_elsewhere_and_a_waiter_keeps_its_position() {
             let locks = client.locks();
             let waiter = tokio::spawn(async move { locks.acquire(lock("held", "w", 600)).await });
             pause(Duration::from_secs(1)).await;
-            let (locks, wait) = (client.locks(), Duration::from_secs(25));
+            let locks = client.locks();
+            let wait = Duration::from_secs(25);
             let limited = tokio::spawn(async move { locks.lock("held").wait(wait).await });
             pause(Duration::from_secs(1)).await;
             rest().for_each(|id| world.mend("client", &name(id)));
@@ -217,7 +220,8 @@ fn a_grant_that_ended_before_its_node_applied_it_is_not_reported() {
             rest().for_each(|id| turmoil::hold(name(at), name(id)));
             release(&others, first.fencing_token).await;
             if broken {
-                let (name, reason) = ("held".to_owned(), "a test".to_owned());
+                let name = "held".to_owned();
+                let reason = "a test".to_owned();
                 let request =
                     quorate_proto::lock::v1::BreakRequest { name, reason, ..Default::default() };
                 others.locks().break_lock(request).await.expect("it is held");

@@ -155,8 +155,8 @@ fn readers_at_a_node_that_is_cut_off_from_its_peers_get_the_rest_when_it_is_back
 fn no_reader_has_caught_up_at_a_node_that_is_cut_off() {
     simulate(Setup::new(16, 3), async |world: World| {
         world.leader(&[]).await;
-        let (reader, writer) =
-            (with_long_timeout(world.client_of([3])), with_long_timeout(world.client_of([1, 2])));
+        let reader = with_long_timeout(world.client_of([3]));
+        let writer = with_long_timeout(world.client_of([1, 2]));
         let write = async |n: u64| {
             writer.kv().set(format!("k/{n}"), "v").await.expect("a majority is there");
             writer.events().append(event(n)).await.expect("a majority is there");
@@ -190,10 +190,12 @@ fn no_reader_has_caught_up_at_a_node_that_is_cut_off() {
 
 /// The number of items until the reader has caught up.
 async fn count_to_live_end(mut next: impl AsyncFnMut() -> (usize, bool)) -> usize {
-    let (mut count, mut caught_up) = (0, false);
+    let mut count = 0;
+    let mut caught_up = false;
     while !caught_up {
         let (more, end) = next().await;
-        (count, caught_up) = (count + more, end);
+        count = count + more;
+        caught_up = end;
     }
     count
 }
@@ -211,7 +213,8 @@ fn a_node_that_drains_hands_its_readers_and_callers_over() {
             // All of them, because the readers may have chosen any.
             for id in [1, 3, 2] {
                 pause(Duration::from_secs(2)).await;
-                let (began, leader) = (now(), world.leader(&[]).await);
+                let began = now();
+                let leader = world.leader(&[]).await;
                 world.stop(id);
                 soon("the end of the node", world.gone(id)).await;
                 world.note(format!("{id} of leader {leader} took {:?}", now() - began));
@@ -232,7 +235,8 @@ fn a_node_that_drains_hands_its_readers_and_callers_over() {
 fn a_reader_that_was_away_beyond_a_compaction_is_notified_and_gets_no_gap() {
     simulate(Setup::new(15, 3), async |world: World| {
         world.leader(&[]).await;
-        let (reader, writer) = (with_long_timeout(world.client_of([1])), world.client_of([2, 3]));
+        let reader = with_long_timeout(world.client_of([1]));
+        let writer = world.client_of([2, 3]);
         let mut watch = watch_all(&reader).await;
         writer.kv().set("k/0", "seen").await.expect("put");
         let seen = loop {

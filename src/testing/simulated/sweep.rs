@@ -151,7 +151,8 @@ async fn lock(client: Client, stop: tokio_util::sync::CancellationToken) -> Vec<
         assert!(tokens.last().is_none_or(|last| *last < grant.fencing_token), "a token went back");
         tokens.push(grant.fencing_token);
         pause(Duration::from_millis(200)).await;
-        let (name, fencing_token) = (grant.name, grant.fencing_token);
+        let name = grant.name;
+        let fencing_token = grant.fencing_token;
         // If the lock is lost in the meantime, it has expired.
         let release = ReleaseRequest { name, fencing_token, ..Default::default() };
         let _ = client.locks().release(release).await;

@@ -108,7 +108,8 @@ impl Addresses {
     /// If the file cannot be written.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let text = serde_json::to_string(self).expect("addresses become JSON") + "\n";
-        let (file, fresh) = (Self::file(data_dir), data_dir.join("addresses.new"));
+        let file = Self::file(data_dir);
+        let fresh = data_dir.join("addresses.new");
         if private::write(&fresh, &text).and_then(|()| fs::rename(&fresh, &file)).is_ok() {
             return Ok(());
         }

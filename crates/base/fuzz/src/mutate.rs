@@ -82,7 +82,8 @@ fn flip(bytes: &mut [u8], at: usize, bits: u8) {
 fn write_edge(bytes: &mut [u8], at: usize, rng: &mut Rng) {
     let number = EDGES[rng.below(EDGES.len() as u64) as usize];
     let width = [1, 2, 4, 8][rng.below(4) as usize];
-    let (little, big) = (number.to_le_bytes(), number.to_be_bytes());
+    let little = number.to_le_bytes();
+    let big = number.to_be_bytes();
     let written = if rng.below(2) == 0 { &little[..width] } else { &big[8 - width..] };
     let available = bytes.len().saturating_sub(at).min(width);
     if available > 0 {

@@ -59,7 +59,8 @@ fn build(descriptor: &MessageDescriptor, rng: &mut Rng, depth: u32) -> DynamicMe
 fn any(field: &FieldDescriptor, rng: &mut Rng, depth: u32) -> Value {
     if field.is_map() {
         let Kind::Message(entry) = field.kind() else { unreachable!("a map is one of entries") };
-        let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
+        let key = entry.map_entry_key_field();
+        let value = entry.map_entry_value_field();
         let pairs = (0..rng.below(4)).map(|_| {
             let key = single(&key.kind(), rng, depth).into_map_key().expect("a kind of keys");
             (key, single(&value.kind(), rng, depth))

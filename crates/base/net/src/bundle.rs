@@ -36,7 +36,8 @@ pub(crate) struct TrustedCas {
 
 impl OwnCertificate {
     pub(crate) fn read(files: &TlsFiles) -> Result<Arc<Self>, Error> {
-        let (cert, key) = (read(&files.cert)?, read(&files.key)?);
+        let cert = read(&files.cert)?;
+        let key = read(&files.key)?;
         let identity =
             identity((&cert, Origin::File(&files.cert)), (&key, Origin::File(&files.key)))?;
         let mut rest = fields(&identity.chain, &files.cert)?;
@@ -131,7 +132,8 @@ impl OwnCertificate {
         {
             return Some(problem);
         }
-        let (own, before) = (&self.path[0], &old.path[0]);
+        let own = &self.path[0];
+        let before = &old.path[0];
         let has = |name: &String| own.names.contains(name) || self.is_for(name);
         if !before.names.is_empty() && !hosts.iter().chain(&before.names).any(has) {
             return Some(format!("it has none of the names in use, {}", before.names.join(", ")));
@@ -159,7 +161,8 @@ impl TrustedCas {
     /// `None` if callers need no certificate.
     pub(crate) fn read(files: &TlsFiles) -> Result<Option<Arc<Self>>, Error> {
         let Some(path) = &files.ca else { return Ok(None) };
-        let (pem, origin) = (read(path)?, Origin::File(path));
+        let pem = read(path)?;
+        let origin = Origin::File(path);
         let roots = roots(&pem, origin)?;
         Ok(Some(Arc::new(Self { roots, fields: fields(&certificates(&pem, origin)?, path)? })))
     }

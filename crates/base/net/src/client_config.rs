@@ -53,7 +53,8 @@ pub fn read_client_files(ca: &Path, own: Option<(&Path, &Path)>) -> Result<Clien
     let pem = (read(cert)?, read(key)?);
     let identity = identity((&pem.0, Origin::File(cert)), (&pem.1, Origin::File(key)))?;
     client_config_of(roots, Some(identity)).map_err(|error| {
-        let (cert, key) = (cert.display(), key.display());
+        let cert = cert.display();
+        let key = key.display();
         Error::Unfit(format!("{cert} and {key} do not match: {error}"))
     })?;
     Ok((trusted, Some(pem)))

@@ -71,7 +71,8 @@ impl Period {
     /// Whether this denial is logged; otherwise it is counted.
     fn admit(&mut self, now: Instant, denial: &Denial<'_>) -> bool {
         if self.began.is_none_or(|began| now - began >= PERIOD) {
-            (self.began, self.lines) = (Some(now), 0);
+            self.began = Some(now);
+            self.lines = 0;
             self.logged.clear();
         }
         let Denial { user, call, reason, .. } = *denial;

@@ -48,7 +48,8 @@ impl Expiry<'_> {
             return;
         }
         *last = Some(Warning { expiry: at, logged_at: now });
-        let (file, expiry) = (file.display(), date(at));
+        let file = file.display();
+        let expiry = date(at);
         if has_expired {
             tracing::error!(listener, %file, %expiry, "certificate has expired");
         } else {

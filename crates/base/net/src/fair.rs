@@ -81,7 +81,8 @@ impl State {
 
     /// Offers the free permits to each waiting tenant in turn, until a whole round takes none.
     fn grant(&mut self) {
-        let (mut last, mut first_refused) = (self.served, None);
+        let mut last = self.served;
+        let mut first_refused = None;
         while self.taken < self.max {
             let next = self.waiting.range((last, u64::MAX)..).chain(&self.waiting).next();
             let Some((&key, &(tenant, _))) = next else { return };
@@ -92,7 +93,8 @@ impl State {
                 let (_, sender) = self.waiting.remove(&key).expect("it was just found");
                 // If the caller is leaving, its permit releases the grant.
                 let _leaving = sender.send(());
-                (self.served, first_refused) = (last, None);
+                self.served = last;
+                first_refused = None;
             } else {
                 first_refused.get_or_insert(last);
             }

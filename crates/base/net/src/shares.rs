@@ -72,10 +72,7 @@ impl Tenant {
     /// The part of a limit that other tenants cannot take.
     #[must_use]
     pub const fn share(self, max: usize) -> usize {
-        match self.is_namespace() {
-            true => max / 2 / self.namespaces as usize,
-            false => reserve(max),
-        }
+        if self.is_namespace() { max / 2 / self.namespaces as usize } else { reserve(max) }
     }
 }
 
@@ -148,9 +145,11 @@ impl Shares {
         if !tenant.is_limited() {
             return max;
         }
-        let (share, count) = (tenant.share(max), usize::from(tenant.namespaces));
+        let share = tenant.share(max);
+        let count = usize::from(tenant.namespaces);
         let of_namespace = Tenant::namespace(1, count).share(max);
-        let (mut of_tenants, mut unused) = (0, reserve(max) + count * of_namespace);
+        let mut of_tenants = 0;
+        let mut unused = reserve(max) + count * of_namespace;
         for (index, held) in self.others(tenant) {
             of_tenants += held;
             let share = if index == 1 { reserve(max) } else { of_namespace };
@@ -168,9 +167,10 @@ impl Shares {
     /// Whether a tenant is inside its share of `max`, while another one is above its own. What `total` has
     /// beyond the tenants' parts belongs to administrators.
     pub(crate) fn is_crowded_out(&self, tenant: Tenant, total: usize, max: usize) -> bool {
-        let own = match tenant.is_limited() {
-            true => self.held(tenant),
-            false => total.saturating_sub(self.others(tenant).map(|(_, held)| held).sum()),
+        let own = if tenant.is_limited() {
+            self.held(tenant)
+        } else {
+            total.saturating_sub(self.others(tenant).map(|(_, held)| held).sum())
         };
         let share = |index| Tenant { index, namespaces: tenant.namespaces.max(1) }.share(max);
         own < tenant.share(max).max(1)

@@ -171,7 +171,8 @@ impl Tls {
 
     fn new(purpose: Purpose) -> Result<Arc<Self>, Error> {
         let Purpose { listener, files, hosts, .. } = &purpose;
-        let (read, now) = (stamps(files), now());
+        let read = stamps(files);
+        let now = now();
         let configs = purpose.load(OwnCertificate::read(files)?, TrustedCas::read(files)?, now)?;
         // A refusal at the start would protect nothing, and the node still serves its peers.
         if !purpose.mutual {
@@ -208,7 +209,8 @@ impl Tls {
     /// When the first of the certificate and the CAs in use expires, in seconds since 1970, and its file.
     #[must_use]
     pub fn first_expiry(&self) -> (i64, &std::path::Path) {
-        let (current, files) = (self.current.load(), self.files());
+        let current = self.current.load();
+        let files = self.files();
         let own = (current.own.expiry(), files.cert.as_path());
         let cas = files.ca.as_deref().zip(current.trusted.as_ref());
         let (at, file) = cas.map_or(own, |(file, trusted)| own.min((trusted.expiry(now()), file)));
@@ -276,7 +278,8 @@ impl Tls {
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             checks.tick().await;
-            let (tls, meter) = (Arc::clone(&self), Arc::clone(&meter));
+            let tls = Arc::clone(&self);
+            let meter = Arc::clone(&meter);
             let _done = tokio::task::spawn_blocking(move || tls.check_files(&*meter, now())).await;
         }
     }
@@ -310,7 +313,8 @@ impl Tls {
     fn read(&self, progress: &mut Progress, meter: &dyn Meter, now: OffsetDateTime) {
         let Purpose { listener, ref files, .. } = self.purpose;
         progress.read = stamps(files);
-        let (own, trusted) = (OwnCertificate::read(files), TrustedCas::read(files));
+        let own = OwnCertificate::read(files);
+        let trusted = TrustedCas::read(files);
         let both = own.clone().and_then(|own| self.replace(own, trusted.clone()?, now));
         let Err(error) = both else {
             progress.rejection = None;
@@ -343,7 +347,8 @@ impl Tls {
         trusted: Option<Arc<TrustedCas>>,
         now: OffsetDateTime,
     ) -> Result<(), Error> {
-        let (purpose, old) = (&self.purpose, self.current.load_full());
+        let purpose = &self.purpose;
+        let old = self.current.load_full();
         let new = purpose.load(own, trusted, now)?;
         if !purpose.mutual
             && new.own != old.own
@@ -353,7 +358,9 @@ impl Tls {
             let reason = format!("clients would reject this certificate: {problem}");
             return Err(Origin::File(&purpose.files.cert).wrong(reason));
         }
-        if let Some(trusted) = new.trusted.as_ref().filter(|_| new.trusted != old.trusted) {
+        if let Some(trusted) = new.trusted.as_ref()
+            && new.trusted != old.trusted
+        {
             purpose.check_cas(trusted, now)?;
         }
         match self.apart.get().and_then(|apart| apart.other.upgrade()) {
@@ -414,7 +421,8 @@ impl Purpose {
     ) -> Result<Configs, Error> {
         let files = &self.files;
         let unfit = |error: RustlsError| {
-            let (cert, key) = (files.cert.display(), files.key.display());
+            let cert = files.cert.display();
+            let key = files.key.display();
             Error::Unfit(format!("{cert} and {key} do not match: {error}"))
         };
         let builder = ServerConfig::builder_with_provider(provider())
@@ -426,7 +434,8 @@ impl Purpose {
                 let roots = Arc::clone(&trusted.roots);
                 let inner = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
                 let inner = inner.map_err(|error| Origin::File(ca).wrong(error.to_string()))?;
-                let (name, is_optional) = (self.name.clone(), self.is_optional);
+                let name = self.name.clone();
+                let is_optional = self.is_optional;
                 let verifier = CallerVerifier { inner, name, is_optional };
                 if let Some(problem) = self.problem_for_peers(&own, trusted, &verifier, now) {
                     let reason = format!("peers would reject this certificate: {problem}");

@@ -144,7 +144,8 @@ impl<'a> Found<'a> {
     }
 
     fn txn(&mut self, outer: &'a TxnRequest) {
-        let (mut next, mut nested) = (Some(outer), Vec::new());
+        let mut next = Some(outer);
+        let mut nested = Vec::new();
         while let Some(txn) = next {
             for compare in &txn.compare {
                 let is_less = compare.operator() == Operator::Less;
@@ -192,9 +193,10 @@ impl<'a> Found<'a> {
         if let Some(append) = request.downcast_ref::<event::AppendRequest>() {
             self.append(append);
         } else if let Some(read) = request.downcast_ref::<event::ReadRequest>() {
-            match read.backwards {
-                true => self.event(&read.stream, read.from, Role::Choice),
-                false => self.event(&read.stream, read.from.saturating_sub(1), Role::Cursor),
+            if read.backwards {
+                self.event(&read.stream, read.from, Role::Choice)
+            } else {
+                self.event(&read.stream, read.from.saturating_sub(1), Role::Cursor)
             }
             self.event("", read.last_position, Role::Choice);
         } else if let Some(subscribe) = request.downcast_ref::<event::SubscribeRequest>() {

@@ -194,7 +194,8 @@ impl PoolState {
         let work = move || {
             prepare();
             while let Some((group, (job, queued))) = shared.next() {
-                let (began, used) = (Instant::now(), processor_time());
+                let began = Instant::now();
+                let used = processor_time();
                 CURRENT.set(Some((Arc::clone(&shared), began, group)));
                 let _logged = catch_unwind(AssertUnwindSafe(job));
                 lock(&shared.queues).ended(queued, processor_time() - used, Instant::now());
@@ -214,9 +215,10 @@ impl PoolState {
 
     fn pause(self: &Arc<Self>, group: u16, used: Duration) {
         let mut queues = lock(&self.queues);
-        let is_replaced = match queues.new.is_empty() {
-            true => queues.paused.pop().is_some(),
-            false => self.add_thread(|| ()).is_ok(),
+        let is_replaced = if queues.new.is_empty() {
+            queues.paused.pop().is_some()
+        } else {
+            self.add_thread(|| ()).is_ok()
         };
         if is_replaced {
             let (sender, resumed) = mpsc::channel();

@@ -74,8 +74,9 @@ pub fn create_dir_all(path: &Path) -> io::Result<()> {
 /// permission; each with its mode.
 #[must_use]
 pub fn exposed(directory: &Path, depth: usize) -> Vec<(PathBuf, u32)> {
-    let (bits, mut level, mut found) =
-        (exposing_bits(directory), vec![directory.to_owned()], Vec::new());
+    let bits = exposing_bits(directory);
+    let mut level = vec![directory.to_owned()];
+    let mut found = Vec::new();
     for _ in 0..=depth {
         let mode_of =
             |path: &PathBuf| Some((path.clone(), fs::metadata(path).ok()?.mode() & 0o777));

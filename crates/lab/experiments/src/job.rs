@@ -78,7 +78,8 @@ impl PlanText {
 }
 
 fn trace(plan: &Plan) -> String {
-    let (report, mut history) = (quorate_sim::run(plan, true), Vec::new());
+    let report = quorate_sim::run(plan, true);
+    let mut history = Vec::new();
     report.history.write(&mut history).expect("writing to memory succeeds");
     json!({ "steps": report.trace, "history": String::from_utf8_lossy(&history) }).to_string()
 }

@@ -81,7 +81,8 @@ impl Recorder {
     }
 
     pub(crate) fn message(&mut self, from: u64, to: u64, kind: &str, text: &str) {
-        let (kind, text) = (kind.into(), text.into());
+        let kind = kind.into();
+        let text = text.into();
         self.add(What::Message(Message { from, to, kind, count: 1, text, ..Message::default() }));
     }
 

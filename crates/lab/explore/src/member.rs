@@ -202,7 +202,9 @@ impl<'a> Turn<'a> {
             Content::Snapshot(..) if self.member.disk.incoming.is_some() => Ok(false),
             Content::Snapshot(term, ref snapshot) => {
                 let Snapshot { start, membership, .. } = snapshot.clone();
-                let (index, last_term, time) = (start.index, start.term, start.time);
+                let index = start.index;
+                let last_term = start.term;
+                let time = start.time;
                 self.step(Input::SnapshotReceived {
                     from,
                     term,
@@ -243,8 +245,8 @@ impl<'a> Turn<'a> {
         let member = &mut self.member;
         let Some(write) = member.writes.pop_front() else { return Ok(false) };
         member.disk.write(&write);
-        let (hard, log) =
-            (member.durable.0.max(write.hard_mark), member.durable.1.max(write.log_mark));
+        let hard = member.durable.0.max(write.hard_mark);
+        let log = member.durable.1.max(write.log_mark);
         member.durable = (hard, log);
         let free = member.held.extract_if(.., |held| held.hard <= hard && held.log <= log);
         for held in Vec::from_iter(free) {
@@ -279,7 +281,8 @@ impl<'a> Turn<'a> {
     }
 
     fn step(&mut self, input: Input) -> Handled {
-        let (before, peers) = (self.member.view(), self.member.raft.peers());
+        let before = self.member.view();
+        let peers = self.member.raft.peers();
         let mut ready = Ready::default();
         self.member.raft.step(self.member.now, input.clone(), &mut ready);
         self.member.raft.reseed(0);

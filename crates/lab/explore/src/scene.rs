@@ -60,7 +60,8 @@ impl Failure {
                     text
                 }
             };
-            let (old, node) = (card(&before, at), card(&next, at));
+            let old = card(&before, at);
+            let node = card(&next, at);
             if (&old.role, old.term) != (&node.role, node.term) {
                 text += &format!(" n{at} is {} in t{}.", node.role, node.term);
             }
@@ -78,7 +79,8 @@ impl Failure {
             add(step, What::Note(Note { text, step: step >= scripted }));
             before = next;
         }
-        let (held, text) = (Some(false), format!("{text}."));
+        let held = Some(false);
+        let text = format!("{text}.");
         add(
             path.len(),
             What::Verdict(Verdict { rule: rule.to_owned(), held, text, ops: Vec::new() }),

@@ -106,7 +106,8 @@ impl<'a> World<'a> {
             members[id as usize - 1] = world.add(Member::new(NodeId::new(id), bounds));
         }
         let history = world.histories.number(History::default());
-        let (packets, events) = ([EMPTY; PACKETS_MAX], [0; EVENTS_MAX]);
+        let packets = [EMPTY; PACKETS_MAX];
+        let events = [0; EVENTS_MAX];
         (world, State { members, history, packets, events, losses: 0, duplicates: 0 })
     }
 

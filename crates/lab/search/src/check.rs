@@ -67,7 +67,8 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(crate) fn new(log: &Log, tries_freeing: bool) -> Self {
-        let (leader, follower) = (Member::new(log.config()), Member::new(log.config()));
+        let leader = Member::new(log.config());
+        let follower = Member::new(log.config());
         Self {
             leader,
             follower,
@@ -139,7 +140,8 @@ impl Checker {
         if erasure.state() == ErasureState::Removing {
             return Ok(());
         }
-        (self.erasure, self.erasures_checked) = (None, self.erasures_checked + 1);
+        self.erasure = None;
+        self.erasures_checked = self.erasures_checked + 1;
         // A query that is still there may write the stream again at once.
         if view.stream_bounds(PERSONAL_STREAM)?.exists {
             return Ok(());
@@ -166,12 +168,14 @@ impl Checker {
     }
 
     fn catch_up(&mut self) -> Result<(), Error> {
-        let (leader, follower) = (&self.leader, &mut self.follower);
+        let leader = &self.leader;
+        let follower = &mut self.follower;
         while follower.machine.head().index < leader.machine.head().index {
             follower.apply(&self.backlog)?;
         }
         self.backlog.clear();
-        let (ours, theirs) = (leader.state(), follower.state());
+        let ours = leader.state();
+        let theirs = follower.state();
         if ours.hash != theirs.hash {
             let differs = ours.rows.iter().rfind(|(key, row)| theirs.rows.get(*key) != Some(row));
             return Err(format!("the follower has another state, as in {differs:?}").into());

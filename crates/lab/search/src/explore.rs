@@ -253,7 +253,8 @@ impl Explorer {
             true => pick(rng, &[1, 5, 10, 10]),
             false => 0,
         };
-        let (starts_term, sends_snapshot) = (chance(rng, 1), chance(rng, 2));
+        let starts_term = chance(rng, 1);
+        let sends_snapshot = chance(rng, 2);
         Step { elapsed_ms, starts_term, sends_snapshot, ..Step::default() }
     }
 
@@ -287,7 +288,8 @@ impl Explorer {
 
     /// Random logs seldom have both when they are restored, and a waiter soon afterwards.
     fn restore_with_holder_and_old_events(&mut self) -> Result<(), Failure> {
-        let (name, second) = (NAMES[0].to_owned(), quorate_types::Duration::from_secs(1));
+        let name = NAMES[0].to_owned();
+        let second = quorate_types::Duration::from_secs(1);
         let acquire = Op::Acquire(AcquireRequest { name: name.clone(), ..Default::default() });
         self.propose_own(acquire.clone())?;
         let fencing_token = self.checker.leader.machine.head().revision.value();
@@ -321,7 +323,8 @@ impl Explorer {
                 quotas: Some(Quotas { bytes, ..Quotas::default() }),
                 ..Default::default()
             }))?;
-            let (user, roles) = (format!("{tenant}/app"), vec![format!("{tenant}/admin")]);
+            let user = format!("{tenant}/app");
+            let roles = vec![format!("{tenant}/admin")];
             let creation = CreateUserRequest { name: user.clone(), roles, ..Default::default() };
             self.propose_own(Op::CreateUser(creation))?;
             let token = CreateTokenRequest { user, secret: secret(number), ..Default::default() };
@@ -393,7 +396,8 @@ impl Explorer {
             }))?;
         }
         if let Some(last) = shards.last() {
-            let (shard, fencing_token) = (last.number, last.fencing_token);
+            let shard = last.number;
+            let fencing_token = last.fencing_token;
             let failed = vec![FailedLoad { shard, fencing_token, error: "no disk".to_owned() }];
             self.propose_own(Op::ReportShards(ReportRequest {
                 failed,
@@ -405,7 +409,8 @@ impl Explorer {
 
     /// Starts a query with an owner, and an erasure of its output, which seldom meet by chance.
     fn erase_output_of_query(&mut self) -> Result<(), Failure> {
-        let (name, stream) = (NAMES[1].to_owned(), NAMES[0].to_owned());
+        let name = NAMES[1].to_owned();
+        let stream = NAMES[0].to_owned();
         let definition = Definition { name, kind: ObjectKind::Query.into(), ..Default::default() };
         self.propose_own(Op::CreateDefinition(CreateDefinition {
             definition: Some(definition),
@@ -563,7 +568,9 @@ impl Explorer {
             let response = ("quorate.command.v1.Outcome", &outcome.encode_to_vec()[..]);
             self.generator.learn((COMMAND, request), response);
         }
-        let (generator, offers, rng) = (&mut self.generator, &self.offers, &mut self.rng);
+        let generator = &mut self.generator;
+        let offers = &self.offers;
+        let rng = &mut self.rng;
         self.checker.require("state-is-readable", |checker| {
             let view = checker.leader.view();
             observe_queries(&view, offers, generator)?;

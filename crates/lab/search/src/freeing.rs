@@ -97,7 +97,8 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
 /// register a node and delete an offset and a rule, set a default
 /// of topics and join a group of Kafka's clients, which random ones seldom do.
 pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 17] {
-    let (name, index) = (|| format!("{}/last", TENANTS[0]), head.index.value());
+    let name = || format!("{}/last", TENANTS[0]);
+    let index = head.index.value();
     let events = vec![Event { r#type: "a".to_owned(), ..Event::default() }];
     let group = Some(Group { name: name(), stream: name(), ..Group::default() });
     let extension = Extension { position: head.position.value() + 1, delivery_id: index + 3 };
@@ -107,7 +108,8 @@ pub(crate) fn rare_commands(head: &Head, cluster: Uuid) -> [Op; 17] {
     let ids = vec![BranchId { transaction_id: transaction_id.clone(), number: 0 }];
     let deletion = DeleteRangeRequest { key: name().into(), ..Default::default() };
     let success = vec![RequestOp { request: Some(Request::DeleteRange(deletion)) }];
-    let (service, address) = (NODE_SERVICE.to_owned(), "127.0.0.1:1".to_owned());
+    let service = NODE_SERVICE.to_owned();
+    let address = "127.0.0.1:1".to_owned();
     let offsets = vec![Offset { topic: name(), ..Offset::default() }];
     let partitions = vec![TopicPartition { topic: name(), partition: 0 }];
     let settings = [("num.partitions".to_owned(), "2".to_owned())].into();

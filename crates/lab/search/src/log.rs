@@ -88,8 +88,8 @@ impl Log {
 
     pub(crate) fn config(&self) -> MachineConfig {
         let planted_panic = self.has_old_bug.then_some(PlantedPanic::RefusedOutput);
-        let (real, scale) =
-            (MachineConfig { planted_panic, ..MachineConfig::default() }, self.scale);
+        let real = MachineConfig { planted_panic, ..MachineConfig::default() };
+        let scale = self.scale;
         if self.attack.is_some() {
             // An attack reaches these, and its victim stays inside its share of them.
             let shares = Shares {
@@ -154,7 +154,8 @@ impl Step {
         let payload = if !self.command.is_empty() {
             Payload::Command(self.command.clone())
         } else if !self.voters.is_empty() {
-            let (voters, learners) = (nodes(&self.voters), nodes(&self.learners));
+            let voters = nodes(&self.voters);
+            let learners = nodes(&self.learners);
             Payload::Membership(Membership { voters, learners, ..Membership::default() })
         } else {
             Payload::Noop

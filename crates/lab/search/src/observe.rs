@@ -36,7 +36,8 @@ pub(crate) fn observe_queries(
 
 /// Learns some of the numbers that no outcome has.
 pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> Result<(), Error> {
-    let (head, name) = (view.head()?, pick(rng, &NAMES));
+    let head = view.head()?;
+    let name = pick(rng, &NAMES);
     let mut learn = |message: &str, encoded: Vec<u8>| {
         let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
         let request = ("quorate.shard.v1.DescribeRequest", &request.encode_to_vec()[..]);
@@ -74,7 +75,8 @@ pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> 
         4 => {
             let sessions = view.sessions()?;
             if let Some(session) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
-                let (id, epoch) = (session.session.value().into(), session.epoch.into());
+                let id = session.session.value().into();
+                let epoch = session.epoch.into();
                 let term = head.term.value().into();
                 generator.note([("session_id", id), ("epoch", epoch), ("term", term)]);
             }

@@ -133,7 +133,8 @@ impl Recording {
 
 /// Applies a log and writes the hashes into it. Returns what happens in it.
 fn stamp(log: &mut Log) -> Result<Features, Error> {
-    let (mut member, mut all) = (Member::new(log.config()), Features::new());
+    let mut member = Member::new(log.config());
+    let mut all = Features::new();
     let level = |member: &Member| member.machine.feature_level().max(FIRST_LEVEL);
     for step in &mut log.steps {
         let op = step.decode_command().op;
@@ -144,7 +145,8 @@ fn stamp(log: &mut Log) -> Result<Features, Error> {
             other.follow(&Step { command: Bytes::new(), ..step.clone() })?;
         }
         let (entry, applied) = member.follow(step)?;
-        (step.state_hash, step.outcome_hash) = (member.state().hash, member.outcome_hash);
+        step.state_hash = member.state().hash;
+        step.outcome_hash = member.outcome_hash;
         let features = all.entry(level(&member)).or_default();
         let changes = member.state().changes;
         let fired = changes.iter().filter_map(|(key, row)| {

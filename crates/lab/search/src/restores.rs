@@ -53,7 +53,10 @@ impl Holds {
             changes.find(|one| one.keyspace == Keyspace::Locks && one.kind == ChangeKind::Put);
         // A leader may change its value, which keeps the row's first revision and is no grant.
         let is_proclaimed = matches!(step.result(applied), Some(outcome::Result::Proclaim(_)));
-        if let Some(grant) = grant.filter(|_| now < self.until && !is_proclaimed) {
+        if let Some(grant) = grant
+            && now < self.until
+            && !is_proclaimed
+        {
             return Err(
                 format!("{:?} is granted {:?} early", grant.kv.key, self.until.since(now)).into()
             );
@@ -73,7 +76,8 @@ impl Holds {
         if !self.retention {
             return Ok(());
         }
-        let (view, is_idle) = (member.view(), step.command.is_empty());
+        let view = member.view();
+        let is_idle = step.command.is_empty();
         for (name, before) in NAMES.into_iter().zip(&mut self.firsts) {
             let request = DescribeStreamRequest { stream: name.to_owned(), ..Default::default() };
             let stream =

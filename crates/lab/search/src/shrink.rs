@@ -26,7 +26,9 @@ pub fn shrink(mut log: Log, mut failure: Failure) -> (Log, Failure) {
                 && found.rule == failure.rule
             {
                 smaller.steps.truncate(found.index);
-                (log, failure, has_shrunk) = (smaller, found, true);
+                log = smaller;
+                failure = found;
+                has_shrunk = true;
             }
         }
         chunk = if chunk == 1 && has_shrunk { 1 } else { chunk / 2 };

@@ -73,7 +73,8 @@ impl Reader for HashedStore {
 impl Store for HashedStore {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
         let State { rows, hash, changes } = &mut *self.lock();
-        let (rows, mut changed) = (Arc::make_mut(rows), Vec::new());
+        let rows = Arc::make_mut(rows);
+        let mut changed = Vec::new();
         for (key, new) in batch.rows {
             let old = match &new {
                 Some(value) => rows.insert(key.clone(), value.clone()),

@@ -15,10 +15,14 @@ use quorate_state_machine::View;
 
 /// Registers the issuer. The group of one tenant gets its user, and that of the other its role.
 pub(crate) fn setup() -> [Op; 3] {
-    let (name, url, audiences) = (ISSUER.into(), "https://a".into(), vec!["a".into()]);
+    let name = ISSUER.into();
+    let url = "https://a".into();
+    let audiences = vec!["a".into()];
     let request = Some(CreateIssuerRequest { name, url, audiences, ..Default::default() });
     let bind = |tenant: &str, user, roles| {
-        let (issuer, name, kind) = (ISSUER.into(), tenant.into(), Match::Group.into());
+        let issuer = ISSUER.into();
+        let name = tenant.into();
+        let kind = Match::Group.into();
         let binding = Some(Binding { issuer, r#match: kind, name, user, roles });
         Op::SetBinding(SetBindingRequest { binding, ..Default::default() })
     };

@@ -91,7 +91,8 @@ pub(crate) fn check_entry(state: &State) -> Result<(), Error> {
     for (key, value) in state.changes.iter() {
         let Some(value) = value else { continue };
         let has = |text: &str| contains(key, text) || contains(value, text);
-        let (has_name, has_payload) = (has(PERSONAL_STREAM), has(PAYLOAD_MARK));
+        let has_name = has(PERSONAL_STREAM);
+        let has_payload = has(PAYLOAD_MARK);
         for Declared { name, declaration, .. } in declared(key) {
             let is_true = match declaration.streams {
                 Streams::Free => !has_name && !has_payload,

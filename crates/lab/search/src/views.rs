@@ -25,7 +25,8 @@ pub(crate) fn next(view: &View, offers: &BTreeMap<u64, u64>, rng: &mut Rng) -> R
         return Ok(assign.into());
     }
     let name = pick(rng, &NAMES);
-    let (kind, request_id) = (ObjectKind::MaterializedView.into(), String::new());
+    let kind = ObjectKind::MaterializedView.into();
+    let request_id = String::new();
     match rng.below(if share.queries.is_empty() { 4 } else { 30 }) {
         0 => Ok(DropDefinition { name: name.into(), kind, if_exists: true, request_id }.into()),
         1 => Ok(AssignQueries { node_id: 1, ..Default::default() }.into()),
@@ -42,7 +43,8 @@ fn create(view: &View, name: &str, rng: &mut Rng) -> Result<Op, Error> {
     let inputs = Vec::from_iter(uses.is_empty().then(|| PERSONAL_STREAM.to_owned()));
     let streams =
         Some(QueryStreams { inputs, input_views: used_ids.clone(), ..Default::default() });
-    let (kind, sql) = (ObjectKind::MaterializedView.into(), rng.below(3).to_string());
+    let kind = ObjectKind::MaterializedView.into();
+    let sql = rng.below(3).to_string();
     let definition = Some(Definition { name: name.into(), kind, sql, uses, ..Default::default() });
     Ok(CreateDefinition { definition, streams, used_ids, or_replace: true, ..Default::default() }
         .into())
@@ -50,7 +52,8 @@ fn create(view: &View, name: &str, rng: &mut Rng) -> Result<Op, Error> {
 
 /// The next command of a view's owner. It changes each key once, so that it knows the old rows.
 fn commit(view: &View, query: &Assignment, rng: &mut Rng) -> Result<Op, Error> {
-    let (query_id, epoch) = (query.id, query.epoch);
+    let query_id = query.id;
+    let epoch = query.epoch;
     let row = view.owned_query(query_id, epoch)?.ok_or("the query has another owner")?;
     let mut part = CommitQuery { query_id, epoch, sequence: row.sequence, ..Default::default() };
     if row.has_pending_output() {

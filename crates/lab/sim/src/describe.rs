@@ -15,7 +15,8 @@ pub(crate) fn message(message: &Message, text: fn(&Entry) -> String) -> String {
                 (true, _) => ", I lost the leader",
                 _ => "",
             };
-            let (index, term) = (r.last_index, r.last_term);
+            let index = r.last_index;
+            let term = r.last_term;
             format!("{kind} in {:?}? my log ends at {index:?} of {term:?}{why}", r.term)
         }
         Message::VoteResponse(r) => {
@@ -27,7 +28,8 @@ pub(crate) fn message(message: &Message, text: fn(&Entry) -> String) -> String {
             }
         }
         Message::AppendRequest(r) => {
-            let (index, term) = (r.prev_index, r.prev_term);
+            let index = r.prev_index;
+            let term = r.prev_term;
             let entries = entries(&r.entries, text);
             format!(
                 "append in {:?} after {index:?} of {term:?}: {entries}; commit {:?}, round {}",

@@ -81,7 +81,8 @@ impl SimStore {
     /// The rows for a client. Its read reveals damage to the node, and is then answered as by another
     /// member.
     pub(crate) fn served(&self) -> Arc<dyn Reader> {
-        let (own, truth) = (self.engine.snapshot(), self.truth());
+        let own = self.engine.snapshot();
+        let truth = self.truth();
         if truth.is_damaged { Arc::new(Served { own, truth: truth.rows.snapshot() }) } else { own }
     }
 
@@ -281,7 +282,8 @@ fn readable_rows(found: &[Found]) -> MemoryStore {
 
 /// Whether a scan has found exactly these rows, outside of its unreadable ranges.
 fn agree(found: &[Found], truth: &MemoryStore) -> bool {
-    let (gaps, truth) = (Vec::from_iter(gaps(found)), truth.snapshot());
+    let gaps = Vec::from_iter(gaps(found));
+    let truth = truth.snapshot();
     let expected = truth.scan(&[], None).flatten();
     rows(found).eq(expected.filter(|(key, _)| !gaps.iter().any(|gap| gap.contains(key))))
 }

@@ -64,10 +64,13 @@ impl Folder {
     /// entry, and the next call begins behind them. So a page takes at most two calls for each entry.
     pub(crate) async fn read(self, client: &Client) -> Result<Value, Failure> {
         let bytes = |text: &str| BASE64_STANDARD.decode(text).map_err(Failure::invalid);
-        let (prefix, limit) = (bytes(&self.prefix)?, page_size(self.limit));
+        let prefix = bytes(&self.prefix)?;
+        let limit = page_size(self.limit);
         let range = KeyRange::prefix(&prefix);
         let mut next = Some(prefix.clone().max(bytes(&self.from)?).max(vec![0]));
-        let (mut entries, mut read_bytes, mut revision) = (Vec::new(), 0, 0);
+        let mut entries = Vec::new();
+        let mut read_bytes = 0;
+        let mut revision = 0;
         'page: while let Some(from) = next.take().filter(|from| range.contains(from)) {
             let request = RangeRequest {
                 key: from.into(),
@@ -96,7 +99,9 @@ impl Folder {
                     break 'page;
                 }
                 let slash = kv.key.iter().skip(prefix.len()).position(|byte| *byte == b'/');
-                if let Some(slash) = slash.filter(|_| !self.flat) {
+                if let Some(slash) = slash
+                    && !self.flat
+                {
                     let name = kv.key[..=prefix.len() + slash].to_vec();
                     folder = Some(KeyRange::prefix(&name));
                     entries.push(Entry::Folder(name));
@@ -137,7 +142,8 @@ impl Folder {
                 if let Entry::Key(kv, size) = entry
                     && let Some(found) = response.kvs.iter().find(|found| found.key == kv.key)
                 {
-                    (*kv, *size) = (found.clone(), Some(found.value.len()));
+                    *kv = found.clone();
+                    *size = Some(found.value.len());
                 }
             }
             read_bytes += response.encoded_len();
@@ -222,7 +228,9 @@ impl Search {
         let place =
             |event: &RecordedEvent| if stream.is_empty() { event.position } else { event.version };
         let start = Instant::now();
-        let (mut found, mut bytes, mut next) = (Vec::new(), 0, None);
+        let mut found = Vec::new();
+        let mut bytes = 0;
+        let mut next = None;
         loop {
             let deadline = start + if next.is_some() { SEARCH_LIMIT } else { SILENCE_LIMIT };
             let response = match timeout_at(deadline, responses.next()).await {

@@ -154,7 +154,8 @@ async fn collect<M: Name>(
     limit: Duration,
 ) -> Result<Vec<u8>, Failure> {
     let deadline = Instant::now() + limit;
-    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
     let truncated = loop {
         match timeout_at(deadline, stream.next()).await {
             Ok(None) => break false,

@@ -117,8 +117,8 @@ impl Site {
         });
         if is_lab || simulator.is_some() {
             // Without permissions, both must work even if the nodes are dead before the first request.
-            let (cluster, wanted) =
-                (Arc::clone(&cluster), if is_lab { Use::Lab } else { Use::Simulator });
+            let cluster = Arc::clone(&cluster);
+            let wanted = if is_lab { Use::Lab } else { Use::Simulator };
             tokio::spawn(async move { cluster.checks.admit(&Viewer::default(), wanted).await });
         }
         if let Some(program) = simulator {

@@ -99,7 +99,8 @@ async fn stuck(
 async fn ended(sagas: &Sagas, from: Option<u64>) -> Result<Vec<u8>, Failure> {
     let page = sagas.list_ended(None, from, PAGE_SAGAS).await?;
     let rows = page.sagas.iter().map(|saga| {
-        let (state, time) = (saga.state.as_str(), saga.time.as_millis());
+        let state = saga.state.as_str();
+        let time = saga.time.as_millis();
         json!({ "id": saga.id, "state": state, "error": saga.error, "timeMs": time })
     });
     let next = page.next.map(|position| position.to_string());
@@ -110,7 +111,8 @@ pub(crate) async fn describe(client: &Client, body: Value) -> Result<Vec<u8>, Fa
     let (sagas, request) = parse(client, body)?;
     let Description { state, error, open, history, .. } = sagas.describe(&request.id).await?;
     let history = history.iter().map(|entry| {
-        let (kind, time) = (entry.kind.as_str(), entry.time.as_millis());
+        let kind = entry.kind.as_str();
+        let time = entry.time.as_millis();
         json!({ "type": kind, "step": entry.step, "error": entry.error, "timeMs": time })
     });
     let steps = open.iter().flat_map(|saga| &saga.definition.steps).map(|step| &step.name);

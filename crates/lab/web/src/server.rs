@@ -84,7 +84,8 @@ impl Listener {
         let tls = access.tls.clone().map(|files| Tls::for_browsers(files, access.names.clone()));
         let tls = tls.transpose()?;
         let socket = TcpListener::bind(address).await?;
-        let (scheme, address) = (access.scheme(), socket.local_addr()?);
+        let scheme = access.scheme();
+        let address = socket.local_addr()?;
         let mut url = match access.names.first() {
             Some(name) => format!("{scheme}://{name}:{}", address.port()),
             None => format!("{scheme}://{address}"),
@@ -156,7 +157,8 @@ async fn converse(
         if refusal.as_ref().is_some_and(|refusal| refusal.status() == StatusCode::UNAUTHORIZED)
             && let Some(user) = login_name(request.headers())
         {
-            let (kind, reason) = (DenialKind::Login, "the login is wrong");
+            let kind = DenialKind::Login;
+            let reason = "the login is wrong";
             denials.log(Denial { kind, user: &user, from, call: "web", reason });
         }
         let routes = routes.clone();

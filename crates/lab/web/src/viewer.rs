@@ -110,7 +110,8 @@ impl Checks {
                 .filter(|result| result.as_ref().is_err_and(is_denial))
                 .unwrap_or(Ok(()))?);
         }
-        let (own, anyone) = ((viewer.hash(), wanted), Viewer::default().hash());
+        let own = (viewer.hash(), wanted);
+        let anyone = Viewer::default().hash();
         // The right to the laboratory includes that to the simulator.
         let is_own = |&(hash, allowed): &([u8; 32], Use)| {
             (hash == own.0 || hash == anyone) && (allowed == wanted || allowed == Use::Lab)

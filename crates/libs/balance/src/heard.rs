@@ -41,7 +41,8 @@ impl Heard {
         &self,
         io: T,
     ) -> InspectReader<T, impl FnMut(&[u8]) + Send + use<T>> {
-        let (heard, mut is_whole) = (self.clone(), false);
+        let heard = self.clone();
+        let mut is_whole = false;
         InspectReader::new(io, move |said| {
             if !said.is_empty() {
                 heard.last.store(heard.clock.now().as_nanos(), Relaxed);

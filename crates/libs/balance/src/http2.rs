@@ -77,7 +77,8 @@ async fn carry<T>(
 ) where
     T: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut dropped, mut silent) = (pin!(dropped), pin!(silent));
+    let mut dropped = pin!(dropped);
+    let mut silent = pin!(silent);
     let mut is_used = true;
     loop {
         tokio::select! {
@@ -198,10 +199,12 @@ impl Calls {
         let heard = Heard::default();
         let (sender, mut connection) = builder.handshake(heard.listen(io)).await?;
         let (unused, dropped) = oneshot::channel();
-        let (closed, silent) = (CancellationToken::new(), CancellationToken::new());
+        let closed = CancellationToken::new();
+        let silent = CancellationToken::new();
         let pings = connection.ping_pong().zip(keep_alive.clone());
         let silence = {
-            let (heard, silent) = (heard.clone(), silent.clone());
+            let heard = heard.clone();
+            let silent = silent.clone();
             async move {
                 match pings {
                     None => pending().await,
@@ -237,7 +240,8 @@ impl Calls {
     /// Resolves once no more calls can be sent, with the reason if the other side sent one
     /// immediately.
     pub(crate) fn closed(&self) -> impl Future<Output = Option<BoxError>> + Send + use<> {
-        let (closed, heard) = (self.closed.clone(), self.heard.clone());
+        let closed = self.closed.clone();
+        let heard = self.heard.clone();
         async move {
             closed.cancelled().await;
             heard.farewell().map(|reason| h2::Error::from(reason).into())
@@ -281,7 +285,8 @@ impl Calls {
         self: &Arc<Self>,
         request: Request<Body>,
     ) -> Result<(ResponseFuture, Option<AbortOnDropHandle<()>>), CallError> {
-        let (calls, (begun, answer)) = (Arc::clone(self), oneshot::channel());
+        let calls = Arc::clone(self);
+        let (begun, answer) = oneshot::channel();
         let sending = AbortOnDropHandle::new(tokio::spawn(async move {
             let turn = tokio::select! {
                 biased;

@@ -67,7 +67,8 @@ impl Connection for Intercepted {
             Ok(passed) => passed.into_parts(),
             Err(status) => return Box::pin(ready(Ok(status.into_http()))),
         };
-        (parts.headers, parts.extensions) = (metadata.into_headers(), extensions);
+        parts.headers = metadata.into_headers();
+        parts.extensions = extensions;
         let answer = self.connection.call(Request::from_parts(parts, body));
         Box::pin(async move {
             answer.await.map_err(|error| match error {

@@ -332,7 +332,9 @@ fn send(
                     in_time(deadline, chosen).await??
                 }
             };
-            if let Some(deadline) = deadline.filter(|_| waited) {
+            if let Some(deadline) = deadline
+                && waited
+            {
                 Due::at(deadline).write_timeout(request.headers_mut());
             }
             if let Some(tried) = request.extensions().get::<Tried>() {

@@ -428,11 +428,13 @@ impl ClientBuilder {
         };
         let router = Arc::new(Router::new(endpoints, balance));
         let following = self.discover.then(|| Arc::new(RegistryWatch::new(follow_registry)));
-        let (timeout, reconnect_timeout) = (self.timeout, self.reconnect_timeout);
+        let timeout = self.timeout;
+        let reconnect_timeout = self.reconnect_timeout;
         let retries = Arc::new(Retries::new(self.retry_budget));
         let stack = Arc::new(Stack::new(self.stack));
         let ids = Arc::new(RequestIds::new());
-        let (parent, interceptors) = (None, Interceptors::default());
+        let parent = None;
+        let interceptors = Interceptors::default();
         Ok(Client {
             router,
             following,

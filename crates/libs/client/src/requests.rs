@@ -414,14 +414,16 @@ impl EventsOf {
     /// Begins at this version of the stream, or at this position of the global order. Default: at
     /// the first event that still exists.
     pub const fn from(mut self, first: u64) -> Self {
-        (self.from, self.from_time) = (first, None);
+        self.from = first;
+        self.from_time = None;
         self
     }
 
     /// Begins at the first retained event that was recorded at or after this time; backwards, at the
     /// last one at or before it. A subscription cannot begin in the future.
     pub fn since(mut self, time: std::time::SystemTime) -> Self {
-        (self.from, self.from_time) = (0, Some(time.into()));
+        self.from = 0;
+        self.from_time = Some(time.into());
         self
     }
 

@@ -121,7 +121,8 @@ impl Client {
         let naming = self.origins(&request).map(|origins| Box::new(self.naming(&origins)));
         let client = naming.as_deref().unwrap_or(self);
         let mut attempts = Attempts::new(client, effect, Limit::Within(self.timeout));
-        let (deadline, mut behind) = (Instant::now() + self.timeout, None);
+        let deadline = Instant::now() + self.timeout;
+        let mut behind = None;
         // The call has no deadline, because that would end its result. It is repeated after short waits
         // instead, so the view's lag is known well before the timeout.
         let wait = (self.timeout / 2).min(VIEW_WAIT_MAX);
@@ -233,7 +234,8 @@ impl Execution {
         } else {
             None
         };
-        let (notes, rows) = (first.notes.clone(), VecDeque::new());
+        let notes = first.notes.clone();
+        let rows = VecDeque::new();
         Ok(SqlResult { first, first_is_read: false, responses, rows, progress: None, notes })
     }
 }

@@ -51,7 +51,8 @@ impl File {
     pub(crate) fn poll(&mut self) -> Option<Layer> {
         let content = self.read();
         if content != self.last {
-            (self.last, self.pending) = (content, true);
+            self.last = content;
+            self.pending = true;
             return None;
         }
         self.pending.then(|| self.layer())

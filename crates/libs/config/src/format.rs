@@ -88,7 +88,8 @@ impl Format {
 fn check_toml_nesting(text: &str) -> Result<(), String> {
     let mut open = Vec::new();
     let mut level = 0;
-    let (mut is_key, mut tables) = (true, 0);
+    let mut is_key = true;
+    let mut tables = 0;
     for token in toml_parser::Source::new(text).lex() {
         match (token.kind(), open.last()) {
             (TokenKind::LeftCurlyBracket, _) => (is_key, tables) = (true, tables + 1),

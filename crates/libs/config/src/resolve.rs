@@ -115,7 +115,8 @@ impl Draft {
                 self.change(index, |variable| match found {
                     Ok(path) => {
                         has_moved |= path != variable.path;
-                        (variable.path, variable.miss) = (path, None);
+                        variable.path = path;
+                        variable.miss = None;
                     }
                     Err(miss) => variable.miss = Some(miss),
                 });

@@ -220,7 +220,8 @@ impl<K: Data + Ord, V, A: Aggregate<V>> KeyedAggregate<K, V, A> {
     /// Adds a value, and returns the changes of its key's result.
     pub fn add(&mut self, key: K, value: &V) -> impl Iterator<Item = Change<A::Out>> {
         let function = &mut self.function;
-        let (mut old, mut new) = (None, None);
+        let mut old = None;
+        let mut new = None;
         self.groups.update(key, |group| {
             let Some((values, accumulator)) = group else {
                 let accumulator = function.create(value);
@@ -243,7 +244,8 @@ impl<K: Data + Ord, V, A: Aggregate<V>> KeyedAggregate<K, V, A> {
         A: Retract<V>,
     {
         let function = &mut self.function;
-        let (mut old, mut new) = (None, None);
+        let mut old = None;
+        let mut new = None;
         self.groups.update(key.clone(), |group| {
             let (values, accumulator) = group?;
             old = Some(function.result(accumulator));

@@ -117,7 +117,9 @@ impl<K: Data + Ord, L: Data, R: Data> Operator for AsOfJoin<K, L, R> {
 
 impl<K: Data + Ord, L: Data, R: Data> Stateful for AsOfJoin<K, L, R> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
-        let (key, left, right) = (type_of::<K>(), type_of::<L>(), type_of::<R>());
+        let key = type_of::<K>();
+        let left = type_of::<L>();
+        let right = type_of::<R>();
         visit(&mut Setting(format_args!("{left} with {right} as of its time by {key}")));
         visit(&mut self.watermark);
         visit(&mut self.arrivals);

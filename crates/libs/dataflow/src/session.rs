@@ -151,7 +151,9 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for SessionAggregate<K, V, A> {
 
 impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for SessionAggregate<K, V, A> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
-        let (gap, key, lateness) = (self.gap, type_of::<K>(), self.lateness);
+        let gap = self.gap;
+        let key = type_of::<K>();
+        let lateness = self.lateness;
         visit(&mut Setting(format_args!("sessions with a gap of {gap} ms by {key}")));
         visit(&mut Setting(format_args!("lateness {lateness} ms")));
         visit(&mut self.watermark);

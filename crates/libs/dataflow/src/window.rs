@@ -66,9 +66,11 @@ impl Windows {
 
     /// Windows of `size` that start every `slide`. Panics if one of them is below 1 ms.
     pub fn hopping(slide: Duration, size: Duration) -> Self {
-        let (step, size) = (millis(slide), millis(size));
+        let step = millis(slide);
+        let size = millis(size);
         assert!(step > 0 && size > 0, "the size and step of a window must be at least 1 ms");
-        let (mut pane, mut rest) = (size, step);
+        let mut pane = size;
+        let mut rest = step;
         while rest > 0 {
             (pane, rest) = (rest, pane % rest);
         }
@@ -185,7 +187,8 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
     fn result(&mut self, key: &K, window: Window) -> Option<Windowed<K, A::Out>> {
         // Each length covers the two edges that the next larger one cannot.
         let mut spans = Vec::new();
-        let (mut length, Window { mut start, mut end }) = (self.windows.pane, window);
+        let mut length = self.windows.pane;
+        let Window { mut start, mut end } = window;
         for larger in self.windows.blocks() {
             let inner =
                 (self.windows.floor(start + larger - 1, larger), self.windows.floor(end, larger));

@@ -158,7 +158,9 @@ impl Test {
             ..SubscribeRequest::default()
         };
         let mut batches = self.store.subscribe(request);
-        let (mut versions, mut position, mut caught_up) = (Vec::new(), 0, false);
+        let mut versions = Vec::new();
+        let mut position = 0;
+        let mut caught_up = false;
         while !(caught_up && versions.len() == 4) {
             let next = tokio::time::timeout(WAIT_TIMEOUT, batches.next()).await;
             let batch = next.expect("in time").expect("it has no end").expect("it does not fail");
@@ -179,7 +181,8 @@ impl Test {
     async fn a_snapshot_replaces_only_the_expected_one(self) {
         let snapshot = || self.store.snapshot(&self.name);
         assert_eq!(snapshot().await.expect("it can be read"), None);
-        let (first, late) = (Some("first"), "late");
+        let first = Some("first");
+        let late = "late";
         for (value, old) in [("first", None), (late, None), ("second", first), (late, first)] {
             let saved =
                 self.store.save_snapshot(&self.name, value.into(), old.map(Into::into)).await;

@@ -67,7 +67,8 @@ impl Removal {
             && exact.is_exact
             && exact.version == self.version
         {
-            (self.bound, self.is_exact) = (exact.bound, true);
+            self.bound = exact.bound;
+            self.is_exact = true;
         }
         Ok(())
     }

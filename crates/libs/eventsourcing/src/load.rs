@@ -76,9 +76,12 @@ impl<A: Aggregate> Folded<A> {
 }
 
 pub(crate) fn decode<A: Aggregate>(event: &RecordedEvent) -> Result<Vec<A::Event>, Error> {
-    aggregate::decode::<A>(event).map_err(|error| match aggregate::knows::<A>(event) {
-        true => DecodeError::new(event, error).into(),
-        false => crate::UnknownType::of(event).into(),
+    aggregate::decode::<A>(event).map_err(|error| {
+        if aggregate::knows::<A>(event) {
+            DecodeError::new(event, error).into()
+        } else {
+            crate::UnknownType::of(event).into()
+        }
     })
 }
 
@@ -104,12 +107,13 @@ impl Source<'_> {
         self,
         snapshots: bool,
     ) -> Result<(Folded<A>, Base), Error> {
-        let gap = match snapshots {
-            true => None,
-            false => match self.until(None).await {
+        let gap = if snapshots {
+            None
+        } else {
+            match self.until(None).await {
                 Err(gap @ Error::Gap(_)) => Some(gap),
                 folded => return Ok((folded?, Base::default())),
-            },
+            }
         };
         let snapshot = self.store.snapshot(self.stream).await?;
         let (folded, version) = match (self.after_snapshot(snapshot.as_deref()).await?, gap) {
@@ -192,7 +196,8 @@ impl Source<'_> {
         until: Option<At>,
         mut visit: impl FnMut(RecordedEvent) -> Result<(), Error> + Send,
     ) -> Result<(), Error> {
-        let (mut batches, mut next) = (self.store.read(self.request(from)), from);
+        let mut batches = self.store.read(self.request(from));
+        let mut next = from;
         let gap = |version| Err(Gap::Stream { stream: self.stream.to_owned(), version }.into());
         loop {
             let events = match batches.try_next().await {

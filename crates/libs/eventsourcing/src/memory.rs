@@ -88,7 +88,8 @@ impl Log {
     }
 
     fn push(&mut self, stream: &str, event: Event) {
-        let (version, position) = (self.version(stream) + 1, self.last() + 1);
+        let version = self.version(stream) + 1;
+        let position = self.last() + 1;
         let record_time = Some(clock::now().into());
         let described = self.streams.entry(stream.to_owned()).or_insert_with(|| Stream {
             name: stream.to_owned(),
@@ -96,7 +97,8 @@ impl Log {
             create_time: record_time,
             ..Stream::default()
         });
-        (described.version, described.last_position) = (version, position);
+        described.version = version;
+        described.last_position = position;
         self.events.push(RecordedEvent {
             stream: stream.to_owned(),
             version,
@@ -125,7 +127,8 @@ impl Store for MemoryStore {
     async fn append(&self, request: AppendRequest) -> Result<AppendResponse, StoreError> {
         let mut log = self.log();
         log.check(&request)?;
-        let (before, first_version) = (log.last(), log.version(&request.stream) + 1);
+        let before = log.last();
+        let first_version = log.version(&request.stream) + 1;
         for event in request.events {
             log.push(&request.stream, event);
         }
@@ -152,9 +155,10 @@ impl Store for MemoryStore {
         let log = self.log();
         let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let found = log.events.iter().filter(selected);
-        let events = match backwards {
-            true => found.rev().take(limit).cloned().collect(),
-            false => found.take(limit).cloned().collect(),
+        let events = if backwards {
+            found.rev().take(limit).cloned().collect()
+        } else {
+            found.take(limit).cloned().collect()
         };
         stream::iter([Ok(events)]).boxed()
     }

@@ -78,7 +78,8 @@ impl Records {
             content_type: JSON.to_owned(),
             ..Event::default()
         };
-        let (stream, events) = (self.stream.clone(), vec![event]);
+        let stream = self.stream.clone();
+        let events = vec![event];
         self.store.append(AppendRequest { stream, events, ..Default::default() }).await.map(drop)
     }
 

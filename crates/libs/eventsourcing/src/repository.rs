@@ -193,12 +193,14 @@ impl Repository {
             }
             match self.attempt::<A>(scope, command.clone(), once).await {
                 Err(CommandError::Failed(Error::Store(StoreError::Conflict(conflict)))) => {
-                    (last, unknown) = (conflict, false);
+                    last = conflict;
+                    unknown = false;
                 }
                 Err(CommandError::Failed(Error::Store(StoreError::Unknown(error))))
                     if once.is_some() =>
                 {
-                    (last, unknown) = (error.to_string(), true);
+                    last = error.to_string();
+                    unknown = true;
                 }
                 Err(CommandError::Failed(error)) => return Err(error.after(unknown).into()),
                 outcome => return outcome,
@@ -224,7 +226,8 @@ impl Repository {
     ) -> Outcome<A> {
         // A condition need not consider events before this position, even if none of them matches.
         let read_from = if scope.is_query() { self.store.last_position().await? } else { 0 };
-        let (folded, stream) = (self.current::<A>(scope).await?, scope.stream::<A>());
+        let folded = self.current::<A>(scope).await?;
+        let stream = scope.stream::<A>();
         if let Some(once) = once.filter(|once| folded.has_command(&once.tag())) {
             let position = folded.loaded.position;
             let trimmed = Committed { events: Vec::new(), position, repeated: true };
@@ -297,7 +300,8 @@ impl Repository {
         once: Once<'_>,
     ) -> Result<Option<Outcome<A>>, Error> {
         let request = ReadRequest { filters: vec![once.filter()], ..ReadRequest::default() };
-        let (mut events, mut position) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut position = 0;
         for event in self.store.read(request).try_concat().await? {
             position = event.position;
             if event.stream == stream {
@@ -335,7 +339,8 @@ impl Repository {
         if scope.is_query() {
             return self.fold_query(scope, None).await;
         }
-        let (stream, snapshots) = (&scope.stream::<A>(), self.snapshot_every > 0);
+        let stream = &scope.stream::<A>();
+        let snapshots = self.snapshot_every > 0;
         let (folded, before) = self.source(stream).current::<A>(snapshots).await?;
         if snapshots
             && folded.loaded.version - before.version >= self.snapshot_every
@@ -442,7 +447,8 @@ impl Repository {
         scope: &Scope,
         until: Option<At>,
     ) -> Result<Folded<A>, Error> {
-        let (mut folded, mut is_included) = (Folded::default(), true);
+        let mut folded = Folded::default();
+        let mut is_included = true;
         let evolve = |event| {
             is_included &= until.is_none_or(|at| at.includes(&event));
             if is_included { folded.evolve(event) } else { Ok(()) }
@@ -466,7 +472,8 @@ impl Repository {
         if scope.tolerance == Tolerance::All {
             return Ok(());
         }
-        let (reader, records) = ((A::NAME, prefixes, scope.tolerance), self.records::<A>());
+        let reader = (A::NAME, prefixes, scope.tolerance);
+        let records = self.records::<A>();
         let gap = self.gap_checks.find(&*self.store, reader, &records).await?;
         gap.map_or(Ok(()), |gap| Err(gap.into()))
     }

@@ -51,7 +51,8 @@ impl Selection {
 
     /// Also the events of another kind of aggregate.
     pub fn and<A: Aggregate>(mut self) -> Self {
-        let (prefix, knows) = (aggregate::prefix::<A>(), aggregate::knows::<A>);
+        let prefix = aggregate::prefix::<A>();
+        let knows = aggregate::knows::<A>;
         self.aggregates.push(Selected { prefix, knows });
         self
     }

@@ -102,7 +102,8 @@ impl Cancellations {
 
     /// Records that a saga is handed back. Returns the delay, or zero if it was just cancelled.
     pub(crate) fn hand_back(&self, id: &str, delay: Duration, mut notices: Notices) -> Duration {
-        let (mut sagas, now) = (self.lock(), Instant::now());
+        let mut sagas = self.lock();
+        let now = Instant::now();
         loop {
             match notices.0.try_recv() {
                 Ok((cancelled, _)) if *cancelled != *id => {}

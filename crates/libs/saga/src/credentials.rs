@@ -126,7 +126,8 @@ impl Credentials {
         if let Some(((cert, key), (cert_path, key_path))) =
             own.as_ref().zip(self.certificate.as_ref())
         {
-            let (cert_path, key_path) = (cert_path.display(), key_path.display());
+            let cert_path = cert_path.display();
+            let key_path = key_path.display();
             let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert).collect();
             let chain =
                 chain.map_err(|_| format!("{cert_path} has no valid certificate in PEM"))?;
@@ -237,7 +238,8 @@ impl Participant for Authenticated {
 impl Connections {
     /// Reads the files. If those for TLS have changed, later calls get new connections.
     fn load(&self) -> Result<(Remote, HeaderMap), String> {
-        let (headers, pem) = (self.credentials.read_headers()?, self.credentials.read_pem()?);
+        let headers = self.credentials.read_headers()?;
+        let pem = self.credentials.read_pem()?;
         let mut current = self.current.lock().expect("no thread panics with it");
         if let Some((_, remote)) = current.as_ref().filter(|(used, _)| *used == pem) {
             return Ok((remote.clone(), headers));

@@ -135,7 +135,8 @@ impl Sagas {
         while let Some(batch) = read.next().await? {
             events.extend(batch.events);
         }
-        let (mut page, mut checks) = (EndedPage::default(), 0);
+        let mut page = EndedPage::default();
+        let mut checks = 0;
         for (count, event) in (0..).zip(events) {
             if count == limit || checks == CHECKS_MAX {
                 page.next = Some(event.position);

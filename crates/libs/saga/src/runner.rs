@@ -270,7 +270,9 @@ async fn consume(
     let mut held: BTreeMap<u64, u64> = BTreeMap::new();
     let mut settlements = Vec::new();
     let mut sagas: JoinSet<ClusterResult<Settlement>> = JoinSet::new();
-    let (mut fetching, mut settling, mut extending) = (None, None, None);
+    let mut fetching = None;
+    let mut settling = None;
+    let mut extending = None;
     let mut early: JoinSet<ClusterResult<()>> = JoinSet::new();
     let mut listening = shared.cancellations.listen(&shared.client, &shared.queue).boxed();
     let mut notices = shared.cancellations.notices();
@@ -418,7 +420,8 @@ impl Shared {
     /// Makes a call; `None` if the participant has too many in flight. An action is dropped once the
     /// key no longer has this revision.
     async fn call(&self, request: Request, revision: u64, notices: &mut Notices) -> Option<Input> {
-        let (id, operation) = (request.call.saga_id.clone(), request.call.operation);
+        let id = request.call.saga_id.clone();
+        let operation = request.call.operation;
         let changed = async {
             loop {
                 let _is_notified = timeout(RECHECK_INTERVAL, notices.wait_for(&id)).await;

@@ -202,7 +202,8 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let (connecting, tls) = (Service::call(&mut self.tcp, uri), self.tls.clone());
+        let connecting = Service::call(&mut self.tcp, uri);
+        let tls = self.tls.clone();
         Box::pin(async move {
             let tcp = connecting.await?.into_inner();
             let io: Box<dyn Io> = match tls {

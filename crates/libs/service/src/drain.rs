@@ -170,7 +170,8 @@ impl Lifecycle {
             self.servers.wait().await;
             self.calls.wait().await;
         };
-        let (limit, expired) = (self.timeout, self.expired.clone());
+        let limit = self.timeout;
+        let expired = self.expired.clone();
         if timeout(limit, idle()).await.is_ok() {
             // A server of the user may still receive a stream that was sent before it closed.
             *lock(&self.task) = Some(AbortOnDropHandle::new(tokio::spawn(async move {

@@ -156,7 +156,8 @@ impl Default for ServerLayerBuilder {
     fn default() -> Self {
         let millis = Duration::from_millis;
         // The layer does not know the service, so it reacts only to an overload that is beyond doubt.
-        let (target, interval) = (millis(50), millis(250));
+        let target = millis(50);
+        let interval = millis(250);
         let shed = load_shed::Config { target, interval, classes: 1, never_shed: 0 };
         let limit = concurrency_limit::Config {
             initial: 1_000,

@@ -58,7 +58,8 @@ impl Server {
         layer: ServerLayer,
         routes: Routes,
     ) -> io::Result<Self> {
-        let (address, lifecycle) = (listener.local_addr()?, &layer.lifecycle);
+        let address = listener.local_addr()?;
+        let lifecycle = &layer.lifecycle;
         let health = Routes::new(lifecycle.health.grpc()).into_axum_router();
         let routes = Routes::from(health.fallback_service(routes.prepare()));
         let aborted = lifecycle.aborted.child_token();

@@ -125,7 +125,8 @@ impl Router {
             }
         };
         take(snapshot);
-        let (client, name) = (client.clone(), set.to_owned());
+        let client = client.clone();
+        let name = set.to_owned();
         let following = tokio::spawn(async move {
             let following = follow(&client, &name, changes, |news| {
                 fail.send_replace(news.map(&take).err().map(Error::from));
@@ -207,7 +208,8 @@ impl Router {
     fn obstacle(&self, hash: u64, last: Option<&Status>) -> String {
         let assignment = self.assignment.borrow();
         let Some(shard) = assignment.locate(hash) else { return "the set was deleted".to_owned() };
-        let (number, set) = (shard.number, &self.set);
+        let number = shard.number;
+        let set = &self.set;
         let why = match (assignment.member(&shard.owner), last) {
             (None, _) => "it has no owner".to_owned(),
             (Some(owner), _) if shard.load() == Load::Failed => {

@@ -20,7 +20,9 @@ impl Query {
             text.extend(table.limit.map(|limit| format!(" limit={limit}")));
             text.extend((table.offset > 0).then(|| format!(" offset={}", table.offset)));
         }
-        if let Some(key) = self.key().filter(|_| self.is_materialized) {
+        if let Some(key) = self.key()
+            && self.is_materialized
+        {
             let names: Vec<_> = key.iter().map(|n| self.columns[*n].name.as_str()).collect();
             let proof = if self.key_is_declared { " declared" } else { "" };
             text += &format!(" key=[{}]{proof}", names.join(", "));

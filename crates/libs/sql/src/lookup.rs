@@ -42,7 +42,8 @@ impl StoredView {
     /// If there are too many values, or one does not fit its column.
     pub fn key_prefix(&self, values: &[Argument]) -> Result<Vec<u8>, String> {
         if values.len() > self.key.len() {
-            let (given, key) = (values.len(), self.key.join(", "));
+            let given = values.len();
+            let key = self.key.join(", ");
             return Err(format!("{given} values are given, but the key is ({key}); give fewer"));
         }
         let values = values.iter().zip(&self.key).map(|(value, name)| {

@@ -83,7 +83,8 @@ impl Zone {
     pub(crate) fn least_local_from(&self, utc: i64) -> i64 {
         let offset = self.offset(utc);
         // Only clocks that are set back within this span reach an earlier time.
-        let (mut before, mut after) = (utc, utc + (offset - self.offset(utc + DAY)).max(0));
+        let mut before = utc;
+        let mut after = utc + (offset - self.offset(utc + DAY)).max(0);
         if self.offset(after) == offset {
             return utc + offset;
         }

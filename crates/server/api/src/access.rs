@@ -210,7 +210,8 @@ impl Api {
         let found = self.node.read_intact(call.deadline, find).await?;
         let is_wrong = found.is_none();
         let (principal, signature) = found.unwrap_or((Principal::Token([0; 32]), Vec::new()));
-        (call.principal, call.rights) = (principal, None);
+        call.principal = principal;
+        call.rights = None;
         self.authorize(&call, &Requirement::AnyMode).await.map_err(|mut denial| {
             if is_wrong && denial.reason() == Reason::Unauthenticated {
                 denial.message =

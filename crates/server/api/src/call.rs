@@ -144,7 +144,8 @@ impl Call {
         }
         connection.iter().for_each(|connection| connection.set_tenant(tenant));
         if self.is_unproven {
-            (self.permit, self.is_unproven) = (Some(self.another_permit()?), false);
+            self.permit = Some(self.another_permit()?);
+            self.is_unproven = false;
         }
         self.permit.iter().try_for_each(|permit| self.quotas.assign(permit, self.operation, tenant))
     }

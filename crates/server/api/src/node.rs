@@ -255,7 +255,8 @@ impl Api {
         if rate.spares_freeing() || rate == Rate::Erasure {
             if !self.frees(op, rights, call).await? {
                 // The state is current now.
-                let (op, rights) = (op.clone(), Arc::clone(rights));
+                let op = op.clone();
+                let rights = Arc::clone(rights);
                 let recall =
                     move |view: &View| view.recall(&op, Arc::clone(&rights)).map_err(to_refusal);
                 let recalled = self.scan(call.tenant, call.deadline, recall).await?;
@@ -293,7 +294,8 @@ impl Api {
             if !stale {
                 self.barrier(call.deadline).await?;
             }
-            let (op, rights) = (op.clone(), Arc::clone(rights));
+            let op = op.clone();
+            let rights = Arc::clone(rights);
             let now = rights.log_time(self.node.time_of_day());
             let trial =
                 move |view: &View| view.frees(&op, Arc::clone(&rights), now).map_err(to_refusal);

@@ -111,7 +111,8 @@ impl Api {
         let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
         call.deadline = Some(deadline);
         let mut id = generate_id(self.node.time_of_day().as_millis());
-        let (mut may_have_applied, mut failures) = (false, 0);
+        let mut may_have_applied = false;
+        let mut failures = 0;
         loop {
             // The clone shares keys and values.
             let mut attempt = op.clone();

@@ -187,7 +187,8 @@ impl Pool {
         let mut usage = lock(&self.0.usage);
         usage.queries[kind as usize] += 1;
         usage.last_id += 1;
-        let (id, signals) = (usage.last_id, Arc::default());
+        let id = usage.last_id;
+        let signals = Arc::default();
         usage.signals.insert(id, Arc::clone(&signals));
         self.report(&usage);
         Lease(Arc::new(Account {
@@ -205,7 +206,8 @@ impl Pool {
 
     fn report(&self, usage: &Usage) {
         for kind in [QueryKind::Interactive, QueryKind::Persistent] {
-            let (queries, bytes) = (usage.queries[kind as usize], usage.memory.bytes(kind));
+            let queries = usage.queries[kind as usize];
+            let bytes = usage.memory.bytes(kind);
             self.0.metrics.set_sql_usage(kind, queries, bytes);
         }
     }

@@ -38,7 +38,8 @@ impl Api {
         request: W,
         mut call: Call,
     ) -> Result<Updates<W::Response>, Refusal> {
-        let (request, deadline) = (Arc::new(request), call.deadline);
+        let request = Arc::new(request);
+        let deadline = call.deadline;
         if W::IS_GUARDED {
             let rights = self.authorize(&call, &*request).await?;
             call.guard =
@@ -57,7 +58,9 @@ impl Api {
             }
         };
         // `open` may have read a newer state, and even a refusal reveals something about it.
-        if let Some(guard) = call.guard.as_ref().filter(|_| W::IS_GUARDED) {
+        if let Some(guard) = call.guard.as_ref()
+            && W::IS_GUARDED
+        {
             self.node.read_intact(deadline, || guard.check()).await?;
         }
         opened

@@ -151,7 +151,8 @@ impl Cluster {
             let on = all.adapters().filter(|(adapter, _)| builder.adapters.contains(adapter));
             let addresses = Addresses::new(all.client, all.peer, all.admin).with(on);
             let dir = dir.join(format!("node-{id}"));
-            let (members, flags) = (members.clone(), flags.clone());
+            let members = members.clone();
+            let flags = flags.clone();
             let restore = builder.restore.clone();
             let tls = tls.as_ref().map(|tls| tls.of_node(id));
             let spec = NodeSpec {
@@ -484,7 +485,8 @@ impl Cluster {
     }
 
     fn dialling(&self, endpoints: Vec<String>) -> client::ClientBuilder {
-        let (builder, file) = (self.anonymous(endpoints), self.token_file());
+        let builder = self.anonymous(endpoints);
+        let file = self.token_file();
         if file.exists() { builder.token_file(file) } else { builder }
     }
 

@@ -50,7 +50,8 @@ impl<'a> Request<'a> {
     /// A request in HTTP/1.1 to `localhost`, without a body, after which the server closes the
     /// connection.
     pub const fn new(route: &'a str) -> Self {
-        let (version, host) = ("HTTP/1.1", "localhost");
+        let version = "HTTP/1.1";
+        let host = "localhost";
         Self { route, version, host, headers: "", body: "", keep_alive: false }
     }
 

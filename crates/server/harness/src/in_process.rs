@@ -80,7 +80,8 @@ fn config(spec: &NodeSpec, settings: &Settings) -> Config {
     let members: Vec<_> =
         spec.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let own = |file: fn(&NodeFiles) -> &PathBuf| spec.tls.as_ref().map(file).cloned();
-    let (cert, key) = (own(|files| &files.cert), own(|files| &files.key));
+    let cert = own(|files| &files.cert);
+    let key = own(|files| &files.key);
     let listen = |(adapter, address): (Adapter, SocketAddr)| {
         format!("{}_listen = '{address}'\n", adapter.info().name)
     };

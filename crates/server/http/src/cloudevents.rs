@@ -39,7 +39,8 @@ pub(crate) async fn post(
         *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Ok(response);
     }
-    let (bytes, mut held) = (request.body().len(), None);
+    let bytes = request.body().len();
+    let mut held = None;
     let events = if bytes <= Memory::UNCOUNTED_MAX {
         parse(&request)?
     } else {

@@ -56,7 +56,8 @@ pub(crate) async fn query(
         call.set_origins(origins.as_bytes());
     }
     call.only_queries = true;
-    let (memory, mut held) = (Memory::of(&call), None);
+    let memory = Memory::of(&call);
+    let mut held = None;
     let mut answer = Answer { is_csv, ..Answer::default() };
     let mut responses = api.watch(execute, call).await?;
     while let Some(response) = responses.next().await.transpose().map_err(advised)? {
@@ -258,7 +259,8 @@ impl Answer {
     /// The response. What CSV has no place for is in the headers of both formats.
     fn finish(mut self) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
-        let (headers, mut facts) = (response.headers_mut(), json!({}));
+        let headers = response.headers_mut();
+        let mut facts = json!({});
         if let Some(Progress { position, log_time, late, skipped, last_skipped, .. }) =
             self.progress
         {

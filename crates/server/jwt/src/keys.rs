@@ -56,7 +56,8 @@ pub fn read_keys(set: &[u8]) -> Result<KeySet, String> {
     if all.iter().flat_map(|key| [&key["d"], &key["k"]]).any(|part| !part.is_null() && part != "") {
         return Err("the key set has a private or shared key: use only public keys".into());
     }
-    let (mut keys, mut skipped) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut skipped = Vec::new();
     for key in all {
         match read_key(key) {
             Ok(key) => keys.push(key),
@@ -81,7 +82,8 @@ pub fn read_keys(set: &[u8]) -> Result<KeySet, String> {
 /// A key, or why it is not usable; that continues the words "the key".
 fn read_key(key: &Value) -> Result<PublicKey, String> {
     let text = |name: &str| key[name].as_str().unwrap_or_default();
-    let (key_id, algorithm) = (text("kid"), text("alg"));
+    let key_id = text("kid");
+    let algorithm = text("alg");
     if !["", "sig"].contains(&text("use")) {
         return Err(format!("has the `use` {}, not \"sig\"", quoted(text("use"))));
     }

@@ -53,7 +53,8 @@ impl TestIssuer {
         let url = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
         let state = State { key: new_key(), response: None, fetches: Vec::new() };
         let state = Arc::new(Mutex::new(state));
-        let (weak, own) = (Arc::downgrade(&state), url.clone());
+        let weak = Arc::downgrade(&state);
+        let own = url.clone();
         std::thread::spawn(move || serve(&listener, tls.as_ref(), &own, &weak));
         Self { address, url, state: Some(state) }
     }

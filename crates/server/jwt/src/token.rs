@@ -175,7 +175,8 @@ impl<'a> Jwt<'a> {
     /// # Errors
     /// If the key with that id is not for the token's algorithm.
     pub fn keys<'k>(&self, issuer: &'k Issuer) -> Result<Vec<&'k PublicKey>, Refusal> {
-        let (id, (name, _, key_type)) = (self.key_id(), self.algorithm);
+        let id = self.key_id();
+        let (name, _, key_type) = self.algorithm;
         let is_named = issuer.keys.iter().any(|key| !id.is_empty() && key.key_id == id);
         let wanted = if is_named { id } else { "" };
         let keys = issuer.keys.iter().filter(|key| id.is_empty() || key.key_id == wanted);

@@ -80,7 +80,10 @@ pub(crate) fn too_many_bytes(limit: usize) -> Failure {
 /// Decodes the records of a partition in a Produce request, which must be one batch.
 pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
     let mut batch = Reader::new(whole, false);
-    let (_offset, length, _epoch, format) = (batch.i64()?, batch.i32()?, batch.i32()?, batch.i8()?);
+    let _offset = batch.i64()?;
+    let length = batch.i32()?;
+    let _epoch = batch.i32()?;
+    let format = batch.i8()?;
     if format != 2 {
         let message =
             format!("the records have format {format}: use a client for Kafka 0.11 or later");
@@ -92,9 +95,14 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
     if batch.i32()?.cast_unsigned() != crc32c::crc32c(batch.rest()) {
         return Err(Failure::new(Code::CORRUPT_MESSAGE, "the batch has a wrong checksum"));
     }
-    let (attributes, _last_delta, time_ms) = (batch.i16()?, batch.i32()?, batch.i64()?);
-    let (_max_time, producer_id, epoch) = (batch.i64()?, batch.i64()?, batch.i16()?);
-    let (first_sequence, count) = (batch.i32()?, batch.i32()?);
+    let attributes = batch.i16()?;
+    let _last_delta = batch.i32()?;
+    let time_ms = batch.i64()?;
+    let _max_time = batch.i64()?;
+    let producer_id = batch.i64()?;
+    let epoch = batch.i16()?;
+    let first_sequence = batch.i32()?;
+    let count = batch.i32()?;
     if attributes & TRANSACTION_MASK != 0 {
         let message = "Kafka's transactions are not supported: unset transactional.id";
         return Err(Failure::new(Code::INVALID_RECORD, message));
@@ -146,7 +154,8 @@ pub(crate) fn stated_sequence(whole: &[u8]) -> Option<([u8; 10], u32)> {
 pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
     let records = &batch.records;
     // The first pass only counts, so that the events are allocated once.
-    let (mut reader, mut count) = (Reader::new(records, false), 0);
+    let mut reader = Reader::new(records, false);
+    let mut count = 0;
     while !reader.rest().is_empty() {
         field(&mut reader)?;
         count += 1;
@@ -159,12 +168,15 @@ pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
     }
     let used = RECORD_WEIGHT * count + records.len().saturating_sub(1 << 20) / BYTES_PER_HEADER;
     let headers_max = HEADERS_MAX.saturating_sub(used).max(RECORDS_MAX);
-    let (mut reader, mut headers_left) = (Reader::new(records, false), headers_max);
+    let mut reader = Reader::new(records, false);
+    let mut headers_left = headers_max;
     let mut events = Vec::with_capacity(count);
     for _ in 0..count {
         let length = reader.varint()?;
         let before = reader.rest().len();
-        let (_attributes, time_delta, _offset) = (reader.i8()?, reader.varint()?, reader.varint()?);
+        let _attributes = reader.i8()?;
+        let time_delta = reader.varint()?;
+        let _offset = reader.varint()?;
         let time_ms = batch.time_ms.saturating_add(time_delta);
         let mut event = Event {
             key: field(&mut reader)?.map(|key| reader.share(key)),
@@ -239,7 +251,8 @@ pub(crate) fn encode(
         out.i32((batch[batch.len() - 1].version - first.version) as i32);
         let base_time_ms = first.time_ms();
         out.i64(base_time_ms);
-        let (latest_at, mut latest_ms) = (out.buffer.len(), base_time_ms);
+        let latest_at = out.buffer.len();
+        let mut latest_ms = base_time_ms;
         out.i64(0);
         // No producer, epoch and sequence.
         out.buffer.extend_from_slice(&[0xff; 14]);
@@ -264,9 +277,12 @@ pub(crate) fn encode(
 }
 
 fn record(event: &StoredEvent, deltas: [i64; 2], out: &mut Writer) {
-    let (key, data, kind) = (event.key(), event.data(), event.kind());
+    let key = event.key();
+    let data = event.data();
+    let kind = event.kind();
     let typed = (kind != RECORD_TYPE).then_some((TYPE_HEADER.as_bytes(), Some(kind.as_bytes())));
-    let (mut count, mut size) = (0, 1 + field_size(key) + field_size(data));
+    let mut count = 0;
+    let mut size = 1 + field_size(key) + field_size(data);
     for (name, value) in event.headers().chain(typed) {
         count += 1;
         size += field_size(Some(name)) + field_size(value);

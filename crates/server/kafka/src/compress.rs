@@ -39,7 +39,8 @@ pub(crate) fn compress(codec: u32, records: &[u8]) -> Option<Vec<u8>> {
 /// One member (RFC 1952).
 fn gzip(input: &[u8]) -> Vec<u8> {
     let body = miniz_oxide::deflate::compress_to_vec(input, 2);
-    let (checksum, length) = (crc32fast::hash(input), input.len() as u32);
+    let checksum = crc32fast::hash(input);
+    let length = input.len() as u32;
     let head = b"\x1f\x8b\x08\0\0\0\0\0\0\xff";
     [&head[..], &body, &checksum.to_le_bytes(), &length.to_le_bytes()].concat()
 }

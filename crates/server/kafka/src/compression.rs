@@ -61,7 +61,9 @@ fn gzip(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
         take(&mut input, end + 1)?;
     }
     take(&mut input, 2 * usize::from(has_checksum))?;
-    let (mut state, mut output, mut filled) = (Box::<DecompressorOxide>::default(), Vec::new(), 0);
+    let mut state = Box::<DecompressorOxide>::default();
+    let mut output = Vec::new();
+    let mut filled = 0;
     while output.len() <= limit {
         let size = (output.len() * 2).max(input.len() * 4 + 64).min(limit + 1);
         output.reserve_exact(size - output.len());
@@ -88,7 +90,8 @@ fn snappy(input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
     let mut append = |block: &[u8]| -> Result<(), Error> {
         let length = snap::raw::decompress_len(block).ok();
         let length = length.filter(|length| *length <= block.len() * SNAPPY_RATIO_MAX);
-        let (start, length) = (output.len(), length.ok_or(Error::Corrupt)?);
+        let start = output.len();
+        let length = length.ok_or(Error::Corrupt)?;
         if start + length > limit {
             return Err(Error::TooLarge);
         }
@@ -117,14 +120,16 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
     let [has_dictionary, has_size, has_checksums] =
         [1, 8, 16].map(|bit| usize::from(flags & bit != 0));
     take(&mut input, 8 * has_size + 4 * has_dictionary + 1)?;
-    let (mut output, mut filled) = (Vec::new(), 0);
+    let mut output = Vec::new();
+    let mut filled = 0;
     loop {
         let head = u32::from_le_bytes(fixed(&mut input)?);
         if head == 0 {
             output.truncate(filled);
             return Ok(output);
         }
-        let (is_stored, block) = (head >> 31 == 1, take(&mut input, (head << 1 >> 1) as usize)?);
+        let is_stored = head >> 31 == 1;
+        let block = take(&mut input, (head << 1 >> 1) as usize)?;
         take(&mut input, 4 * has_checksums)?;
         let max = (filled + block.len() * LZ4_RATIO_MAX).min(limit);
         let mut size = (filled + block.len() * 4).min(max);

@@ -55,7 +55,8 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let caller = socket.caller().clone();
-    let (from, connection) = (caller.address(), caller.clone());
+    let from = caller.address();
+    let connection = caller.clone();
     let refusals = Arc::clone(&shared.refusals);
     let log_end = |Malformed(reason)| {
         // The protocol has no response to a request that is beyond a limit as a whole.
@@ -83,7 +84,8 @@ pub(crate) async fn serve(
         login_timeout,
         responses,
     };
-    let (mut is_ended_by_client, mut answered) = (false, 0);
+    let mut is_ended_by_client = false;
+    let mut answered = 0;
     let reading = async {
         let ended = stop.run_until_cancelled(requests.run()).await;
         is_ended_by_client = ended.is_some();
@@ -151,7 +153,8 @@ struct Requests<'a> {
 impl Requests<'_> {
     async fn run(&mut self) -> Decoded<()> {
         while !self.login.has_failed() && self.has_input().await? {
-            let (limit, slow) = (Instant::now() + REQUEST_READ_TIMEOUT, |_| TOO_SLOW);
+            let limit = Instant::now() + REQUEST_READ_TIMEOUT;
+            let slow = |_| TOO_SLOW;
             let size = timeout_at(limit, frames::size(&mut self.input)).await.map_err(slow)??;
             if size > SMALL_BYTES_MAX {
                 self.authenticate().await?;
@@ -220,7 +223,8 @@ impl Requests<'_> {
     /// Checks the credential of a caller that has not made an authenticated request yet.
     async fn authenticate(&mut self) -> Decoded<()> {
         if !self.is_authenticated {
-            let (api, principal) = (&self.shared.api, self.login.principal());
+            let api = &self.shared.api;
+            let principal = self.login.principal();
             let checked = Box::pin(api.check_connection(principal, "/kafka", &self.caller));
             checked.await.map_err(|_| UNAUTHENTICATED)?;
             self.is_authenticated = true;
@@ -230,7 +234,8 @@ impl Requests<'_> {
 
     /// Begins a request, and returns when the next one may be read.
     async fn start(&mut self, header: Header, frame: Frame) -> Decoded<ResponseFuture> {
-        let (row, shared) = (header.row(), Arc::clone(&self.shared));
+        let row = header.row();
+        let shared = Arc::clone(&self.shared);
         let is_public = row.operation.permission == Permission::Public;
         if !is_public && self.login.is_unfinished() {
             return Err(Malformed("a request has interrupted the SASL exchange"));
@@ -247,7 +252,8 @@ impl Requests<'_> {
         self.is_authenticated |= !is_public && request.context.admitted.is_ok();
         let response: ResponseFuture = match row.route {
             Route::Handler(handler) if row.operation.kind == Kind::Wait => {
-                let (stop, response) = (self.stop.clone(), handle(shared, request, handler));
+                let stop = self.stop.clone();
+                let response = handle(shared, request, handler);
                 Box::pin(async move {
                     let answered = stop.run_until_cancelled(response).await;
                     answered.unwrap_or(Err(Malformed("the connection has ended")))
@@ -256,7 +262,8 @@ impl Requests<'_> {
             Route::Handler(handler) => Box::pin(handle(shared, request, handler)),
             Route::Produce => {
                 let (proposed, next) = oneshot::channel();
-                let (window, pending) = (Arc::clone(&self.window), Arc::clone(&self.pending));
+                let window = Arc::clone(&self.window);
+                let pending = Arc::clone(&self.pending);
                 let turn = ProposalPermit { window, pending, _proposed: proposed };
                 let task = tokio::spawn(propose(request, turn));
                 // The sender is only ever dropped.

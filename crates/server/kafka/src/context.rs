@@ -102,9 +102,10 @@ impl Context {
         if is_legal_topic(name) {
             return Ok([&self.prefix, name].concat());
         }
-        let hint = match name.contains('/') {
-            true => "; for a topic of a namespace, log in as its user and omit the namespace",
-            false => "",
+        let hint = if name.contains('/') {
+            "; for a topic of a namespace, log in as its user and omit the namespace"
+        } else {
+            ""
         };
         let message =
             format!("{name:.80?} is not a topic: use 1 to {NAME_BYTES_MAX} of A-Za-z0-9._-{hint}");

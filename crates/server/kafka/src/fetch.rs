@@ -74,7 +74,8 @@ impl<'a> Request<'a> {
         let _replica = request.take(if version < 15 { 4 } else { 0 })?;
         let wait_ms = request.i32()?;
         let wait = Duration::from_millis(wait_ms.max(0) as u64).min(WAIT_MAX);
-        let (bytes_min, bytes_max) = (size(request.i32()?), size(request.i32()?));
+        let bytes_min = size(request.i32()?);
+        let bytes_max = size(request.i32()?);
         let _isolation = request.i8()?;
         let (session, _epoch) =
             if version >= 7 { (request.i32()?, request.i32()?) } else { (0, 0) };
@@ -119,7 +120,9 @@ impl<'a> Request<'a> {
             }
         };
         let keys: Vec<_> = self.topics.iter().map(|(key, _)| *key).collect();
-        let (mut wanted, mut suspects, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut suspects = Vec::new();
+        let mut positions = Vec::new();
         for ((key, partitions), name) in self.topics.iter().zip(context.full_names(&keys).await) {
             let name = name.map_err(|failure| match failure.code {
                 Code::INVALID_TOPIC_EXCEPTION => Code::UNKNOWN_TOPIC_OR_PARTITION,
@@ -127,10 +130,12 @@ impl<'a> Request<'a> {
             });
             for &Wanted { index, epoch, offset, last_epoch, bytes_max } in partitions {
                 let topic = Code::check_epoch(epoch, epochs.current()).and_then(|()| name.clone());
-                let (topic_id, partition) = (key.id(), index.cast_unsigned());
+                let topic_id = key.id();
+                let partition = index.cast_unsigned();
                 if let (Ok(topic), true) = (&topic, (0..epochs.of_restore()).contains(&last_epoch))
                 {
-                    let (topic, epoch) = (topic.clone(), Some(last_epoch));
+                    let topic = topic.clone();
+                    let epoch = Some(last_epoch);
                     suspects.push(wanted.len());
                     positions.push(ReadPosition { topic, partition, offset, epoch });
                 }
@@ -193,7 +198,8 @@ pub(crate) async fn handle(
     let Request { mut fetch, topics, zone, .. } = request;
     let nearer = nearer_nodes(context, zone).await;
     if !nearer.is_empty() {
-        (fetch.wait, fetch.bytes_max) = (Duration::ZERO, 0);
+        fetch.wait = Duration::ZERO;
+        fetch.bytes_max = 0;
     }
     // The names are copied for each partition, so they may take far more than the request.
     let waiting: usize = fetch.partitions.iter().map(|part| part.topic.len() + WAITING_BYTES).sum();
@@ -208,7 +214,8 @@ pub(crate) async fn handle(
         Err(refusal) => Err(refusal),
     };
     let each = found.as_deref().unwrap_or_default();
-    let (mut bytes, mut compressed) = (each.len() * PARTITION_BYTES, 0);
+    let mut bytes = each.len() * PARTITION_BYTES;
+    let mut compressed = 0;
     for Fetched { events, codec, .. } in each.iter().flatten() {
         let size: usize = events.iter().map(StoredEvent::size).sum();
         bytes += size;
@@ -216,7 +223,8 @@ pub(crate) async fn handle(
     }
     offload_if(bytes + compressed * COMPRESSION_WEIGHT > INLINE_BYTES_MAX).await;
     response.buffer.reserve(bytes);
-    let (mut accepted, mut next) = (accepted.into_iter(), 0);
+    let mut accepted = accepted.into_iter();
+    let mut next = 0;
     response.array(&topics, |response, (topic, partitions)| {
         topic.write(response);
         response.array(partitions.iter().zip(&mut accepted), |response, (wanted, accepted)| {

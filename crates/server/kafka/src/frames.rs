@@ -51,7 +51,9 @@ pub(crate) async fn body(
     size: usize,
     memory: &Memory,
 ) -> Decoded<Frame> {
-    let (size, mut held, mut capacity) = (buffer.len() + size, None, buffer.len());
+    let size = buffer.len() + size;
+    let mut held = None;
+    let mut capacity = buffer.len();
     while buffer.len() < size {
         if buffer.len() == capacity {
             capacity = (capacity * 8).max(SMALL_BYTES_MAX).min(size);

@@ -70,7 +70,8 @@ fn checked(codec: i16, records: &[u8]) -> Vec<u8> {
 
 /// The batch with that part.
 fn sealed(checked: &[u8]) -> Bytes {
-    let (length, checksum) = (checked.len() as u32 + 9, crc32c::crc32c(checked));
+    let length = checked.len() as u32 + 9;
+    let checksum = crc32c::crc32c(checked);
     let head = [&[0; 8][..], &length.to_be_bytes(), &[0, 0, 0, 0, 2], &checksum.to_be_bytes()];
     [&head.concat()[..], checked].concat().into()
 }
@@ -150,7 +151,8 @@ fn fuzz_kafka_requests() {
         let _ = (plain(&text), bearer(&text));
         let _ = Challenge::new(&text, "").and_then(|scram| scram.proof(&text));
         let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
-        let (version, mut body) = (header.version, header.body());
+        let version = header.version;
+        let mut body = header.body();
         match header.row().key {
             0 => produce::Request::decode(version, body).map(drop).ok(),
             1 => fetch::Request::decode(version, body).map(drop).ok(),
@@ -188,7 +190,8 @@ fn fuzz_kafka_group_requests() {
         let members = vec![Member { metadata: input.clone(), ..Member::default() }];
         let _ = offset_delete::subscriptions(&Group { members, ..Group::default() });
         let header = Header::decode(&input).ok()?;
-        let (version, body) = (header.version, header.body());
+        let version = header.version;
+        let body = header.body();
         match header.row().key {
             8 => offset_commit::decode(version, body).map(drop).ok(),
             9 => offset_fetch::decode(version, body).map(drop).ok(),
@@ -235,7 +238,8 @@ fn fuzz_kafka_requests_about_partitions() {
     let flexible = |key: u8, version: u8, body: &[&[u8]]| {
         [&[0, key, 0, version, 0, 0, 0, 0, 0, 1, b'c', 0][..], &body.concat()].concat()
     };
-    let (id, tagged) = (&[7; 16][..], &b"\x01\0\x02ab"[..]);
+    let id = &[7; 16][..];
+    let tagged = &b"\x01\0\x02ab"[..];
     let good = [
         flexible(0, 13, &[&[0; 7], b"\x02", id, b"\x02\0\0\0\0\x02r", tagged, b"\0\0"]),
         flexible(1, 12, &[&[0; 25], b"\x02\x02t\x02", &[0; 34], b"\x01\x02z\0"]),
@@ -248,7 +252,8 @@ fn fuzz_kafka_requests_about_partitions() {
     ];
     let decode = |input: &[u8]| {
         let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
-        let (version, body) = (header.version, header.body());
+        let version = header.version;
+        let body = header.body();
         match header.row().key {
             0 => produce::Request::decode(version, body).map(drop).ok(),
             1 => fetch::Request::decode(version, body).map(drop).ok(),
@@ -284,7 +289,8 @@ fn fuzz_kafka_changes_of_topics() {
     ];
     let decode = |input: &[u8]| {
         let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
-        let (version, mut body) = (header.version, header.body());
+        let version = header.version;
+        let mut body = header.body();
         match header.row().key {
             19 => body.array(topics::new_topic).map(drop).ok(),
             20 => body.array(|reader| topics::old_topic(version, reader)).map(drop).ok(),
@@ -332,7 +338,8 @@ fn fuzz_kafka_split_requests() {
     let memory = admission.memory(&APIS[0].operation, &Caller::default());
     let run = |input: &[u8]| split(input, &memory).now_or_never().expect("nothing waits");
     let head = b"\0\0\0\x08\0\0\0\x09\0\0\xff\xff\xff\xff\0\0\0\0";
-    let (topic, first) = (b"\0\0\0\x01\0\x01t\0\0\0\x02", b"\0\0\0\x05\0\0\0\x01a");
+    let topic = b"\0\0\0\x01\0\x01t\0\0\0\x02";
+    let first = b"\0\0\0\x05\0\0\0\x01a";
     // The last batch of the second request is too large.
     let good = [&b"\0\0\0\x06\0\0\0\x01b"[..], b"\0\0\0\x06\0\0\0\x05large"]
         .map(|last| [&head[..], topic, first, last].concat());

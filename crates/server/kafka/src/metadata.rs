@@ -61,7 +61,8 @@ pub(crate) async fn cluster(context: &Context) -> Result<Cluster, Refusal> {
     let known = context.api.kafka().brokers(&context.address).await?;
     let brokers = known.nodes.into_iter().filter_map(|node| {
         let (host, port) = node.address.rsplit_once(':')?;
-        let (id, host) = (node.id.try_into().ok()?, host.trim_matches(['[', ']']).to_owned());
+        let id = node.id.try_into().ok()?;
+        let host = host.trim_matches(['[', ']']).to_owned();
         Some(Broker { id, host, port: port.parse().ok()?, zone: node.zone })
     });
     let brokers: Vec<Broker> = brokers.collect();
@@ -121,12 +122,14 @@ pub(crate) async fn handle(
 ) -> Decoded<()> {
     // The response has no field for an error, and an empty one would mean that all topics are gone.
     let refused = |_| Malformed("this node cannot list the brokers and the topics now");
-    let (version, call) = (context.version, context.call().map_err(refused)?);
+    let version = context.version;
+    let call = context.call().map_err(refused)?;
     let topics = match decode(version, request)? {
         (Some(keys), creates) => named(context, &call, &keys, creates, response).await,
         (None, _) => all(context, &call).await,
     };
-    let (topics, cluster) = (topics.map_err(refused)?, cluster(context).await.map_err(refused)?);
+    let topics = topics.map_err(refused)?;
+    let cluster = cluster(context).await.map_err(refused)?;
     if version >= 3 {
         response.throttle();
     }
@@ -196,15 +199,19 @@ async fn named(
     asks_to_create: bool,
     response: &mut Writer,
 ) -> Result<Vec<DescribedTopic>, Refusal> {
-    let (kafka, names) = (context.api.kafka(), context.full_names(keys).await);
+    let kafka = context.api.kafka();
+    let names = context.full_names(keys).await;
     let legal: Vec<String> = names.iter().flatten().cloned().collect();
     let found = if legal.is_empty() { vec![] } else { kafka.topics(legal, call).await? };
     // The node has just caught up if it reports a missing topic.
-    let (partitions, creates) = match asks_to_create && found.iter().any(Result::is_err) {
-        true => creation(&settings(context, true).await?),
-        false => (0, false),
+    let (partitions, creates) = if asks_to_create && found.iter().any(Result::is_err) {
+        creation(&settings(context, true).await?)
+    } else {
+        (0, false)
     };
-    let (mut found, mut described, mut created) = (found.into_iter(), Vec::new(), 0);
+    let mut found = found.into_iter();
+    let mut described = Vec::new();
+    let mut created = 0;
     for (key, name) in keys.iter().zip(names) {
         let own = if let TopicKey::Name(own) = key { Some(*own) } else { None };
         response.note(own.unwrap_or_default(), &name);

@@ -121,7 +121,8 @@ impl<'a> Request<'a> {
             // The batches of a transaction are marked, and refused.
             request.nullable_string()?;
         }
-        let (acks, timeout_ms) = (request.i16()?, request.i32()?);
+        let acks = request.i16()?;
+        let timeout_ms = request.i32()?;
         // A part of a split request ends with its batch.
         let tags = |reader: &mut Reader<'a>| match reader.rest() {
             [] => Ok(()),
@@ -202,7 +203,8 @@ impl Batches {
         }
         offload_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
         let batch = batch::decode(records)?;
-        let (bytes, mut memory) = (batch.records.len(), None);
+        let bytes = batch.records.len();
+        let mut memory = None;
         context.memory.hold_request(&mut memory, bytes)?;
         let size = bytes.clamp(BATCH_BYTES_MIN, WINDOW_BYTES);
         if turn.window.available_permits() < size {
@@ -212,7 +214,8 @@ impl Batches {
         let _held = (window.expect("it is never closed"), memory);
         // The events are made last, because they are large and are dropped when they are proposed.
         offload_if(bytes > INLINE_BYTES_MAX).await;
-        let (events, sequence) = (batch::events(&batch)?, batch.sequence);
+        let events = batch::events(&batch)?;
+        let sequence = batch.sequence;
         let partition = partition.cast_unsigned();
         let request = ProduceRequest {
             topic,
@@ -322,7 +325,8 @@ pub(crate) async fn handle(
 }
 
 pub(crate) fn write_outcome(version: i16, outcome: &BatchOutcome, response: &mut Writer) {
-    let (written, failure) = (outcome.as_ref().ok(), outcome.as_ref().err());
+    let written = outcome.as_ref().ok();
+    let failure = outcome.as_ref().err();
     response.code_of(outcome);
     response.i64(written.map_or(-1, |written| written.base_offset.cast_signed()));
     if version >= 2 {

@@ -39,8 +39,10 @@ impl RefusalLog {
         let Some(omitted) = self.pass(failure.code.0) else { return };
         let [user, topic] =
             [user, topic.as_str()].map(|name| (!name.is_empty()).then(|| cut(name)));
-        let (client_id, cause) = (cut(client_id), cut(&failure.message));
-        let (from, code) = (caller.address().map(tracing::field::display), failure.code.0);
+        let client_id = cut(client_id);
+        let cause = cut(&failure.message);
+        let from = caller.address().map(tracing::field::display);
+        let code = failure.code.0;
         tracing::warn!(
             api,
             topic,

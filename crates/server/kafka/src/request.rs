@@ -106,7 +106,9 @@ pub(crate) struct Header {
 impl Header {
     pub(crate) fn decode(frame: &Bytes) -> Decoded<Self> {
         let mut reader = Reader::new(frame, false);
-        let (key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
+        let key = reader.i16()?;
+        let version = reader.i16()?;
+        let correlation_id = reader.i32()?;
         let index = APIS.iter().position(|row| row.key == key);
         let index = index.ok_or(Malformed("the request's API is not supported"))?;
         let row = &APIS[index];
@@ -180,7 +182,8 @@ impl Request {
         principal: &Principal,
         caller: &Caller,
     ) -> Decoded<Self> {
-        let (api, row) = (&shared.api, header.row());
+        let api = &shared.api;
+        let row = header.row();
         let metrics = shared.metrics[header.index].clone();
         metrics.opened();
         let mut open = OpenRequest { metrics, started: Instant::now(), code: CANCELLED };
@@ -233,7 +236,8 @@ impl Request {
             return Ok(Response::default());
         }
         response.end_sized(size_of::<i32>());
-        let (bytes, memory) = (response.buffer.capacity(), &self.context.memory);
+        let bytes = response.buffer.capacity();
+        let memory = &self.context.memory;
         let held = (bytes > Memory::UNCOUNTED_MAX).then(|| memory.hold_response(bytes)).transpose();
         let held = held.map_err(|_| NO_MEMORY)?;
         Ok(Response { bytes: response.buffer, _held: held })
@@ -254,7 +258,8 @@ async fn admitted(
     principal: &Principal,
     caller: &Caller,
 ) -> Result<(Call, Ticket, bool), Refusal> {
-    let (row, limit) = (header.row(), Instant::now() + ADMISSION_TIMEOUT);
+    let row = header.row();
+    let limit = Instant::now() + ADMISSION_TIMEOUT;
     let is_produce = matches!(row.route, Route::Produce);
     loop {
         let admitted = api.admission().admit(Arrival {

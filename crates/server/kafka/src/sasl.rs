@@ -124,7 +124,8 @@ impl Login {
             (SaslState::Start, None) => (Code::UNSUPPORTED_SASL_MECHANISM, SaslState::Start),
             _ => (Code::ILLEGAL_SASL_STATE, SaslState::Failed),
         };
-        (self.state, self.is_bare) = (state, context.version == 0);
+        self.state = state;
+        self.is_bare = context.version == 0;
         response.code(code);
         response.array(MECHANISMS, |response, (name, _)| response.string(name));
         Ok(())
@@ -208,7 +209,8 @@ impl Login {
                 return Err(refusal(Reason::Unauthenticated, "send SaslHandshake first, once"));
             }
         };
-        (self.principal, self.state) = (principal, SaslState::Done);
+        self.principal = principal;
+        self.state = SaslState::Done;
         Ok(reply)
     }
 

@@ -69,7 +69,8 @@ impl Split {
         };
         // The client's id has the old form in all versions.
         let _client = split.string(input).await?;
-        (split.version, split.response.is_flexible) = (version.into(), version >= FLEXIBLE);
+        split.version = version.into();
+        split.response.is_flexible = version >= FLEXIBLE;
         split.tags(input).await?;
         let _transaction = split.string(input).await?;
         let acks_and_timeout: [u8; 6] = split.fixed(input).await?;
@@ -102,7 +103,8 @@ impl Split {
                 self.tags(input).await?;
                 known.tags();
             } else if self.partitions_left == 0 {
-                (self.topics_left, self.is_in_topic) = (self.topics_left - 1, true);
+                self.topics_left = self.topics_left - 1;
+                self.is_in_topic = true;
                 self.topic = if self.version >= WITH_IDS {
                     self.fixed::<16>(input).await?.to_vec()
                 } else {
@@ -112,7 +114,8 @@ impl Split {
                 known.buffer.extend_from_slice(&self.topic);
                 known.count(self.partitions_left);
             } else {
-                (self.partitions_left, self.is_in_partition) = (self.partitions_left - 1, true);
+                self.partitions_left = self.partitions_left - 1;
+                self.is_in_partition = true;
                 let index: [u8; 4] = self.fixed(input).await?;
                 let size = self.length::<4>(input).await?;
                 self.spend(size)?;
@@ -253,7 +256,8 @@ impl Split {
     async fn tags(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<()> {
         let count = if self.response.is_flexible { self.varint(input).await? } else { 0 };
         for _ in 0..self.spend_elements(count)? {
-            let (_tag, size) = (self.varint(input).await?, self.varint(input).await?);
+            let _tag = self.varint(input).await?;
+            let size = self.varint(input).await?;
             self.spend(size)?;
             skip(input, size).await?;
         }

@@ -161,9 +161,10 @@ impl Incoming {
                 return Poll::Ready(Ok(Some(messages)));
             }
         }
-        Poll::Ready(match self.partial.is_empty() {
-            true => Ok(None),
-            false => Err(Status::internal("the request ends within a message")),
+        Poll::Ready(if self.partial.is_empty() {
+            Ok(None)
+        } else {
+            Err(Status::internal("the request ends within a message"))
         })
     }
 
@@ -281,9 +282,12 @@ impl Outgoing {
         else {
             return Poll::Ready(Some(Ok(large)));
         };
-        let (due, kind) = (buffers.due, buffers.kind);
+        let due = buffers.due;
+        let kind = buffers.kind;
         let next = large.into_data().ok();
-        let (body, wait, rest) = (mem::take(body), MemoryWait::default(), Bytes::new());
+        let body = mem::take(body);
+        let wait = MemoryWait::default();
+        let rest = Bytes::new();
         let pieces = ChunkedBody { body, buffers, wait, next, rest, held: None };
         self.body = deadline::Held::Here(Body::new(pieces));
         if let Some(due) = due {
@@ -354,7 +358,8 @@ impl HttpBody for ChunkedBody {
             if size <= PIECE_BYTES {
                 return Poll::Ready(Some(Ok(Frame::data(counted(data, held)))));
             }
-            (this.rest, this.held) = (data, Some(held));
+            this.rest = data;
+            this.held = Some(held);
         }
         let Some(held) = &mut this.held else { return Poll::Ready(None) };
         let piece = this.rest.split_to(this.rest.len().min(PIECE_BYTES));
@@ -362,7 +367,8 @@ impl HttpBody for ChunkedBody {
         // Copied, so that the rest can be freed while this piece is queued.
         let piece = Bytes::copy_from_slice(&piece);
         if this.rest.is_empty() {
-            (this.rest, this.held) = (Bytes::new(), None);
+            this.rest = Bytes::new();
+            this.held = None;
         }
         Poll::Ready(Some(Ok(Frame::data(counted(piece, held)))))
     }

@@ -31,7 +31,8 @@ const LINES: Config = Config { rate: 1, period: Duration::from_secs(1), burst: 2
 /// has a better one, that is the setting in its message, or else the message's subject.
 #[must_use]
 pub fn limit_name(refusal: &Refusal) -> Option<&str> {
-    let (fact, message) = (|name| refusal.metadata.get(name).map(String::as_str), &refusal.message);
+    let fact = |name| refusal.metadata.get(name).map(String::as_str);
+    let message = &refusal.message;
     match refusal.reason() {
         Reason::InvalidArgument if fact("rule") == Some("too_many_operations") => {
             return Some(OPERATIONS_LIMIT);

@@ -93,7 +93,8 @@ pub(crate) async fn serve(
         .handshake::<_, Unsent>(connection.gathering().ignoring_authority());
     let mut connection = handshake.await?;
     let mut vanished = pin!(vanished(connection.ping_pong(), &shared, limits));
-    let (mut stop, mut is_stopping) = (pin!(stop), false);
+    let mut stop = pin!(stop);
+    let mut is_stopping = false;
     let ended_calls_max = limits.streams_per_connection_max as usize;
     let mut calls = Calls { shared: &shared, ended: 0, ended_calls_max, state: None, bytes: None };
     poll_fn(|context| {
@@ -210,7 +211,8 @@ struct OpenCall {
 
 impl OpenCall {
     fn new(shared: &Arc<Shared>, head: &Parts) -> Self {
-        let (headers, state_bytes) = (&head.headers, call_bytes(head.uri.path()));
+        let headers = &head.headers;
+        let state_bytes = call_bytes(head.uri.path());
         let sizes = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         let pseudo_headers = [
             Some(head.method.as_str()),
@@ -322,7 +324,9 @@ impl Exchange {
             };
             let (mut head, body) = response.into_parts();
             let is_empty = body.is_end_stream();
-            if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
+            if let Some(length) = body.size_hint().exact()
+                && !is_empty
+            {
                 head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
             }
             let is_last = is_empty || self.is_head;

@@ -31,7 +31,8 @@ const BUFFER_BYTES_MIN: u32 = 8 << 10;
 impl Listener {
     /// Serves clients until the listener stops, then until the last connection has closed.
     pub fn serve(self, handler: impl Handler) -> JoinHandle<()> {
-        let (limits, admission) = (self.options().limits, self.options().admission.clone());
+        let limits = self.options().limits;
+        let admission = self.options().admission.clone();
         let server = Arc::new(Server { handler: Arc::new(handler), limits, admission });
         self.serve_each(move |connection, end| Arc::clone(&server).serve(connection, end))
     }

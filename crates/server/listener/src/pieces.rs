@@ -42,7 +42,8 @@ impl<R: Default + 'static> Encoding<R> {
             RangesResponse::Whole(whole) => return Response::new(convert(whole)),
             RangesResponse::Parts(parts) => parts,
         };
-        let (Self { outline, keys, status }, mut rest) = (self, Pieces::default());
+        let Self { outline, keys, status } = self;
+        let mut rest = Pieces::default();
         let mut encode = move |part: Result<Part<N>, Refusal>| match part? {
             Part::Outline(response, sizes) => {
                 rest = outline(convert(response), &mut sizes.into_iter()).framed()?;

@@ -33,9 +33,10 @@ pub(crate) fn split(mut stream: RecvStream, headers: &HeaderMap) -> (Body, Optio
     match stream.poll_data(context) {
         Poll::Ready(Some(Ok(data))) => {
             // Some clients end a stream with an empty frame.
-            let next = match stream.is_end_stream() {
-                true => Poll::Ready(Some(Ok(Bytes::new()))),
-                false => stream.poll_data(context),
+            let next = if stream.is_end_stream() {
+                Poll::Ready(Some(Ok(Bytes::new())))
+            } else {
+                stream.poll_data(context)
             };
             let is_last = matches!(&next, Poll::Ready(Some(Ok(next))) if next.is_empty());
             if is_last && stream.is_end_stream() && data.len() <= Memory::UNCOUNTED_MAX {
@@ -132,8 +133,10 @@ impl Queue {
     /// Frees what has arrived, and makes h2 discard the rest.
     fn discard(&mut self) {
         self.release(self.bytes);
-        (self.stream, self.held) = (None, None);
-        (self.chunks, self.tail) = (VecDeque::new(), Vec::new());
+        self.stream = None;
+        self.held = None;
+        self.chunks = VecDeque::new();
+        self.tail = Vec::new();
     }
 
     fn wake_reader(&mut self) {

@@ -81,7 +81,8 @@ impl Reporters {
     /// least `slow_request`; zero logs none.
     #[must_use]
     pub fn new(api: &Api, slow_request: Duration, spans: Spans) -> Arc<Self> {
-        let (metrics, activity) = (api.metrics().clone(), Arc::clone(api.activity()));
+        let metrics = api.metrics().clone();
+        let activity = Arc::clone(api.activity());
         Arc::new(Self {
             metrics,
             slow: SlowLog::new(slow_request),

@@ -128,7 +128,9 @@ impl<R: Message, S: Stream<Item = Result<StreamPart<R>, Status>>> HttpBody for E
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut data = Vec::new();
-        while let Some(messages) = self.messages.as_mut().filter(|_| data.len() < FRAME_BYTES) {
+        while let Some(messages) = self.messages.as_mut()
+            && data.len() < FRAME_BYTES
+        {
             let end = match messages.poll_next_unpin(context) {
                 Poll::Pending if data.is_empty() => return Poll::Pending,
                 Poll::Pending => break,
@@ -143,7 +145,8 @@ impl<R: Message, S: Stream<Item = Result<StreamPart<R>, Status>>> HttpBody for E
                 Poll::Ready(None) => Some(Status::ok("")),
             };
             if end.is_some() {
-                (self.messages, self.end) = (None, end);
+                self.messages = None;
+                self.end = end;
             }
         }
         if !data.is_empty() {

@@ -115,7 +115,8 @@ impl Scanner {
             self.read += content.len();
             data = rest;
             if self.read == size {
-                (self.read, self.walk) = (0, None);
+                self.read = 0;
+                self.walk = None;
                 largest = largest.max(size);
             }
         }
@@ -193,7 +194,8 @@ enum Expected {
 
 impl MessageWalk {
     fn new(schema: &'static Schema, path: &str, length: usize) -> Self {
-        let (open, elements) = (vec![(schema.request_of(path), length, [0; 3])], Vec::new());
+        let open = vec![(schema.request_of(path), length, [0; 3])];
+        let elements = Vec::new();
         Self {
             schema,
             open,

@@ -112,7 +112,8 @@ mod otel {
             let end = SystemTime::now();
             let start = end - ended.total;
             let parent = ended.parent.map_or_else(Context::new, remote);
-            let (service, method) = (ended.method.service(), ended.method.method());
+            let service = ended.method.service();
+            let method = ended.method.method();
             let mut span = self
                 .tracer
                 .span_builder(format!("{service}/{method}"))

@@ -51,7 +51,8 @@ impl Readers {
     pub(crate) fn open(&self, kind: ReaderKind, position: u64) -> Reader {
         let mut open = lock(&self.0);
         open.next += 1;
-        let (key, position) = ((kind, open.next), Arc::new(AtomicU64::new(position)));
+        let key = (kind, open.next);
+        let position = Arc::new(AtomicU64::new(position));
         open.positions.insert(key, Arc::clone(&position));
         Reader { key, position, readers: self.clone() }
     }

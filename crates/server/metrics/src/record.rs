@@ -27,8 +27,8 @@ impl Metrics {
 
     /// Sets the limit of memory, and the bytes that each setting allows.
     pub fn set_memory(&self, limit: u64, budgets: impl Iterator<Item = (&'static str, u64)>) {
-        let (settings, signed) =
-            (&self.inner.settings, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
+        let settings = &self.inner.settings;
+        let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         settings.memory_limit.set(signed(limit));
         for (setting, bytes) in budgets {
             settings.budgets.get_or_create(&[("setting", setting)]).set(signed(bytes));

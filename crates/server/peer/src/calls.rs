@@ -37,8 +37,10 @@ pub(crate) fn send(shared: &Arc<TransportShared>, to: NodeId, message: Message) 
     let Some(channel) = link.control() else { return false };
     let Ok(permit) = Arc::clone(&link.calls).try_acquire_owned() else { return false };
 
-    let (shared, inbox) = (Arc::clone(shared), Arc::clone(&started.inbox));
-    let (tasks, stop) = (shared.tasks.clone(), shared.stop.clone());
+    let shared = Arc::clone(shared);
+    let inbox = Arc::clone(&started.inbox);
+    let tasks = shared.tasks.clone();
+    let stop = shared.stop.clone();
     let call = async move {
         let outcome = timeout(CALL_TIMEOUT, call(&shared, &inbox, to, message, channel));
         let outcome = outcome.await.unwrap_or_else(|_| Err("no response".to_owned()));
@@ -65,7 +67,8 @@ async fn call(
         }
         Message::TimeoutNow(order) => {
             let directory = &shared.directory;
-            let (identity, own_id) = (directory.identity(to), directory.node_id);
+            let identity = directory.identity(to);
+            let own_id = directory.node_id;
             let order = wire::timeout_now_to_pb(identity, own_id, &order);
             let response =
                 client(channel).timeout_now(order).await.map_err(|error| text(&error))?;
@@ -84,7 +87,8 @@ async fn vote(
     request: &VoteRequest,
     channel: Channel,
 ) -> Result<Message, String> {
-    let (identity, me) = (shared.directory.identity(to), shared.directory.node_id);
+    let identity = shared.directory.identity(to);
+    let me = shared.directory.node_id;
     let call = wire::vote_request_to_pb(identity, me, request);
     let answer = client(channel).request_vote(call).await.map_err(|error| text(&error))?;
     let answer = answer.into_inner();

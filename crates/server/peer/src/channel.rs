@@ -50,7 +50,8 @@ pub async fn connect(name: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, Stri
     let addresses = timeout(LOOKUP_TIMEOUT, names::lookup(name)).await;
     let mut attempts = JoinSet::new();
     for address in addresses.map_err(|_| names::too_slow(name))?? {
-        let (name, tls) = (name.to_owned(), tls.cloned());
+        let name = name.to_owned();
+        let tls = tls.cloned();
         attempts.spawn(async move { connect_to(address, &name, tls.as_ref()).await });
     }
     let mut reasons = Vec::new();

@@ -66,12 +66,14 @@ pub(crate) async fn find(
     link: &Arc<Link>,
 ) -> Result<Channel, String> {
     let mut attempts = Attempts::new(shared, inbox, link)?;
-    let (mut answers, mut callbacks) =
-        (link.lookups.refresh(&attempts.name), link.callbacks.subscribe());
+    let mut answers = link.lookups.refresh(&attempts.name);
+    let mut callbacks = link.callbacks.subscribe();
     let port = port_of_name(&attempts.name);
     let last_good = lock(&shared.last_good).get(&link.peer).copied();
     attempts.dial(last_good.filter(|_| port.is_some()));
-    let (began, mut falls_back, mut has_asked) = (Instant::now(), false, false);
+    let began = Instant::now();
+    let mut falls_back = false;
+    let mut has_asked = false;
     loop {
         let answer = answers.borrow_and_update().clone();
         attempts.dial(answer.addresses.iter().copied());
@@ -174,8 +176,10 @@ impl Attempts {
     }
 
     fn spawn(&mut self, address: Option<SocketAddr>) {
-        let (shared, inbox) = (Arc::clone(&self.shared), Arc::clone(&self.inbox));
-        let (link, name) = (Arc::clone(&self.link), self.name.clone());
+        let shared = Arc::clone(&self.shared);
+        let inbox = Arc::clone(&self.inbox);
+        let link = Arc::clone(&self.link);
+        let name = self.name.clone();
         let attempt = async move {
             let channel = match address {
                 Some(address) => connect_to(address, &name, shared.options.tls.as_ref()).await?,
@@ -195,7 +199,9 @@ impl Attempts {
         match self.running.join_next().await?.ok()? {
             (address, Ok(channel)) => {
                 self.link.set_address(address);
-                if let Some(address) = address.filter(|_| port_of_name(&self.name).is_some()) {
+                if let Some(address) = address
+                    && port_of_name(&self.name).is_some()
+                {
                     remember(&self.shared, self.link.peer, address);
                 }
                 Some(channel)
@@ -235,8 +241,8 @@ fn remember(shared: &Arc<TransportShared>, peer: NodeId, address: SocketAddr) {
     shared.tasks.spawn(quorate_runtime::blocking(move || {
         let Some(data) = context.options.data.upgrade() else { return };
         let _turn = lock(&context.recording);
-        let (mut addresses, members) =
-            (lock(&context.last_good).clone(), context.directory.peers());
+        let mut addresses = lock(&context.last_good).clone();
+        let members = context.directory.peers();
         addresses.retain(|node, _| members.contains_key(node));
         if let Err(error) = data.record_peer_addresses(&addresses) {
             warn!(node = %context.directory.node_id, %error, "cannot record the peers' addresses");

@@ -304,7 +304,9 @@ impl LinkFaults {
     pub(crate) fn decide(&mut self, now: Instant, path: MessagePath) -> Action {
         self.expire(now);
         let mut hit = Counts::default();
-        let (mut at, mut duplicate_at, mut held_back) = (now, None, None);
+        let mut at = now;
+        let mut duplicate_at = None;
+        let mut held_back = None;
         for ActiveRule { rule, rng, until } in self.rules.values_mut() {
             if !rule.matches_path(path) {
                 continue;
@@ -336,8 +338,8 @@ impl LinkFaults {
             }
             return Action::Lost;
         }
-        (hit.duplicated, hit.reordered) =
-            (duplicate_at.is_some().into(), held_back.is_some().into());
+        hit.duplicated = duplicate_at.is_some().into();
+        hit.reordered = held_back.is_some().into();
         if hit != Counts::default() {
             let counts = self.counts.entry(path).or_default();
             counts.delayed += hit.delayed;

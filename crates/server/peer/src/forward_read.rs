@@ -200,7 +200,8 @@ impl PeerReads for Reads {
                 request.jwt = prost::Message::encode_to_vec(jwt.identity()).into()
             }
             Principal::Password { user_id, password_id } => {
-                (request.user_id, request.password_id) = (user_id, password_id);
+                request.user_id = user_id;
+                request.password_id = password_id;
             }
             Principal::Certificate(names) => request.identities = names.to_vec(),
             _ => {}
@@ -250,7 +251,8 @@ impl LocalResolver {
                     Some(Cursor::caught_up(changes, head, ChangePosition::after(revision)));
             }
         }
-        let (view, own_id) = (self.node.view(), self.node.directory().node_id);
+        let view = self.node.view();
+        let own_id = self.node.directory().node_id;
         let read = quorate_runtime::blocking(move || instances(&view)).await;
         let instances = read.map_err(|error| refusal(Reason::Internal, error.to_string()))??;
         let others = instances.iter().filter_map(endpoint_of);

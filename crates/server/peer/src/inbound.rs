@@ -81,7 +81,8 @@ async fn refuse(
 ) {
     let from = NodeId::new(identity.map_or(0, |identity| identity.from_node));
     // A successor listens at its predecessor's address, to which the leader still sends for a while.
-    let (directory, peers) = (&shared.directory, shared.directory.peers());
+    let directory = &shared.directory;
+    let peers = shared.directory.peers();
     let meant = identity
         .map(|identity| NodeId::new(identity.to_node))
         .filter(|to| *to != directory.node_id);

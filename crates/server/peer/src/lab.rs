@@ -205,7 +205,8 @@ impl LinkLab {
 
     /// Delivers a received Raft message.
     pub(crate) fn deliver(&self, inbox: &Arc<dyn Inbox>, from: NodeId, message: Message) {
-        let (path, inbox) = (MessagePath::from(from, kind_of(&message)), Arc::clone(inbox));
+        let path = MessagePath::from(from, kind_of(&message));
+        let inbox = Arc::clone(inbox);
         self.transmit(path, move || {
             inbox.deliver(from, message.clone());
             true

@@ -64,7 +64,8 @@ impl Lab {
 
     fn link_faults(&self) -> Vec<ActiveLinkFault> {
         let faults = self.links.rules().into_iter().map(|(fault_id, rule, remaining)| {
-            let (fault, remaining) = (Some(fault_of(&rule)), Some(proto(remaining)));
+            let fault = Some(fault_of(&rule));
+            let remaining = Some(proto(remaining));
             ActiveLinkFault { fault_id, fault, remaining }
         });
         faults.collect()

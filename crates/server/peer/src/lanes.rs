@@ -103,7 +103,8 @@ impl LaneTask {
     async fn reconnect(&self, mut rng: Rng) {
         let mut backoff = backoff();
         loop {
-            let (mut up, began) = (false, Instant::now());
+            let mut up = false;
+            let began = Instant::now();
             let ended = select! {
                 biased;
                 () = self.link.stop.cancelled() => None,
@@ -182,7 +183,8 @@ impl LaneTask {
 
     /// Reports a failure to resolve or dial the peer.
     fn report(&self, connected: bool, reason: &str) {
-        let (node, peer) = (self.shared.directory.node_id, self.link.peer);
+        let node = self.shared.directory.node_id;
+        let peer = self.link.peer;
         let report = lock(&self.trouble).failed(self.shared.clock.now(), reason);
         if report == Report::StatusAndLog {
             let address = self.shared.address_of(peer).unwrap_or_default();
@@ -247,7 +249,8 @@ impl LaneTask {
         &self,
         queue: mpsc::Receiver<Message>,
     ) -> impl Stream<Item = AppendEntriesRequest> + use<> {
-        let (directory, peer) = (Arc::clone(&self.shared.directory), self.link.peer);
+        let directory = Arc::clone(&self.shared.directory);
+        let peer = self.link.peer;
         let own_id = directory.node_id;
         let mut introduced = false;
         ReceiverStream::new(queue).filter_map(move |message| {
@@ -307,7 +310,9 @@ impl LaneTask {
     }
 
     fn log(&self, was_up: bool, reason: &str) {
-        let (node, peer, lane) = (self.shared.directory.node_id, self.link.peer, self.lane);
+        let node = self.shared.directory.node_id;
+        let peer = self.link.peer;
+        let lane = self.lane;
         if was_up && lane == Lane::Control {
             info!(%node, %peer, reason, "peer disconnected");
             self.set_failing(None);

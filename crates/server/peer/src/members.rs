@@ -39,7 +39,8 @@ pub(crate) async fn run_until_removed<T>(
     responses: mpsc::Sender<Result<T, Status>>,
     reader: impl Future<Output = ()>,
 ) {
-    let (mut reader, mut changes) = (pin!(reader), directory.watch());
+    let mut reader = pin!(reader);
+    let mut changes = directory.watch();
     select! {
         biased;
         () = &mut reader => return,

@@ -171,7 +171,8 @@ impl RaftService for PeerService {
         let shared = Arc::clone(&self.shared);
         let named = request.metadata().get(NODE_METADATA);
         let named = named.and_then(|id| id.to_str().ok()?.parse().ok()).map(NodeId::new);
-        let (connection, requests) = (connection(&request), request.into_inner());
+        let connection = connection(&request);
+        let requests = request.into_inner();
         let directory = Arc::clone(&shared.directory);
         // The stream of a follower has no message until it leads. Without a permit it also works, but
         // a flood can close it.
@@ -194,7 +195,8 @@ impl RaftService for PeerService {
         let inbox = self.inbox()?;
         let (sender, responses) = mpsc::channel(receive::RESPONSES_MAX);
         let shared = Arc::clone(&self.shared);
-        let (connection, chunks) = (connection(&request), request.into_inner());
+        let connection = connection(&request);
+        let chunks = request.into_inner();
         self.shared.tasks.spawn(boxed(receive::receive(shared, inbox, connection, chunks, sender)));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
@@ -216,7 +218,8 @@ impl RaftService for PeerService {
         &self,
         request: Request<CopyStateRequest>,
     ) -> Result<Response<Self::CopyStateStream>, Status> {
-        let (inbox, permit) = (self.inbox()?, Arc::clone(&self.copies).try_acquire_owned());
+        let inbox = self.inbox()?;
+        let permit = Arc::clone(&self.copies).try_acquire_owned();
         let permit = permit.map_err(|_| Status::unavailable("it sends its state to others"))?;
         let chunks = damaged::copy_state(&self.shared, inbox.as_ref(), request.get_ref(), permit)?;
         connection(&request).authenticate();
@@ -278,9 +281,11 @@ impl RaftService for PeerService {
         request: Request<HandshakeRequest>,
     ) -> Result<Response<HandshakeResponse>, Status> {
         self.recognize(&request, request.get_ref().identity.as_ref());
-        let (directory, source) = (&self.shared.directory, connection(&request).address());
+        let directory = &self.shared.directory;
+        let source = connection(&request).address();
         let request = request.into_inner();
-        let (me, identity) = (directory.node_id, request.identity.unwrap_or_default());
+        let me = directory.node_id;
+        let identity = request.identity.unwrap_or_default();
         members::refuse_removed(directory, &identity)?;
         if identity.to_node != me.value() {
             // The caller has a wrong address, which implies nothing about the caller's disk.
@@ -288,8 +293,8 @@ impl RaftService for PeerService {
             return Err(Status::not_found(message));
         }
         let inbox = self.inbox()?;
-        let (level, support) =
-            (inbox.status().feature_level, quorate_replica::Support::from(request.levels));
+        let level = inbox.status().feature_level;
+        let support = quorate_replica::Support::from(request.levels);
         let checked = match directory.check(Some(&identity)) {
             Ok(from) if support.is_obsolete() => Err(obsolete_peer(from)),
             Ok(from) if support.supported < level => Err(format!(
@@ -353,7 +358,8 @@ impl RaftService for PeerService {
         &self,
         request: Request<Streaming<TunnelRequest>>,
     ) -> Result<Response<Self::TunnelStream>, Status> {
-        let (connection, mut requests) = (connection(&request), request.into_inner());
+        let connection = connection(&request);
+        let mut requests = request.into_inner();
         let first = inbound::next(&self.shared, None, &mut requests).await.unwrap_or_default();
         tunnel::accept(&self.shared, &connection, &first, requests).map(Response::new)
     }
@@ -363,7 +369,8 @@ impl RaftService for PeerService {
         request: Request<Streaming<ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let inbox = self.inbox()?;
-        let (connection, mut requests) = (connection(&request), request.into_inner());
+        let connection = connection(&request);
+        let mut requests = request.into_inner();
         let first = inbound::next(&self.shared, None, &mut requests).await.unwrap_or_default();
         let from = self
             .shared
@@ -422,7 +429,8 @@ impl RaftService for PeerService {
         request: Request<ServeReadRequest>,
     ) -> Result<Response<ServeReadResponse>, Status> {
         self.recognize(&request, request.get_ref().identity.as_ref());
-        let (shared, request) = (&self.shared, request.into_inner());
+        let shared = &self.shared;
+        let request = request.into_inner();
         let checked = shared.directory.check(request.identity.as_ref());
         let from = checked.map_err(Status::failed_precondition)?;
         let kept = shared.hold(MessagePath::from(from, Kind::Forward)).await;

@@ -247,8 +247,8 @@ impl Transport for PeerTransport {
         let kept = match &self.shared.options.lab {
             None => self.shared.response_streams.forward(to, response),
             Some(lab) => {
-                let (path, shared) =
-                    (MessagePath::to(to, Kind::ForwardReply), Arc::clone(&self.shared));
+                let path = MessagePath::to(to, Kind::ForwardReply);
+                let shared = Arc::clone(&self.shared);
                 lab.transmit(path, move || shared.response_streams.forward(to, response.clone()))
             }
         };
@@ -263,7 +263,8 @@ impl TransportShared {
     /// Opens links to new peers, and closes those to nodes that have left. A lane looks its peer's
     /// address up at each attempt, so a move needs no new link.
     fn update_links(self: &Arc<Self>, started: &Started) {
-        let (peers, before) = (self.directory.peers(), started.links.load_full());
+        let peers = self.directory.peers();
+        let before = started.links.load_full();
         let others = peers.keys().copied().filter(|peer| *peer != self.directory.node_id);
         let open = |peer| Arc::new(Link::new(peer, self.stop.child_token()));
         let links =

@@ -106,9 +106,10 @@ impl Batch {
 
     /// Takes the next item. An event precedes the changes that it has caused.
     pub fn pop(&mut self) -> Option<Item> {
-        match self.events.front().map(|event| event.position) == self.next_position() {
-            true => self.events.pop_front().map(Item::Event),
-            false => self.changes.pop_front().map(Item::Change),
+        if self.events.front().map(|event| event.position) == self.next_position() {
+            self.events.pop_front().map(Item::Event)
+        } else {
+            self.changes.pop_front().map(Item::Change)
         }
     }
 
@@ -234,7 +235,8 @@ impl ViewReader {
         let mut through =
             if self.is_copying() { after } else { batch.position.min(limit).max(after) };
         let bytes_max = bytes_max.div_ceil(self.inputs.len());
-        let (mut changes, mut unread_from) = (Vec::new(), None::<u64>);
+        let mut changes = Vec::new();
+        let mut unread_from = None::<u64>;
         for (cursor, state) in next.cursors.iter().zip(&states) {
             let page = view.view_changes(cursor.view_id, cursor.next_change, bytes_max)?;
             let is_short = cursor.next_change + (page.len() as u64) < state.next_change;
@@ -246,11 +248,14 @@ impl ViewReader {
             changes.push(Vec::from_iter(page.into_iter().map(placed)));
         }
         if let Some(position) = unread_from {
-            (through, batch.more, batch.is_split) = (position, true, !is_ahead);
+            through = position;
+            batch.more = true;
+            batch.is_split = !is_ahead;
         }
         for ((cursor, input), page) in next.cursors.iter_mut().zip(&*self.inputs).zip(changes) {
             for change in page.into_iter().take_while(|change| change.position <= through) {
-                let (view_id, number) = (cursor.view_id, cursor.next_change);
+                let view_id = cursor.view_id;
+                let number = cursor.next_change;
                 cursor.next_change += 1;
                 if is_copied(cursor, &change.key) && is_needed(input, &change.key) {
                     batch.changes.push_back(ViewUpdate { view_id, change, number, is_copy: false });
@@ -286,8 +291,8 @@ impl ViewReader {
     ) -> Result<(), StoreError> {
         let begun = self.cursors.pop_if(|cursor| has_rows_left(cursor));
         let mut from = Some(begun.and_then(|cursor| cursor.backfill_from).unwrap_or_default());
-        let (input, number) =
-            (&self.inputs[self.cursors.len()], states[self.cursors.len()].next_change);
+        let input = &self.inputs[self.cursors.len()];
+        let number = states[self.cursors.len()].next_change;
         while bytes_left > 0
             && let Some(key) = from.take()
         {

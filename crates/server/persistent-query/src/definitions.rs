@@ -100,7 +100,8 @@ impl Definitions {
         let (object, name) = defined_by(sql)?;
         self.catalog.insert(&name, sql);
         self.local.retain(|definition| definition.name != name);
-        let (kind, sql) = (kind(object).into(), sql.to_owned());
+        let kind = kind(object).into();
+        let sql = sql.to_owned();
         self.local.push(Definition { name: name.clone(), kind, sql, ..Definition::default() });
         Ok(name)
     }
@@ -302,7 +303,8 @@ impl Definitions {
         let new = create.definition.get_or_insert_default();
         new.semantics = SEMANTICS;
         if object == Object::MaterializedView {
-            let (all, key) = (query.columns(), query.key().unwrap_or_default());
+            let all = query.columns();
+            let key = query.key().unwrap_or_default();
             new.key = key.iter().map(|&at| all[at].name.clone()).collect();
             new.columns.iter_mut().zip(all).for_each(|(new, of)| new.r#type = of.ty.to_sql());
         }
@@ -460,12 +462,13 @@ pub fn message(
             let Some(new) = all.clone().next().filter(|_| *or_replace || members.len() == 1) else {
                 let names = Vec::from_iter(all.map(|member| member.name.as_str())).join(", ");
                 let some = members.iter().any(|member| member.if_not_exists);
-                return match changed {
-                    true => format!(
+                return if changed {
+                    format!(
                         "created {}queries {names}",
                         if some { "the missing ones of the " } else { "" }
-                    ),
-                    false => format!("queries {names} exist already"),
+                    )
+                } else {
+                    format!("queries {names} exist already")
                 };
             };
             let unchanged = if *or_replace { "is unchanged" } else { "exists already" };

@@ -44,7 +44,8 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub(crate) fn set_state(&mut self, checkpoint: Vec<u8>) {
-        (self.state_bytes, self.state) = (checkpoint.len(), checkpoint.into_boxed_slice().into());
+        self.state_bytes = checkpoint.len();
+        self.state = checkpoint.into_boxed_slice().into();
     }
 
     /// Adds a change of a result without a key. Fails if no event can hold it.
@@ -146,7 +147,8 @@ impl Outbox {
     /// Removes as much as fits into one entry.
     pub(crate) fn take_part(&mut self, size: EntrySize) -> CommitQuery {
         let state = self.state.split_to(self.state.len().min(size.bytes));
-        let (mut bytes, mut events) = (state.len(), Vec::new());
+        let mut bytes = state.len();
+        let mut events = Vec::new();
         while bytes < size.bytes
             && events.len() < size.events
             && let Some(event) = self.events.pop_front()

@@ -114,7 +114,8 @@ impl Owner {
             if last.is_some_and(|last| failure.after >= last) {
                 failure.after = 0;
             }
-            (self.run, self.failure) = (None, Some(failure));
+            self.run = None;
+            self.failure = Some(failure);
             return Ok(OwnerStep::Continue);
         }
         let has_changes = !run.outbox.is_empty()
@@ -224,7 +225,9 @@ impl Owner {
                     part = CommitQuery { state, events, changes, ..self.committing.take()? };
                 }
             }
-            (part.query_id, part.epoch, part.sequence) = (self.of.id, self.of.epoch, row.sequence);
+            part.query_id = self.of.id;
+            part.epoch = self.of.epoch;
+            part.sequence = row.sequence;
             self.proposed = Some(part);
         }
         self.proposed.clone()

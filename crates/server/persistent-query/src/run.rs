@@ -113,7 +113,8 @@ impl Run {
         }
         if let Some(now) = batch.time_max {
             self.engine.limit_time(now);
-            (self.time_max, self.log_time) = (now, self.log_time.min(now));
+            self.time_max = now;
+            self.log_time = self.log_time.min(now);
         }
         if self.engine.is_future(self.engine.log_time().max(self.query.began().unwrap_or(0))) {
             let why =
@@ -145,8 +146,10 @@ impl Run {
             );
             return Err(Failure { after: self.open.map_or(self.position, |_| 0), reason });
         }
-        (self.has_started, self.batch) = (true, Some(batch));
-        (self.caught_up, self.is_drained) = (false, false);
+        self.has_started = true;
+        self.batch = Some(batch);
+        self.caught_up = false;
+        self.is_drained = false;
         Ok(())
     }
 
@@ -159,7 +162,8 @@ impl Run {
     /// run is unusable.
     pub(crate) fn process(&mut self, size: EntrySize, until: Option<u64>) -> Result<(), Failure> {
         let Some(mut batch) = self.batch.take() else { return Ok(()) };
-        let (last, changes) = (until.unwrap_or(u64::MAX), batch.changes.len());
+        let last = until.unwrap_or(u64::MAX);
+        let changes = batch.changes.len();
         for step in 0..=EVENTS_PER_STEP {
             let split = batch.is_split.then_some(batch.position);
             let next = batch.next_position();
@@ -279,7 +283,8 @@ impl Run {
             return self.take_results(position).map_err(|error| self.failure(&error, cause));
         }
         let changes = Vec::from_iter(core::iter::from_fn(|| self.engine.pop()));
-        let (columns, key) = (self.query.columns(), self.query.key().unwrap_or_default());
+        let columns = self.query.columns();
+        let key = self.query.key().unwrap_or_default();
         let json = |row: Option<&Row>| {
             let mut json = Vec::new();
             if let Some(row) = row {
@@ -299,9 +304,11 @@ impl Run {
             let what = format!("another row has the key of {:.200}", String::from_utf8_lossy(&row));
             unfit(self, what, "a unique PRIMARY KEY, or GROUP BY the key in the")
         })?;
-        let (limit, start) = (limits(&self.options).memory_bytes, self.outbox.memory_bytes());
+        let limit = limits(&self.options).memory_bytes;
+        let start = self.outbox.memory_bytes();
         for change in netted {
-            let (before, after) = (json(change.before.as_ref()), json(change.after.as_ref()));
+            let before = json(change.before.as_ref());
+            let after = json(change.after.as_ref());
             if change.key.len() > VIEW_KEY_BYTES_MAX {
                 let bytes = change.key.len();
                 let what =
@@ -328,7 +335,9 @@ impl Run {
             if bytes - before > limit { Err(RunError::MemoryLimit { limit }) } else { Ok(()) }
         };
         let columns = self.query.columns();
-        if let Some(key) = self.query.key().filter(|_| self.query.is_updating()) {
+        if let Some(key) = self.query.key()
+            && self.query.is_updating()
+        {
             let changes = std::iter::from_fn(|| self.engine.pop()).collect();
             let changes = crate::keyed::net(columns, key, changes)
                 .map_err(|_| wrong("two rows of the result have the same key".to_owned()))?;
@@ -396,9 +405,10 @@ impl Run {
 
     /// The advice to start again with `which` statement.
     fn again(&self, which: &str) -> String {
-        match self.of.is_view() {
-            true => format!("use CREATE OR REPLACE MATERIALIZED VIEW with {which} statement"),
-            false => format!("drop the query, and create {which} one"),
+        if self.of.is_view() {
+            format!("use CREATE OR REPLACE MATERIALIZED VIEW with {which} statement")
+        } else {
+            format!("drop the query, and create {which} one")
         }
     }
 

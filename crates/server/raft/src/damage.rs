@@ -58,7 +58,8 @@ impl Raft {
     /// Whether a pre-vote that has a quorum must wait (rule 34). If the quorum depends on an
     /// unverified log, any other voter may be the only one with a committed entry.
     pub(crate) fn awaits_other_voters(&mut self) -> bool {
-        let (own_id, is_unverified) = (self.config.id, self.is_unverified());
+        let own_id = self.config.id;
+        let is_unverified = self.is_unverified();
         let Role::PreCandidate(campaign) = &mut self.role else { return false };
         let verified = |id| {
             let is_unverified =

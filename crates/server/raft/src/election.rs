@@ -214,7 +214,8 @@ impl Raft {
 
     /// Asks for votes in the next term once this member's own vote is durable.
     fn campaign(&mut self, campaign: Campaign, ready: &mut Ready) {
-        let (leader_lost, transfer) = (campaign.leader_lost, campaign.transfer);
+        let leader_lost = campaign.leader_lost;
+        let transfer = campaign.transfer;
         self.become_candidate(campaign, ready);
         let request = self.vote_request(self.hard.term, false, leader_lost, transfer);
         for voter in self.other_voters() {
@@ -333,7 +334,8 @@ impl Raft {
         leader_lost: bool,
         transfer: bool,
     ) -> VoteRequest {
-        let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
+        let last_index = self.log.last_index();
+        let last_term = self.log.last_term();
         VoteRequest {
             term,
             last_index,

@@ -16,7 +16,8 @@ impl Raft {
 
     fn check_log(&self) {
         let start = self.log.start();
-        let (commit, last) = (self.hard.commit, self.log.last_index());
+        let commit = self.hard.commit;
+        let last = self.log.last_index();
         assert!(start.index <= commit, "only what is committed is cut: {self:?}");
         assert!(self.applied <= self.applying.through, "applied was handed out: {self:?}");
         assert!(self.applying.through <= commit, "only what is committed is applied: {self:?}");

@@ -64,7 +64,8 @@ impl Raft {
     /// heartbeats to elect a leader among themselves. Call it for each heartbeat.
     pub(crate) fn cannot_replicate(&mut self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let (own_id, commit) = (self.config.id, self.hard.commit);
+        let own_id = self.config.id;
+        let commit = self.hard.commit;
         let responses =
             |id| leading.progress.get(&id).is_some_and(|progress| self.is_recent(progress.contact));
         let receives = |id| {

@@ -111,7 +111,8 @@ impl Progress {
 
     pub(crate) fn fail_snapshot(&mut self, retry: Instant) {
         if let ProgressState::Snapshot { until, failed, .. } = &mut self.state {
-            (*until, *failed) = (retry, true);
+            *until = retry;
+            *failed = true;
         }
     }
 
@@ -137,7 +138,8 @@ impl Progress {
 
     /// Forgets what the member has acknowledged, as if it had just been probed at `rejected`.
     pub(crate) fn forget_matched(&mut self, rejected: LogIndex) {
-        (self.matched, self.installed) = (LogIndex::ZERO, LogIndex::ZERO);
+        self.matched = LogIndex::ZERO;
+        self.installed = LogIndex::ZERO;
         self.become_probe(rejected.next());
     }
 
@@ -145,7 +147,8 @@ impl Progress {
     pub(crate) fn on_matched(&mut self, index: LogIndex, round: u64, log: &Log, now: Instant) {
         if index > self.matched {
             self.matched_round = round;
-            (self.matched, self.advanced_at) = (index, Some(now));
+            self.matched = index;
+            self.advanced_at = Some(now);
         }
         self.next = self.next.max(self.matched.next());
         match &mut self.state {

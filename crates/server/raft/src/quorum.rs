@@ -56,7 +56,8 @@ fn majority_reached<T: Ord + Copy>(
 fn majority_vote(voters: &BTreeSet<NodeId>, vote: &impl Fn(NodeId) -> Option<bool>) -> VoteResult {
     let majority = voters.len() / 2 + 1;
     let count_votes = |what| voters.iter().filter(|&&voter| vote(voter) == what).count();
-    let (yes, open) = (count_votes(Some(true)), count_votes(None));
+    let yes = count_votes(Some(true));
+    let open = count_votes(None);
     if yes >= majority {
         VoteResult::Won
     } else if yes + open >= majority {

@@ -67,7 +67,8 @@ impl Raft {
     /// Answers the reads of all rounds that a quorum has confirmed.
     pub(crate) fn confirm_rounds(&mut self, ready: &mut Ready) {
         let Role::Leader(leading) = &mut self.role else { return };
-        let (own_id, round) = (self.config.id, self.round);
+        let own_id = self.config.id;
+        let round = self.round;
         let progress = &leading.progress;
         let answered = |id: NodeId| {
             plant!(ReadWithoutQuorum => return round);

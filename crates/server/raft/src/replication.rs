@@ -189,7 +189,8 @@ impl Raft {
             if let Role::Leader(leading) = &mut self.role
                 && let Some(peer) = leading.progress.get_mut(&from)
             {
-                (peer.intact, peer.reach) = (!response.damaged, response.reach);
+                peer.intact = !response.damaged;
+                peer.reach = response.reach;
             }
             self.confirm_rounds(ready);
         }
@@ -227,7 +228,8 @@ impl Raft {
     /// Sends a heartbeat of the current round to every member.
     pub(crate) fn send_heartbeats(&self, ready: &mut Ready) {
         let Role::Leader(leading) = &self.role else { return };
-        let (known_commit, needed) = (self.hard.commit, self.first_needed());
+        let known_commit = self.hard.commit;
+        let needed = self.first_needed();
         for (&to, progress) in &leading.progress {
             let commit = self.hard.commit.min(progress.matched);
             plant!(HeartbeatCommitsBlindly => let commit = self.hard.commit);
@@ -248,7 +250,8 @@ impl Raft {
     pub(crate) fn on_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, ready: &mut Ready) {
         if self.accept_leader_message(from, heartbeat.term, ready) {
             self.known_commit = self.known_commit.max(heartbeat.known_commit);
-            (self.needed, self.needed_at) = (heartbeat.needed, self.now);
+            self.needed = heartbeat.needed;
+            self.needed_at = self.now;
             self.unheard = heartbeat.unheard;
             // The leader limited the commit index to what this member has acknowledged.
             let is_known = self.accepted.leader_term == heartbeat.term;
@@ -291,7 +294,8 @@ impl Raft {
         if ready.diverged.is_some() {
             return;
         }
-        (self.is_lagging, self.known_commit) = (true, self.known_commit.max(commit));
+        self.is_lagging = true;
+        self.known_commit = self.known_commit.max(commit);
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
             ready.messages.push((from, self.append_response(round, result)));
@@ -500,7 +504,8 @@ impl AppendSender<'_> {
                         && !inflight.is_full(self.config)
                         && let Some(bytes_max) = inflight.read_bytes(self.config)
                     {
-                        let (from, through) = (progress.next, self.log.start().index);
+                        let from = progress.next;
+                        let through = self.log.start().index;
                         progress.reading = Some(from);
                         ready.log_reads.push(ReadLog { peer: to, from, through, bytes_max });
                     }
@@ -562,7 +567,9 @@ impl AppendSender<'_> {
             ProgressState::Snapshot { .. } => return,
         }
         progress.commit_sent = progress.commit_sent.max(self.commit);
-        let (term, commit, round) = (self.term, self.commit, self.round);
+        let term = self.term;
+        let commit = self.commit;
+        let round = self.round;
         let request = AppendRequest { term, prev_index, prev_term, entries, commit, round };
         ready.messages.push((to, Message::AppendRequest(request)));
     }

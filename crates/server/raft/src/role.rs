@@ -58,7 +58,8 @@ impl Raft {
         ready: &mut Ready,
     ) {
         if self.is_leader() {
-            (self.needed, self.needed_at) = (self.first_needed(), self.now);
+            self.needed = self.first_needed();
+            self.needed_at = self.now;
         }
         assert!(term >= self.hard.term, "terms never go back");
         match leader {

@@ -33,7 +33,8 @@ impl Raft {
         match installed {
             // The response to the probe, not this report, shows how far the member matches.
             Some(index) => {
-                (progress.installed, progress.advanced_at) = (index, Some(self.now));
+                progress.installed = index;
+                progress.advanced_at = Some(self.now);
                 progress.become_probe(index.min(last).next());
             }
             None => progress.fail_snapshot(retry),

@@ -78,7 +78,8 @@ impl Published {
         filter: &'a ChangeFilter,
     ) -> impl Iterator<Item = &'a Change> {
         let index_of = |at: &usize| (self.changes[*at].keyspace, &self.changes[*at].kv.key);
-        let (mut found, mut scanned) = (Vec::new(), &self.changes[..]);
+        let mut found = Vec::new();
+        let mut scanned = &self.changes[..];
         if scanned.len() > SCANNED_MAX {
             let sorted = self.by_key.get_or_init(|| {
                 let mut sorted = Vec::from_iter(0..scanned.len());
@@ -89,7 +90,8 @@ impl Published {
             let rest = &sorted[sorted.partition_point(|at| index_of(at) < start)..];
             let count = rest.partition_point(|at| filter.matches(index_of(at).0, index_of(at).1));
             if count < scanned.len() / 8 {
-                (found, scanned) = (rest[..count].to_vec(), &[]);
+                found = rest[..count].to_vec();
+                scanned = &[];
                 found.sort_unstable();
             }
         }

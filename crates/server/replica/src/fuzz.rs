@@ -115,12 +115,14 @@ fn fuzz_messages_to_a_replica() {
             replica.handle(now, wall, core::mem::take(&mut inbox), &mut jobs);
             for job in jobs.wal {
                 if let WalJob::Append(append) = job {
-                    let (hard, log) = (append.hard_mark, append.log_mark);
+                    let hard = append.hard_mark;
+                    let log = append.log_mark;
                     inbox.push(Event::Persisted { hard, log });
                 }
             }
             if let Some(last) = jobs.apply.last() {
-                let (index, term) = (last.index, last.term);
+                let index = last.index;
+                let term = last.term;
                 let report = AppliedReport { index, term, ..AppliedReport::default() };
                 inbox.push(Event::Applied(report));
             }

@@ -77,7 +77,8 @@ impl Handle {
         deadline: Option<Deadline>,
         outline_view: Option<&std::sync::Mutex<Option<View>>>,
     ) -> Result<Outcome, Refusal> {
-        let (shared, tuning) = (&self.shared, &self.shared.tuning);
+        let shared = &self.shared;
+        let tuning = &self.shared.tuning;
         shared.space.admit(&op)?;
         shared.admit_keys(&op)?;
         let mut open = if may_wait(&op) {
@@ -86,7 +87,8 @@ impl Handle {
             OpenCall::begin(shared, &shared.open_calls, tuning.calls_max)?
         };
         open.cancellation = cancellation(&op, self.origin(open.sequence)).map(Box::new);
-        let (sequence, cancellation) = (open.sequence, open.cancellation.clone());
+        let sequence = open.sequence;
+        let cancellation = open.cancellation.clone();
         let is_identified = !policy(&op).request_id().is_empty();
         let service = match &op {
             command::Op::Register(request) => request.service.clone(),
@@ -365,7 +367,8 @@ impl Handle {
 
     /// Updates the metrics that are only computed on request.
     pub fn measure(&self) {
-        let (status, metrics) = (self.status(), self.metrics());
+        let status = self.status();
+        let metrics = self.metrics();
         metrics
             .set_progress(LogIndex::new(status.commit_index), LogIndex::new(status.applied_index));
         let open = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
@@ -492,7 +495,8 @@ impl<'a> OpenCall<'a> {
         let receiver = self.shared.pending.open(self.sequence, None);
         let until = deadline.map_or(Instant::FAR, |at| self.shared.clock.of(at));
         let changes = matches!(kind, CallKind::Propose { .. } | CallKind::Transfer { .. });
-        let (moment, asked) = (Deadline::now(), kind.sent());
+        let moment = Deadline::now();
+        let asked = kind.sent();
         self.taken = self.shared.clock.of(moment);
         self.slot = self.shared.stamps.claim(self.sequence, self.taken);
         quorate_metrics::note(|trace| trace.taken = Some(moment));

@@ -108,7 +108,8 @@ impl Mailbox {
     /// How much space is needed. The node's status reports it too.
     pub fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
         let shared = &self.shared;
-        let (now, free) = (shared.clock.now(), free_bytes(shared.data.path()).unwrap_or(u64::MAX));
+        let now = shared.clock.now();
+        let free = free_bytes(shared.data.path()).unwrap_or(u64::MAX);
         let installation = if shared.feed.head().index.is_zero() {
             Installation::of_new_member(shared.space.releases_blocks.load(Relaxed))
         } else {

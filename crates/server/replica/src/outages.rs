@@ -50,7 +50,9 @@ impl Outages {
 
     /// Waits until the node cannot serve a call with these needs, and returns the refusal.
     pub async fn wait(self, needs: Needs) -> Refusal {
-        if let Some(mut notices) = self.0.filter(|_| needs != Needs::Nothing) {
+        if let Some(mut notices) = self.0
+            && needs != Needs::Nothing
+        {
             loop {
                 if let Some(refusal) = needs.refusal(&notices.borrow_and_update()) {
                     return refusal;

@@ -335,7 +335,8 @@ impl Replica {
         if leads && self.lead_from.is_none() {
             self.lead_from = Some(self.status.last);
         }
-        let (leader, term) = (self.status.leader, self.status.term);
+        let leader = self.status.leader;
+        let term = self.status.term;
         self.calls
             .leader_lost(now, |to, sent_in| sent_in < term || leader.is_some_and(|l| l != to));
         self.complete_transfers(jobs);

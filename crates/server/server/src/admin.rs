@@ -111,11 +111,13 @@ pub(crate) async fn serve_waiting(
     metrics: Metrics,
     node: NodeId,
 ) {
-    let (probed, scraped) = (health.clone(), health.clone());
+    let probed = health.clone();
+    let scraped = health.clone();
     let readyz = get(move || {
         let report = probed.report(Probe::Readiness);
         let reason = report.checks.get("member").map(|check| check.detail.clone());
-        let (reason, node_id) = (reason.unwrap_or_default(), node.value());
+        let reason = reason.unwrap_or_default();
+        let node_id = node.value();
         ready(readiness_page(Readiness { reason, node_id, ..Readiness::default() }, report))
     });
     let metrics = get(move || {
@@ -144,7 +146,8 @@ async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Route
         "this is a node's admin port, which serves only HTTP/1.1; {hint}"
     ));
     let respond = move |mut request: Request<Incoming>, caller: Caller| {
-        let (pages, wrong_port) = (pages.clone(), wrong_port.clone());
+        let pages = pages.clone();
+        let wrong_port = wrong_port.clone();
         request.extensions_mut().insert(caller);
         async move {
             match request.version() {
@@ -157,7 +160,8 @@ async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Route
     let mut served = JoinSet::new();
     while let Some(Ok(connection)) = incoming.next().await {
         while served.try_join_next().is_some() {}
-        let (respond, caller) = (respond.clone(), connection.caller().clone());
+        let respond = respond.clone();
+        let caller = connection.caller().clone();
         let service = service_fn(move |request| respond(request, caller.clone()));
         let answered = server.serve_connection(TokioIo::new(connection), service);
         let answered = timeout(CONNECTION_TIMEOUT, answered.into_owned());

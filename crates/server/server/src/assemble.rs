@@ -151,7 +151,8 @@ impl Server {
             lab,
             data: data.downgrade(),
         };
-        let (settings, driver) = (config.clone(), consensus.handle().clone());
+        let settings = config.clone();
+        let driver = consensus.handle().clone();
         // Recovery reads the whole log, which may take long.
         let opened =
             quorate_runtime::blocking(move || open(&settings, data, addresses, options, driver));
@@ -266,7 +267,9 @@ impl Server {
         let [client_options, peer_options, admin_options, dns_options] =
             listeners::options(&limits.connections, &api, tls);
         let listener = |incoming, has_sticky_clients| {
-            let (stop, gate, admission) = (closing.clone(), health.gate(), api.admission().clone());
+            let stop = closing.clone();
+            let gate = health.gate();
+            let admission = api.admission().clone();
             let limits = limits.connections;
             let options = ListenerOptions { limits, stop, gate, has_sticky_clients, admission };
             Listener::new(incoming, options)
@@ -278,11 +281,13 @@ impl Server {
             let options = ListenOptions { listener: info.name, ..client_options.clone() };
             let listener =
                 listener(quorate_net::incoming(socket, options), info.has_sticky_clients);
-            let (api, health) = (Arc::clone(&api), health.registry.clone());
+            let api = Arc::clone(&api);
+            let health = health.registry.clone();
             let reporters = Arc::clone(&reporters);
             clients.push(match adapter {
                 Adapter::Etcd => {
-                    let (watches, has_peer_tls) = (limits.etcd_watches, limits.has_peer_tls);
+                    let watches = limits.etcd_watches;
+                    let has_peer_tls = limits.has_peer_tls;
                     let options = quorate_etcd::Options { health, watches, has_peer_tls };
                     listener.serve(quorate_etcd::Frontend::new(api, reporters, options))
                 }
@@ -530,7 +535,8 @@ fn registration(handle: &Handle, addresses: Addresses, config: &ValidConfig) -> 
     });
     let metadata = metadata.into_iter().chain(published);
     let metadata = metadata.map(|(key, value)| (key.to_owned(), value)).collect();
-    let (zone, weight) = (config.given.zone.clone(), config.given.weight);
+    let zone = config.given.zone.clone();
+    let weight = config.given.weight;
     let address = directory.client_address.clone();
     let instance =
         RegisterRequest { address, zone, weight, metadata, ..RegisterRequest::default() };

@@ -34,7 +34,8 @@ pub(crate) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
             "the limit of open files is {allowed}; raise it to {needed} (ulimit -n, LimitNOFILE)"
         )));
     };
-    (limits.connections_max, limits.peer_connections_max) = (clients, peers);
+    limits.connections_max = clients;
+    limits.peer_connections_max = peers;
     tracing::warn!(
         allowed,
         needed,

@@ -44,8 +44,8 @@ impl Server {
     /// Waits until the node is removed from its cluster, and returns how to [stop](Self::stop) it.
     #[must_use]
     pub fn removed(&self) -> Boxed<'static, Scope> {
-        let (directory, refused) =
-            (Arc::clone(self.handle().directory()), self.transport.removed());
+        let directory = Arc::clone(self.handle().directory());
+        let refused = self.transport.removed();
         Box::pin(async move {
             let mut changes = directory.watch();
             tokio::select! {

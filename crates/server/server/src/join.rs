@@ -30,8 +30,8 @@ use quorate_proto::{
     },
     status::reason,
 };
-use quorate_state_machine::{FIRST_LEVEL, UPGRADE_STEPS};
 use quorate_runtime::Clock;
+use quorate_state_machine::{FIRST_LEVEL, UPGRADE_STEPS};
 use quorate_storage::{Bootstrap, DataDir, Identity, backup::StandbyDir};
 use quorate_types::{ClusterId, Duration, LogLimit, NodeId};
 
@@ -70,8 +70,8 @@ pub(crate) fn advertised(config: &ValidConfig, bound: Addresses) -> (String, Str
 /// The id that the data directory must have; 0 for any. A founder's id may stay in the settings when
 /// its successor has joined, and so may any id that the node has given up by itself.
 pub(crate) fn expected_id(config: &ValidConfig) -> NodeId {
-    let (path, is_listed) =
-        (&config.given.data_dir, config.initial_cluster.contains_key(&config.id));
+    let path = &config.given.data_dir;
+    let is_listed = config.initial_cluster.contains_key(&config.id);
     let is_former =
         is_listed && DataDir::has_joined(path) || DataDir::former_ids(path).contains(&config.id);
     if is_former { NodeId::ZERO } else { config.id }
@@ -96,9 +96,10 @@ pub(crate) async fn open(
     }
     let is_foreign = has_id && disk.is_some_and(|disk| disk.node_id != config.id);
     let checks_founders = is_new && (config.founds || config.join.is_empty());
-    let response = match checks_founders && (config.id.is_zero() || !is_foreign) {
-        true => query_founders(config, disk, tls).await,
-        false => None,
+    let response = if checks_founders && (config.id.is_zero() || !is_foreign) {
+        query_founders(config, disk, tls).await
+    } else {
+        None
     };
     if has_id {
         config.id = expected_id(config);
@@ -164,7 +165,9 @@ async fn query_founders(
         config.initial_cluster.values().chain(&config.join).filter(|address| **address != own);
     let mut asked = JoinSet::new();
     for address in BTreeSet::from_iter(others) {
-        let (address, request, tls) = (address.clone(), request.clone(), tls.cloned());
+        let address = address.clone();
+        let request = request.clone();
+        let tls = tls.cloned();
         asked.spawn(async move {
             let mut client = RaftServiceClient::new(connect(&address, tls.as_ref()).await.ok()?);
             let response = timeout(FOUNDERS_TIMEOUT, client.check_founder(request)).await.ok()?;

@@ -36,9 +36,12 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr
 pub(crate) fn published(config: &ValidConfig, bound: Addresses) -> Vec<Listener> {
     let (client, _) = advertised(config, bound);
     let host = client.rsplit_once(':').map_or(&*client, |(host, _)| host);
-    let reachable = |address: SocketAddr| match address.ip().is_unspecified() {
-        true => format!("{host}:{}", address.port()),
-        false => address.to_string(),
+    let reachable = |address: SocketAddr| {
+        if address.ip().is_unspecified() {
+            format!("{host}:{}", address.port())
+        } else {
+            address.to_string()
+        }
     };
     let adapters = config.adapters.iter().zip(bound.adapters());
     let adapters = adapters.map(|(settings, (adapter, address))| {

@@ -90,14 +90,17 @@ impl PersistentQueries {
 
     /// Runs the node's share as long as it is polled.
     pub(crate) async fn run(self: Arc<Self>) -> ! {
-        let (mut owners, mut renewals, mut seen) = (BTreeMap::new(), None, None);
+        let mut owners = BTreeMap::new();
+        let mut renewals = None;
+        let mut seen = None;
         loop {
             sleep(POLL_INTERVAL).await;
             let index = Some(self.node.feed().head().index);
             if index == seen {
                 continue;
             }
-            let (view, own_id) = (self.node.view(), self.node.directory().node_id);
+            let view = self.node.view();
+            let own_id = self.node.directory().node_id;
             let session = self.session();
             let read = quorate_runtime::blocking(move || view.query_share(own_id, session));
             let Ok(Ok(share)) = read.await else { continue };
@@ -197,7 +200,8 @@ impl PersistentQueries {
         while needed > reserved || !lease.try_memory(reserved) {
             sleep(MEMORY_INTERVAL).await;
         }
-        let (name, epoch) = (query.name.clone(), query.epoch);
+        let name = query.name.clone();
+        let epoch = query.epoch;
         let query_id = if query.is_view() { query.id } else { 0 };
         let resume =
             Op::ResumeQuery(ResumeQuery { name, epoch, query_id, ..ResumeQuery::default() });
@@ -234,16 +238,20 @@ impl PersistentQueries {
         tenant: Tenant,
         lease: &Lease,
     ) -> Result<(), Refusal> {
-        let (started, mut is_waiting, mut reserved) = (Instant::now(), query.awaited_bytes > 0, 0);
+        let started = Instant::now();
+        let mut is_waiting = query.awaited_bytes > 0;
+        let mut reserved = 0;
         let owner = Box::new(Owner::new(query.clone(), EntrySize::default()).paced(lease.pace()));
         let mut held = OwnerGuard { owner: Some(owner), pool: &self.pool };
-        let (mut input, mut is_loaded_again) = (None, false);
+        let mut input = None;
+        let mut is_loaded_again = false;
         let mut next_read = started;
         loop {
             // A waiting query first appends the output that it has committed.
             let has_output = || self.node.read_intact(None, || self.has_pending_output(query));
             if is_waiting && unless_damaged(has_output().await)? == Some(false) {
-                (reserved, is_waiting) = (self.resume(query, tenant, lease).await?, false);
+                reserved = self.resume(query, tenant, lease).await?;
+                is_waiting = false;
             }
             let owner = held.owner.take().expect("each step returns it");
             let (owner, step) = self.step(lease, owner, started.elapsed()).await?;
@@ -273,7 +281,8 @@ impl PersistentQueries {
                     }
                     input.take_if(|input: &mut Input| input.position() != after || is_loaded_again);
                     let input = input.get_or_insert_with(|| {
-                        let (of, timed) = (owner.selections(), owner.follows_log_time());
+                        let of = owner.selections();
+                        let timed = owner.follows_log_time();
                         Input::new(self.node.clone(), &self.pool, of, after, timed)
                             .of(query.id, from_feed && !self.has_deletion_since(after))
                             .sleeping(query.is_view())
@@ -324,11 +333,13 @@ impl PersistentQueries {
     /// applied, and fails if the state machine refuses it.
     async fn propose(&self, tenant: Tenant, op: Op) -> Result<bool, Refusal> {
         let _turn = self.turn.acquire(tenant).await;
-        let (start, is_commit) = (*lock(&self.next_commit), matches!(op, Op::CommitQuery(_)));
+        let start = *lock(&self.next_commit);
+        let is_commit = matches!(op, Op::CommitQuery(_));
         let index = || self.node.feed().head().index.value();
         let before = index();
         sleep_until(start).await;
-        let (began, bytes) = (Instant::now(), op.encoded_len());
+        let began = Instant::now();
+        let bytes = op.encoded_len();
         let pause = if let Op::PauseQuery(pause) = &op { Some(pause.clone()) } else { None };
         // A command without progress is a part of a larger commit, or appends its output.
         let is_part = matches!(&op, Op::CommitQuery(commit) if commit.progress.is_none());

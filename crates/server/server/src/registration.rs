@@ -120,7 +120,8 @@ impl Registration {
 
     /// This member's registration with its current URL, if the stored one has another.
     fn outdated_member(&self) -> Option<RegisterMember> {
-        let (directory, etcd_url) = (self.handle.directory(), self.metadata(ETCD_URL_KEY));
+        let directory = self.handle.directory();
+        let etcd_url = self.metadata(ETCD_URL_KEY);
         let is_outdated = directory.roster().get(directory.node_id)?.etcd_url != etcd_url;
         // The replica registers the disk, because it stops the node if that is refused.
         let is_due = is_outdated && directory.is_registered();

@@ -109,7 +109,9 @@ impl Reloader {
             let releases_level = new.name == "feature_level_max" && config.feature_level_max == 0;
             if used.value == new.value {
                 *used = new;
-            } else if let Some(set) = setter(&new.name).filter(|_| !releases_level) {
+            } else if let Some(set) = setter(&new.name)
+                && !releases_level
+            {
                 set(server, &config);
                 tracing::info!(setting = new.name, value = new.value, "setting changed");
                 *used = new;

@@ -43,7 +43,8 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
     let config = config.validate()?;
     Certificates::read(&config)?;
     auth::read_first_token(&config.given.admin_token_file)?;
-    let (path, wanted) = (&config.given.data_dir, join::expected_id(&config));
+    let path = &config.given.data_dir;
+    let wanted = join::expected_id(&config);
     DataDir::check_usable(path)?;
     let found = DataDir::inspect(path)?.map(|disk| disk.node_id).filter(|id| !id.is_zero());
     Ok(match (found, &config.restore) {
@@ -84,14 +85,16 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     let mut signals = Signals::take(config.given.stop_on_stdin_close).map_err(|reason| {
         Error::Io { what: "cannot install signal handlers".to_owned(), why: reason }
     })?;
-    let (data_dir, is_lab) = (config.given.data_dir.clone(), config.given.lab);
+    let data_dir = config.given.data_dir.clone();
+    let is_lab = config.given.lab;
     let delay = config.given.shutdown_delay;
     let mut server = tokio::select! {
         started = start::start(config, true) => started?,
         _ = signals.stop() => return Ok(()),
     };
     auth::warn_if_exposed(&data_dir);
-    let (node, mut removal) = (server.handle().directory().node_id, server.removed());
+    let node = server.handle().directory().node_id;
+    let mut removal = server.removed();
     // The wrong clocks of a laboratory do not affect certificates.
     let _clock = (!is_lab).then(|| log_time::share_with_tls(server.handle().clone()));
     let _watchdog = supervisor::started(&server.health.registry);

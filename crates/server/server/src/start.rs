@@ -28,7 +28,8 @@ pub(crate) fn start(
     owns_process: bool,
 ) -> Boxed<'static, Result<Server, Error>> {
     Box::pin(async move {
-        let (metrics, mut tried) = (Metrics::new(), Vec::new());
+        let metrics = Metrics::new();
+        let mut tried = Vec::new();
         loop {
             for damage in DataDir::mend(&config.given.data_dir)? {
                 tracing::warn!(damage = without_advice(&damage), "repaired a small file");

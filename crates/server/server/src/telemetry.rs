@@ -43,7 +43,8 @@ pub(crate) fn init_queued(format: LogFormat, level: &str) -> Result<(), ConfigEr
     if install(format, level, BoxMakeWriter::new(Arc::clone(&queue)))? {
         QUEUE.get_or_init(|| Arc::clone(&queue));
         std::panic::set_hook(Box::new(move |panic| {
-            let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+            let thread = std::thread::current();
+            let backtrace = Backtrace::capture();
             let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
             if backtrace.status() == BacktraceStatus::Captured {
                 text += &backtrace.to_string();

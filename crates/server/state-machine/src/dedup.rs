@@ -311,13 +311,15 @@ pub(crate) fn drop_outcome(
     until: LogTime,
     unwanted: &dyn Fn(&Outcome) -> bool,
 ) -> Result<Bytes, StoreError> {
-    let (mut row, number) = (decode::<RequestRow>(row)?, Fields::of_key(&key).u64()?);
+    let mut row = decode::<RequestRow>(row)?;
+    let number = Fields::of_key(&key).u64()?;
     if row.time_ms > until.as_millis() {
         // The rest of the window is newer too, and may grow as fast as the pass advances.
         return Ok(number_key(Window::of(buffer, number)?.end()).bytes());
     }
     if row.outcome.as_ref().is_some_and(unwanted) {
-        let (before, revision) = (row.bytes(), buffer.head.kv_revision());
+        let before = row.bytes();
+        let revision = buffer.head.kv_revision();
         let message = "this request was carried out before, and its result was erased since";
         row.outcome =
             Some(refusal(Reason::ResultNotKept, message).with("revision", revision).into());
@@ -437,7 +439,8 @@ pub(crate) fn recount(
     };
     let all = recount.rows(Key::of(Table::Request))?;
     recount.equal("the bytes of outcomes", counters.request_bytes, bytes_of(all)?)?;
-    let (mut requests, mut windows) = (0, 0);
+    let mut requests = 0;
+    let mut windows = 0;
     for (_, row) in recount.rows(Key::of(Table::RequestWindow))? {
         let window: Window = decode(row)?;
         let rows =

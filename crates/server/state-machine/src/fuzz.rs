@@ -78,7 +78,8 @@ fn split(mut input: &[u8]) -> Vec<Bytes> {
 }
 
 fn entries(input: &[u8], rng: &mut Rng) -> Vec<Entry> {
-    let (mut time, mut term) = (1_000, 1);
+    let mut time = 1_000;
+    let mut term = 1;
     let entry = |(data, index)| {
         time += rng.below(3) * rng.below(20_000);
         term += rng.below(8) / 7;

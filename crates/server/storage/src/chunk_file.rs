@@ -35,7 +35,9 @@ impl ChunkFile {
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let open = || {
             let file = File::open(path)?;
-            let (mut chunks, mut offset, end) = (Vec::new(), 0, file.metadata()?.len());
+            let mut chunks = Vec::new();
+            let mut offset = 0;
+            let end = file.metadata()?.len();
             while offset < end {
                 let mut length = [0; 4];
                 file.read_exact_at(&mut length, offset)?;

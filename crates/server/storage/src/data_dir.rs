@@ -291,7 +291,8 @@ impl DataDir {
         // The identity comes last: after a crash before it, the node joins again.
         joined::write(&self.inner.path, peers)?;
         self.inner.change_identity(|identity| {
-            (identity.node_id, identity.cluster_id) = (node_id, Some(cluster_id));
+            identity.node_id = node_id;
+            identity.cluster_id = Some(cluster_id);
             Ok(())
         })
     }
@@ -454,7 +455,8 @@ impl DataDir {
         pending.store.persist()?;
         // If something fails from here on, the next start cleans up.
         pending.file = None;
-        let (from, to) = (self.inner.state(INCOMING_FILE), self.inner.state(STATE_FILE));
+        let from = self.inner.state(INCOMING_FILE);
+        let to = self.inner.state(STATE_FILE);
         let switched = fs::rename(&from, &to).and_then(|()| {
             reached(Step::Renamed);
             sync_directory(&self.inner.path.join(STATE_DIRECTORY))

@@ -63,7 +63,8 @@ impl StorageProbe {
     /// # Errors
     /// The first problem. The node may have renamed a file just then, so confirm it with another check.
     pub fn check(&mut self, segment: Option<String>, syncs: bool) -> Result<(), StorageProblem> {
-        let (log, state) = (self.path.join(WAL_DIRECTORY), self.path.join(STATE_DIRECTORY));
+        let log = self.path.join(WAL_DIRECTORY);
+        let state = self.path.join(STATE_DIRECTORY);
         check_in_place(&log, self.log)?;
         if let Some(name) = segment {
             let known = self.segment.as_ref().filter(|(known, ..)| *known == name);

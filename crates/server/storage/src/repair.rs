@@ -103,7 +103,8 @@ impl DataDir {
             Some(last) => (last.former_ids, last.time),
             None => (Vec::new(), LogTime::ZERO),
         };
-        let (disk, node_id) = (Incarnation::new(quorate_runtime::random()), NodeId::ZERO);
+        let disk = Incarnation::new(quorate_runtime::random());
+        let node_id = NodeId::ZERO;
         let request = Succession { disk, node_id, former_ids, time, is_set_aside: false };
         request.write(self.path()).map(|()| request)
     }
@@ -185,7 +186,8 @@ fn succeed(path: &Path, old: Identity, mut succession: Succession) -> Result<(),
     // After that, the files are the successor's, even if an older copy of the identity returns.
     if !succession.is_set_aside {
         let inner = Path::new(DAMAGED_DIRECTORY).join(old.node_id.to_string());
-        let (damaged, folder) = (path.join(DAMAGED_DIRECTORY), path.join(&inner));
+        let damaged = path.join(DAMAGED_DIRECTORY);
+        let folder = path.join(&inner);
         private::create_dir_all(&folder).map_err(|error| failed("create", &folder, error))?;
         // With its identity, the folder can be read like the directory of a stopped member.
         old.write(&folder)?;
@@ -193,7 +195,8 @@ fn succeed(path: &Path, old: Identity, mut succession: Succession) -> Result<(),
         for (part, step) in
             [(WAL_DIRECTORY, Step::LogSetAside), (STATE_DIRECTORY, Step::StateSetAside)]
         {
-            let (from, to) = (path.join(part), folder.join(part));
+            let from = path.join(part);
+            let to = folder.join(part);
             if from.exists() {
                 set_aside(&from, &to, &inner).map_err(|error| failed("move", &from, error))?;
             }
@@ -204,7 +207,8 @@ fn succeed(path: &Path, old: Identity, mut succession: Succession) -> Result<(),
         succession.write(path)?;
     }
     reached(Step::SetAside);
-    let (node_id, incarnation) = (succession.node_id, succession.disk);
+    let node_id = succession.node_id;
+    let incarnation = succession.disk;
     Identity { node_id, incarnation, log_begun: false, ..old }.write(path)
 }
 

@@ -80,7 +80,8 @@ pub fn save(data: &Path, index: u64, header: &str, rows: &str) -> io::Result<Pat
 /// If a file cannot be changed.
 pub fn erase(data: &Path) -> io::Result<()> {
     for path in files(data)? {
-        let (file, mut start) = (File::options().read(true).write(true).open(path)?, Vec::new());
+        let file = File::options().read(true).write(true).open(path)?;
+        let mut start = Vec::new();
         // A file that cannot be read is emptied.
         let _unreadable = (&file).take(HEADER_BYTES_MAX).read_to_end(&mut start);
         let end = start.windows(HEADER_END.len()).position(|part| part == HEADER_END);

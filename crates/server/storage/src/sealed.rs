@@ -61,7 +61,8 @@ pub(crate) fn read<T>(
 
 /// Writes a file durably; a crash leaves the old one or the new one.
 pub(crate) fn replace(directory: &Path, name: &str, text: &str) -> Result<(), Error> {
-    let (new, path) = (directory.join(format!("{name}.new")), directory.join(name));
+    let new = directory.join(format!("{name}.new"));
+    let path = directory.join(name);
     let replace = || {
         let mut file = private::create(&new)?;
         file.write_all(text.as_bytes())?;

@@ -352,7 +352,8 @@ impl Node {
     fn split(&mut self, inserted: usize) -> Self {
         // Ascending keys would otherwise leave every node half empty.
         let ascending = inserted > SLOTS_MAX / 2 && {
-            let (before, new) = (self.slots[inserted - 1].at, self.slots[inserted].at);
+            let before = self.slots[inserted - 1].at;
+            let new = self.slots[inserted].at;
             self.slots.iter().all(|slot| slot.at <= before || slot.at == new)
         };
         let at = if ascending { (inserted + 1).min(SLOTS_MAX - 1) } else { SLOTS_MAX / 2 };

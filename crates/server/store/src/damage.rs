@@ -21,7 +21,8 @@ pub fn scan_readable<'a>(
     range: &KeyRange,
 ) -> impl Iterator<Item = Result<Found, StoreError>> + use<'a> {
     let mut steps = vec![Step::Scan(range.clone())];
-    let (mut scan, mut last) = (None::<(Rows<'a>, KeyRange)>, None::<Bytes>);
+    let mut scan = None::<(Rows<'a>, KeyRange)>;
+    let mut last = None::<Bytes>;
     core::iter::from_fn(move || {
         loop {
             let (mut rows, mut range) = match scan.take() {
@@ -31,11 +32,13 @@ pub fn scan_readable<'a>(
                     Step::Report(damage) => return Some(Ok(Found::Unreadable(damage))),
                 },
             };
-            let (row, returned) = (rows.next(), last.take());
+            let row = rows.next();
+            let returned = last.take();
             let error = match row {
                 None => continue,
                 Some(Ok(row)) => {
-                    (scan, last) = (Some((rows, range)), Some(row.0.clone()));
+                    scan = Some((rows, range));
+                    last = Some(row.0.clone());
                     return Some(Ok(Found::Row(row)));
                 }
                 Some(Err(error)) => error,

@@ -62,7 +62,8 @@ impl Reader for MemoryStore {
     }
 
     fn scan<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
-        let (view, end) = (self.view(), end.map(Bytes::copy_from_slice));
+        let view = self.view();
+        let end = end.map(Bytes::copy_from_slice);
         let mut next = Bytes::copy_from_slice(start);
         Box::new(std::iter::from_fn(move || {
             let (key, value) = view.range(&next, end.as_deref())?.next()?;
@@ -72,7 +73,8 @@ impl Reader for MemoryStore {
     }
 
     fn scan_back<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
-        let (view, start) = (self.view(), Bytes::copy_from_slice(start));
+        let view = self.view();
+        let start = Bytes::copy_from_slice(start);
         let mut end = end.map(Bytes::copy_from_slice);
         Box::new(std::iter::from_fn(move || {
             let (key, value) = view.range(&start, end.as_deref())?.next_back()?;

@@ -33,14 +33,15 @@ impl Overlay {
     }
 
     fn rows(&self, start: &[u8], end: Option<&[u8]>, back: bool) -> Rows<'_> {
-        let (rows, from) = match back {
-            true => {
-                (self.base.scan_back(start, end), end.map_or(Bound::Unbounded, Bound::Excluded))
-            }
-            false => (self.base.scan(start, end), Bound::Included(start)),
+        let (rows, from) = if back {
+            (self.base.scan_back(start, end), end.map_or(Bound::Unbounded, Bound::Excluded))
+        } else {
+            (self.base.scan(start, end), Bound::Included(start))
         };
-        let (mut rows, mut changes) = (rows.peekable(), lock(&self.changes).0.cursor(from, back));
-        let (start, end) = (start.to_vec(), end.map(<[u8]>::to_vec));
+        let mut rows = rows.peekable();
+        let mut changes = lock(&self.changes).0.cursor(from, back);
+        let start = start.to_vec();
+        let end = end.map(<[u8]>::to_vec);
         let mut has_failed = false;
         Box::new(iter::from_fn(move || {
             while !has_failed {

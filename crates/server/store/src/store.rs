@@ -227,7 +227,8 @@ pub struct Batch {
 
 impl From<Changes> for Batch {
     fn from(changes: Changes) -> Self {
-        let (mut rows, copy) = (Vec::new(), Bytes::copy_from_slice);
+        let mut rows = Vec::new();
+        let copy = Bytes::copy_from_slice;
         changes.drain(|key, value| rows.push((copy(key), value.bytes().map(copy))));
         Self { rows }
     }

@@ -50,7 +50,8 @@ impl Hosts {
         for name in names {
             if self.addresses.len() < NAMES_MAX && !self.addresses.contains_key(name) {
                 let (sender, receiver) = watch::channel(None);
-                let (host, changed) = (name.to_owned(), Arc::clone(changed));
+                let host = name.to_owned();
+                let changed = Arc::clone(changed);
                 let tenant = self.tenant.subscribe();
                 tokio::spawn(async move {
                     tokio::select! {

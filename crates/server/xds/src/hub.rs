@@ -219,7 +219,8 @@ impl Publisher {
                     return;
                 }
             };
-            let (revision, pause) = (state.revision, began.elapsed().max(READ_INTERVAL_MIN));
+            let revision = state.revision;
+            let pause = began.elapsed().max(READ_INTERVAL_MIN);
             let names: BTreeSet<&str> =
                 state.instances.iter().filter_map(endpoints::host_name).collect();
             self.hosts.follow(names, reader.tenant(), &self.wake).await;
@@ -255,7 +256,8 @@ impl Publisher {
             let zones =
                 targets.iter().filter(|_| policy.prefer_zone).map(|target| target.zone.clone());
             let zones = zones.collect();
-            let (serial, encoded) = (last.serial + 1, Mutex::default());
+            let serial = last.serial + 1;
+            let encoded = Mutex::default();
             let service = self.service.clone();
             let snapshot = Snapshot { service, serial, revision, policy, targets, zones, encoded };
             self.snapshot.send_replace(Arc::new(snapshot));

@@ -171,7 +171,9 @@ impl Session {
             let waits = !has(&next) && listener.policy.as_deref().is_some_and(has);
             let now = Instant::now();
             if !waits || now >= *listener.switch_at.get_or_insert(now + ROUTE_SWITCH_TIMEOUT) {
-                (listener.policy, listener.switch_at, listener.serial) = (Some(next), None, 0);
+                listener.policy = Some(next);
+                listener.switch_at = None;
+                listener.serial = 0;
             }
         }
         listeners.values().filter_map(|listener| listener.switch_at).min()
@@ -189,7 +191,9 @@ impl Session {
         let is_whole = kind != Kind::Assignment;
         let zone = self.node.locality.as_ref().map_or("", |locality| locality.zone.as_str());
         let mut resources = Vec::new();
-        let (mut is_changed, mut bytes, mut revision) = (false, 0, 0);
+        let mut is_changed = false;
+        let mut bytes = 0;
+        let mut revision = 0;
         for (name, resource) in &mut self.wanted[kind as usize] {
             let snapshot = self.services[&resource.service].snapshot();
             if !is_whole && (resource.serial == snapshot.serial || bytes > ASSIGNMENTS_BYTES) {

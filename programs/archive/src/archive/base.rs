@@ -142,7 +142,8 @@ impl BaseWriter {
             self.upload().await?;
         }
         self.wait_until(0).await?;
-        let (archive, name) = (&self.archive, &self.name);
+        let archive = &self.archive;
+        let name = &self.name;
         persist(|| archive.write(name, &self.description)).await?;
         Ok(Base::new(name.clone(), self.description.clone()))
     }

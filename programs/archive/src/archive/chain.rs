@@ -133,7 +133,8 @@ impl Archive {
 
     /// The first index of the newest log object that begins at or before `index`.
     pub(super) async fn log_at(&self, start: Start, index: u64) -> Result<Option<u64>, Error> {
-        let (lowest, highest) = (names::log(start.log), names::log(index));
+        let lowest = names::log(start.log);
+        let highest = names::log(index);
         let mut unvisited = vec![names::LOG.to_owned()];
         while let Some(name) = unvisited.pop() {
             if let Some(first) = names::log_index(&name) {

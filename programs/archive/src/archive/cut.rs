@@ -38,7 +38,8 @@ impl Archive {
                 } else {
                     // The object that continues the base remains whole.
                     let start = Start { base: index, log: first };
-                    let (previous, time_ms) = (link.previous, link.after.time_ms);
+                    let previous = link.previous;
+                    let time_ms = link.after.time_ms;
                     let anchor = Anchor { previous, time_ms, log_bytes: link.log_bytes };
                     let leftover =
                         link.first_time_ms.map(|time_ms| Moment { index: first, time_ms });
@@ -74,7 +75,8 @@ impl Archive {
         };
         check_keys(&base.name, &base.description.keys)?;
         let next = bases.iter().map(|next| next.at.index).find(|next| *next > base.at.index);
-        let (mut passed, mut log) = (base.at.index, self.log(base.at.index + 1));
+        let mut passed = base.at.index;
+        let mut log = self.log(base.at.index + 1);
         while passed < next.unwrap_or(reached).min(reached) {
             match log.next_object().await {
                 Ok(Some((_, object))) => {

@@ -25,7 +25,8 @@ impl Archive {
 
     /// The hashes from this index on, oldest first. An inner error is a bad object.
     pub(crate) async fn hashes(&self, from: u64) -> Result<Vec<Result<Recorded, Error>>, Error> {
-        let (mut all, mut after) = (Vec::new(), name(from.saturating_sub(1)));
+        let mut all = Vec::new();
+        let mut after = name(from.saturating_sub(1));
         loop {
             let page = self.store.list(names::HASHES, &after).await?;
             let Some(last) = page.last().filter(|last| last.name > after) else { return Ok(all) };

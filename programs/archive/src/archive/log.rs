@@ -142,7 +142,8 @@ impl LogReader {
         let mut bytes = 0;
         for object in self.upcoming.iter_mut().take(DOWNLOADS_MAX) {
             object.download.get_or_insert_with(|| {
-                let (store, name) = (self.archive.store.clone(), names::log(object.first));
+                let store = self.archive.store.clone();
+                let name = names::log(object.first);
                 tokio::spawn(async move { store.get(&name).await })
             });
             bytes += object.bytes;

@@ -63,7 +63,8 @@ pub(super) fn seal(
     content: &impl Serialize,
     body: &[u8],
 ) -> (Bytes, String) {
-    let (identity, name) = (identity.clone(), name.to_owned());
+    let identity = identity.clone();
+    let name = name.to_owned();
     let header = Header { identity, name, bytes: body.len() as u64, content };
     let json = serde_json::to_vec(&header).expect("a header has only numbers and text");
     let length = u32::try_from(json.len()).expect("a header is short");

@@ -111,7 +111,9 @@ impl Archive {
     }
 
     fn new(store: Store, identity: Identity, keys: Identities, recipients: Recipients) -> Self {
-        let (identity, keys, recipients) = (identity.into(), keys.into(), recipients.into());
+        let identity = identity.into();
+        let keys = keys.into();
+        let recipients = recipients.into();
         Self { store, identity, keys, recipients, descriptions: Arc::default() }
     }
 
@@ -178,7 +180,8 @@ impl Archive {
         content: impl Serialize + Send + 'static,
         body: Vec<u8>,
     ) -> Result<(Bytes, String), Error> {
-        let (archive, name) = (self.clone(), name.to_owned());
+        let archive = self.clone();
+        let name = name.to_owned();
         let work = move || seal(&archive.identity, &archive.recipients, &name, &content, &body);
         tokio::task::spawn_blocking(work).await.map_err(|error| Error::Refused(error.to_string()))
     }

@@ -68,7 +68,8 @@ impl Archive {
                         Err(error) => return Err(error),
                     }
                 }
-                (survey.last, survey.number) = (link.last, Some(link.number));
+                survey.last = link.last;
+                survey.number = Some(link.number);
             }
             survey.passed = rest[step - 1];
             rest = &rest[step..];

@@ -68,7 +68,8 @@ pub(super) enum Ending {
 impl Replay {
     /// Applies and describes the next entry; `None` if the archive has none through `until`.
     pub(super) async fn describe_next(&mut self, until: Point) -> Result<Option<Described>, Fault> {
-        let (index, offset) = (self.at().index + 1, self.head().time_offset);
+        let index = self.at().index + 1;
+        let offset = self.head().time_offset;
         if matches!(until, Point::Index(last) if last < index) {
             return Ok(None);
         }
@@ -111,7 +112,8 @@ impl Replay {
 
 /// What a command may change, and whether it is upkeep.
 fn objects_of(op: &Op) -> (Vec<Object>, bool) {
-    let (mut objects, mut is_upkeep) = (Vec::new(), matches!(op, Op::ReportArchive(_)));
+    let mut objects = Vec::new();
+    let mut is_upkeep = matches!(op, Op::ReportArchive(_));
     op.requires(&mut |requirement| {
         let (kind, names) = match requirement {
             Requirement::Grant(grant) if grant.access == Access::Read => return,

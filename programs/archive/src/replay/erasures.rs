@@ -81,9 +81,11 @@ impl Later {
         replay: &Replay,
         until: Point,
     ) -> Result<(Vec<(Moment, Op)>, Moment), Fault> {
-        let (mut requests, mut last_base) = (Vec::new(), replay.at());
+        let mut requests = Vec::new();
+        let mut last_base = replay.at();
         let mut offset_ms = replay.head().time_offset.as_millis() as u64;
-        let (mut passed, mut log) = (last_base.index, archive.log(last_base.index + 1));
+        let mut passed = last_base.index;
+        let mut log = archive.log(last_base.index + 1);
         loop {
             let entries = match log.next().await.map_err(Fault::from) {
                 Ok(Some(batch)) => batch.entries,
@@ -96,7 +98,9 @@ impl Later {
                     let Some(base) = bases.iter().find(|base| base.at.index > passed) else {
                         return Ok((requests, last_base));
                     };
-                    (last_base, passed, self.is_incomplete) = (base.at, base.at.index, true);
+                    last_base = base.at;
+                    passed = base.at.index;
+                    self.is_incomplete = true;
                     log = archive.log(passed + 1);
                     continue;
                 }
@@ -139,7 +143,8 @@ impl Later {
         for id in before.newest_erasure()? + 1..=after.newest_erasure()? {
             let Ok(erasure) = catch_refusal(after.erasure(id))? else { continue };
             let time = erasure.start_time.map(|time| LogTime::from_timestamp(time).as_millis());
-            let (time, stream) = (time.map(show_time), erasure.stream_hash);
+            let time = time.map(show_time);
+            let stream = erasure.stream_hash;
             self.erasures.push(json!({ "time": time, "command": "EraseStream", "stream": stream }));
         }
         Ok(())
@@ -152,7 +157,8 @@ fn erasure_of(at: Moment, op: &Op) -> Option<Value> {
         Op::RedactEvent(redact) => ("RedactEvent", &redact.stream, Some(redact.version)),
         _ => return None,
     };
-    let (index, time) = (at.index, show_time(at.time_ms));
+    let index = at.index;
+    let time = show_time(at.time_ms);
     Some(json!({
         "index": index, "time": time, "command": command, "stream": stream, "version": version,
     }))

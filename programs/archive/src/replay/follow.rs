@@ -231,12 +231,15 @@ impl Follower<'_> {
 
     /// Syncs, purges and keeps views. None of that needs the archive.
     fn maintain(&mut self) -> Result<(), Fault> {
-        let (index, store) = (self.replay.at().index, self.replay.store().as_ref());
+        let index = self.replay.at().index;
+        let store = self.replay.store().as_ref();
         if self.purge.is_none() {
             self.purge = standby::purge_due(&self.directory, store)?;
         }
         let began = Instant::now();
-        while let Some(number) = self.purge.filter(|_| began.elapsed() < PURGE) {
+        while let Some(number) = self.purge
+            && began.elapsed() < PURGE
+        {
             self.views.clear();
             if standby::purge(&mut self.directory, store, number)? {
                 tracing::info!(purge = number, "purged the files after an erasure");
@@ -278,7 +281,8 @@ impl Follower<'_> {
         } else if !self.timers.contents.is_due(CONTENTS) {
             return Ok(POLL);
         }
-        let (contents, index) = (self.archive.contents().await?, self.replay.at().index);
+        let contents = self.archive.contents().await?;
+        let index = self.replay.at().index;
         if let Some(fault) = contents.faults.last() {
             self.warn(fault);
         }
@@ -292,8 +296,11 @@ impl Follower<'_> {
             standby::load_base(&mut self.directory, &self.archive, bases, allow_damage).await?;
         self.persisted = self.replay.at().index;
         tracing::warn!(after = index, base = self.persisted, "continued from a base");
-        (self.hash, self.hashes_from, self.purge) = (None, self.persisted, None);
-        (self.views, self.at_end) = (VecDeque::new(), None);
+        self.hash = None;
+        self.hashes_from = self.persisted;
+        self.purge = None;
+        self.views = VecDeque::new();
+        self.at_end = None;
         Ok(Duration::ZERO)
     }
 
@@ -324,7 +331,8 @@ impl Follower<'_> {
             }
             None => tracing::info!(index, "a hash came too late to be compared"),
         }
-        (self.hash, self.hashes_from) = (None, index + 1);
+        self.hash = None;
+        self.hashes_from = index + 1;
         Ok(())
     }
 
@@ -351,7 +359,8 @@ impl Follower<'_> {
     }
 
     fn report(&self, settings: &Settings) -> Result<(), Failure> {
-        let (at, checked) = (self.replay.at(), self.hashes_checked);
+        let at = self.replay.at();
+        let checked = self.hashes_checked;
         let age_ms = units::now_ms().saturating_sub(at.time_ms);
         // The last entry of an idle cluster is old, but no lag.
         let since_end = self.at_end.map(|at_end| at_end.elapsed());

@@ -74,7 +74,8 @@ impl LogArgs {
         let mut is_complete = contents.faults.is_empty();
         let is_earlier = |base: &Base| self.since.is_some_and(|since| since.is_after(base.at));
         let first = contents.bases.iter().rposition(is_earlier).unwrap_or(0);
-        let (mut reached, mut shown) = (None, 0);
+        let mut reached = None;
+        let mut shown = 0;
         if matches!(settings.format, Format::Table) {
             print(&row(["INDEX", "TIME", "USER", "COMMAND", "RESULT", "NAMES"]))?;
         }
@@ -156,9 +157,10 @@ impl LogArgs {
     }
 
     fn selects(&self, entry: &Described) -> bool {
-        let is_kind = match self.commands.is_empty() {
-            true => self.all || !entry.is_upkeep,
-            false => self.commands.iter().any(|command| command == entry.command),
+        let is_kind = if self.commands.is_empty() {
+            self.all || !entry.is_upkeep
+        } else {
+            self.commands.iter().any(|command| command == entry.command)
         };
         is_kind && (self.user.is_none() || self.user == entry.user)
     }

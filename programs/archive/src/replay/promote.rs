@@ -78,7 +78,10 @@ impl PromoteArgs {
         let cluster = store.as_deref().map(standby::cluster_of).transpose()?;
         // An interrupted promotion has restored the state already.
         let is_restored = cluster == Some(None);
-        if let Some(source) = self.source.as_ref().filter(|_| !self.offline && !is_restored) {
+        if let Some(source) = self.source.as_ref()
+            && !self.offline
+            && !is_restored
+        {
             store = Some(self.catch_up(source, &mut directory, store).await?);
         }
         let Some(store) = store else {
@@ -92,7 +95,8 @@ impl PromoteArgs {
         drop((view, store));
         directory.promote(NodeId::new(self.id)).map_err(standby::unusable)?;
 
-        let (id, path) = (self.id, self.data_dir.display());
+        let id = self.id;
+        let path = self.data_dir.display();
         let shown =
             json!({ "index": at.index, "time": units::show_time(at.time_ms), "node_id": id });
         output::show(settings.format, &shown, &format!("promoted at {at}; later writes are lost"))?;
@@ -129,7 +133,8 @@ impl PromoteArgs {
         };
         let end = contents.ranges.last().map_or(0, |range| range.until.index);
         while let Err(fault) = finish(&mut replay, end).await {
-            let (at, bases) = (replay.at(), bases_after(&contents.bases, replay.at().index));
+            let at = replay.at();
+            let bases = bases_after(&contents.bases, replay.at().index);
             let is_behind_gap =
                 contents.ranges.last().is_some_and(|range| range.from.index > at.index);
             if !fault.ends_log() {

@@ -97,7 +97,8 @@ impl RestoreArgs {
             return Err(outside(until, &contents));
         }
         let replay = self.replay(&archive, &contents, until).await?;
-        let (at, full_hash) = (replay.at(), hash(replay.view()).await?);
+        let at = replay.at();
+        let full_hash = hash(replay.view()).await?;
         let summary = self.write(replay.view()).await?;
         say(format_args!("saved to {}", self.file.display()));
         let until =
@@ -186,9 +187,12 @@ impl RestoreArgs {
         let bases = &contents.bases[..=last.ok_or_else(|| outside(until, contents))?];
         let empty = || scratch(self.directory());
         let loaded = Replay::load_last(archive, bases, self.allow_damage, empty).await;
-        let mut replay = loaded.map_err(|fault| match fault.is_damage() && bases.len() > 1 {
-            true => fault.with_hint("--allow-damage replays the log from an earlier base"),
-            false => fault.into(),
+        let mut replay = loaded.map_err(|fault| {
+            if fault.is_damage() && bases.len() > 1 {
+                fault.with_hint("--allow-damage replays the log from an earlier base")
+            } else {
+                fault.into()
+            }
         })?;
         let ended = match until {
             Point::Index(index) => replay.reach(index).await,
@@ -236,7 +240,8 @@ async fn catch_up(
     contents: &mut Contents,
     until: Point,
 ) -> Result<Point, Failure> {
-    let (client, mut asked) = (settings.named_client()?, None);
+    let client = settings.named_client()?;
+    let mut asked = None;
     while is_after_end(until, contents) {
         let end = contents.ranges.last().map_or(0, |range| range.until.index);
         // The cluster audits each question, so none is repeated.

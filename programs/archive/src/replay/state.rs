@@ -58,7 +58,8 @@ impl Replay {
             error @ SnapshotError::Version(_) => Fault::Local(format!("{}: {error}", base.name)),
             error => damaged(error.to_string()),
         };
-        let (mut chunks, mut loader) = (archive.base(base), SnapshotLoader::new(store.as_ref()));
+        let mut chunks = archive.base(base);
+        let mut loader = SnapshotLoader::new(store.as_ref());
         while let Some(chunk) = chunks.next().await? {
             loader.feed(&chunk).map_err(unusable)?;
             tokio::task::yield_now().await;
@@ -109,7 +110,8 @@ impl Replay {
     /// Makes the next read begin again after the state, as it must after a fault.
     pub(super) fn rewind(&mut self, archive: &Archive) {
         self.log = archive.log(self.at().index + 1);
-        (self.entries, self.ends_at_unknown) = (Vec::new(), false);
+        self.entries = Vec::new();
+        self.ends_at_unknown = false;
     }
 
     fn pending(&self) -> &[Entry] {
@@ -143,7 +145,8 @@ impl Replay {
             return Ok(None);
         }
         self.peek().await?;
-        let (pending, offset) = (self.pending(), self.head().time_offset);
+        let pending = self.pending();
+        let offset = self.head().time_offset;
         let is_wanted = |entry: &&Entry| {
             let time_ms = entry.time.before(offset).as_millis();
             !until.is_before(Moment { index: entry.index.value(), time_ms })
@@ -207,6 +210,7 @@ fn entry_of(entry: LogEntry) -> Option<Entry> {
             learners: nodes(members.learners),
         }),
     };
-    let (index, term) = (LogIndex::new(entry.index), Term::new(entry.term));
+    let index = LogIndex::new(entry.index);
+    let term = Term::new(entry.term);
     Some(Entry { index, term, time: LogTime::from_millis(entry.time_ms), payload })
 }

@@ -111,7 +111,8 @@ impl VerifyArgs {
             verifier.problem(text.to_owned());
         }
         let Verifier { replay, entries, hashes, bases, compared, problems, .. } = verifier;
-        let (mut until, mut last_hash) = (None, None);
+        let mut until = None;
+        let mut last_hash = None;
         if let Some(replay) = replay {
             (until, last_hash) = (Some(replay.at()), Some(hash(replay.view()).await?));
         }
@@ -232,7 +233,8 @@ impl Verifier {
         self.bases += 1;
         if let Some(replay) = self.replay.take().filter(|replay| replay.at().index == base.at.index)
         {
-            let (found, expected) = (hash(replay.view()).await?, hash(loaded.view()).await?);
+            let found = hash(replay.view()).await?;
+            let expected = hash(loaded.view()).await?;
             if found != expected {
                 self.problem(format!(
                     "the replayed state at index {} has the hash {found}, but {} has {expected}",
@@ -240,7 +242,8 @@ impl Verifier {
                 ));
             }
         }
-        (self.replay, self.is_stuck) = (Some(loaded), false);
+        self.replay = Some(loaded);
+        self.is_stuck = false;
         Ok(())
     }
 }

@@ -188,7 +188,8 @@ impl Follower {
         progress.changed_index = progress.changed_index.max(changed.map_or(0, |entry| entry.index));
         drop(progress);
         for entry in response.entries {
-            let (index, last) = (entry.index, self.tip.last.index);
+            let index = entry.index;
+            let last = self.tip.last.index;
             if index != *received + 1 {
                 return Err(Failure::failed(format!("a node sent entry {index} after {received}")));
             }
@@ -256,7 +257,8 @@ impl Follower {
                 return Ok(());
             }
         };
-        let (after, until) = (self.tip.last, snapshot.at());
+        let after = self.tip.last;
+        let until = snapshot.at();
         if until.index <= after.index {
             pause(RETRY_PAUSE).await;
             return Ok(());

@@ -129,7 +129,8 @@ impl Backoff {
 impl Keeper {
     pub(super) fn new(shared: Arc<Shared>, schedule: Schedule) -> Self {
         let (bases, cuts, surveys) = Default::default();
-        let (started, uploads) = ((Instant::now(), now_ms()), (Vec::new(), Instant::now()));
+        let started = (Instant::now(), now_ms());
+        let uploads = (Vec::new(), Instant::now());
         Self {
             has_new_keys: shared.archive.recipients.may_differ,
             shared,
@@ -208,7 +209,10 @@ impl Keeper {
                 |known: &Arc<Contents>| known.start >= *start && known.knows_gaps_of(tip);
             (contents.clone(), contents.as_ref().is_some_and(is_current))
         };
-        if let Some(contents) = before.clone().filter(|_| is_recent && is_current) {
+        if let Some(contents) = before.clone()
+            && is_recent
+            && is_current
+        {
             return Ok(contents);
         }
         let contents = Arc::new(self.shared.archive.contents().await?.without(&self.holes));
@@ -278,7 +282,8 @@ impl Keeper {
     }
 
     async fn expire(&mut self) -> Result<(), Error> {
-        let (contents, archive) = (self.contents().await?, self.shared.archive.clone());
+        let contents = self.contents().await?;
+        let archive = self.shared.archive.clone();
         // A clock that jumps ahead while the archiver runs is not followed.
         let local_ms = now_ms().min(self.started.1 + millis(self.started.0.elapsed()));
         let cluster_ms = self.shared.progress().cluster_ms;

@@ -41,8 +41,10 @@ pub(super) async fn send_reports(shared: Arc<Shared>) -> Result<(), Failure> {
 
 /// Records a hash after each base, and after each interval with a change. Never returns.
 pub(super) async fn record_hashes(shared: Arc<Shared>, interval: Duration) -> Result<(), Failure> {
-    let (mut hashed_index, mut hashed_base) = (0, 0);
-    let (mut due, mut earliest) = (Instant::now(), Instant::now());
+    let mut hashed_index = 0;
+    let mut hashed_base = 0;
+    let mut due = Instant::now();
+    let mut earliest = Instant::now();
     let mut warnings = Warnings::default();
     loop {
         pause(TICK).await;
@@ -58,7 +60,8 @@ pub(super) async fn record_hashes(shared: Arc<Shared>, interval: Duration) -> Re
         }
         match record_hash(&shared).await {
             Ok((index, took)) => {
-                (hashed_index, hashed_base) = (index, base);
+                hashed_index = index;
+                hashed_base = base;
                 due = began + interval;
                 earliest = began + took * HASH_PAUSE_FACTOR;
             }

@@ -91,7 +91,8 @@ impl RunArgs {
             shared = self.connect(settings.client()?, store, self.keys.load()?) => shared?,
             () = &mut signal => return Ok(()),
         };
-        let (base_every, base_after) = (self.base_every, self.base_after);
+        let base_every = self.base_every;
+        let base_after = self.base_after;
         let schedule = Schedule { retention: self.retention.0, base_every, base_after };
         let (snapshots, opened) = mpsc::channel(1);
         let (stop, is_stopping) = watch::channel(false);
@@ -127,7 +128,8 @@ impl RunArgs {
         let archive =
             persist(|| Archive::create(store.clone(), &cluster_id, recipients.clone())).await?;
         let tip = persist(|| archive.tip()).await?;
-        let (url, encrypted) = (archive.url(), archive.is_encrypted());
+        let url = archive.url();
+        let encrypted = archive.is_encrypted();
         info!(url, cluster_id, encrypted, after_index = tip.last.index, "archiving");
         let span = |duration| prost_types::Duration::try_from(duration).ok();
         let settings = Record {
@@ -150,7 +152,8 @@ impl RunArgs {
 
 /// Waits for the cluster. A caller that is no administrator is refused before it creates anything.
 async fn cluster_id(client: &Client) -> Result<String, Failure> {
-    let (cluster, mut warnings) = (client.cluster(), Warnings::default());
+    let cluster = client.cluster();
+    let mut warnings = Warnings::default();
     loop {
         let status = match cluster.archives().await {
             Ok(_) => cluster.status(StatusRequest { local: true }).await,

@@ -78,9 +78,11 @@ impl Directory {
     }
 
     pub(super) async fn list(&self, folder: &str, after: &str) -> Result<Vec<Listed>, StoreError> {
-        let (name, after) = (folder.to_owned(), after.to_owned());
+        let name = folder.to_owned();
+        let after = after.to_owned();
         self.run("list", folder, move |root, _| {
-            let (mut found, mut unvisited) = (Vec::new(), vec![name]);
+            let mut found = Vec::new();
+            let mut unvisited = vec![name];
             while found.len() < PAGE_NAMES
                 && let Some(name) = unvisited.pop()
             {
@@ -130,7 +132,8 @@ impl Directory {
         name: &str,
         work: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (root, path) = (self.root.clone(), self.root.join(name));
+        let root = self.root.clone();
+        let path = self.root.join(name);
         let result = tokio::task::spawn_blocking(move || work(&root, &path)).await;
         result.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| StoreError {
             message: format!("cannot {doing} {}: {error}", self.root.join(name).display()),

@@ -96,7 +96,8 @@ impl Parameters {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (servers, dbname) = rest.split_once('/').unwrap_or((rest, ""));
         let (hosts, ports): (Vec<_>, Vec<_>) = servers.split(',').map(split_port).unzip();
-        let (host, port) = (hosts.join(","), ports.join(","));
+        let host = hosts.join(",");
+        let port = ports.join(",");
         for (name, value) in [
             ("user", user),
             ("password", password),
@@ -129,11 +130,13 @@ impl Parameters {
 
     /// The last value of a parameter counts.
     fn add_query(&mut self, query: &str) -> Result<(), String> {
-        let (mut follows_password, mut settings) = (false, String::new());
+        let mut follows_password = false;
+        let mut settings = String::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, raw) =
                 pair.split_once('=').ok_or("a parameter has no value; write NAME=VALUE")?;
-            let (key, value) = (decode(key)?, decode(raw)?);
+            let key = decode(key)?;
+            let value = decode(raw)?;
             // A wrong separator must not hide the next parameter in this value.
             let may_have_equals = key.starts_with("options") || key == "password";
             if raw.contains('=') && (!may_have_equals || raw.contains(['?', ';'])) {
@@ -297,7 +300,9 @@ fn decode(text: &str) -> Result<String, String> {
 
 /// The fields of a line of the password file. A backslash escapes the next character.
 fn fields(line: &str) -> Vec<String> {
-    let (mut fields, mut field, mut chars) = (Vec::new(), String::new(), line.chars());
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut chars = line.chars();
     while let Some(char) = chars.next() {
         match char {
             ':' => fields.push(std::mem::take(&mut field)),

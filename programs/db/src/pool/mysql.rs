@@ -108,7 +108,8 @@ pub(crate) fn mysql(text: &str) -> Result<MySqlPool, String> {
 
 /// The last value of a parameter counts.
 fn parameters(url: &Url) -> Result<Parameters, String> {
-    let (known, mut all) = (OURS.into_iter().chain(OF_SQLX), Parameters::new());
+    let known = OURS.into_iter().chain(OF_SQLX);
+    let mut all = Parameters::new();
     for (key, value) in url.query_pairs() {
         // The clients accept `_` for `-`, and sqlx has names such as `sslmode` and `time-zone`.
         let is_key = |name: &&str| name.replace('-', "") == key.replace(['-', '_'], "");

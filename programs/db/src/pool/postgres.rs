@@ -76,7 +76,8 @@ pub(crate) fn postgres(url: &str) -> Result<PgPool, String> {
         }
         tls.check()?;
     }
-    let (login, dialer) = (login(&parameters, &hosts)?, dialer(&parameters)?);
+    let login = login(&parameters, &hosts)?;
+    let dialer = dialer(&parameters)?;
     let entrance = Entrance::open()?;
     let options = login.clone().socket(&entrance.folder);
     let pool = tunnel::pool(dialer.timeout * hosts.len() as u32).connect_lazy_with(options);

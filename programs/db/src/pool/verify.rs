@@ -67,7 +67,8 @@ impl Trust {
         algorithms: Algorithms<'_>,
     ) -> Result<(), String> {
         if !is_current(leaf, now) {
-            let (from, until) = (leaf.validity().not_before, leaf.validity().not_after);
+            let from = leaf.validity().not_before;
+            let until = leaf.validity().not_after;
             return Err(format!(
                 "it is valid only from {from} until {until}; renew it, or correct the clock"
             ));
@@ -149,11 +150,12 @@ impl Issuers<'_> {
         now: UnixTime,
         algorithms: Algorithms<'_>,
     ) -> Result<bool, webpki::Error> {
-        let (roots, intermediates) = (encoded(&self.roots), encoded(&self.intermediates));
+        let roots = encoded(&self.roots);
+        let intermediates = encoded(&self.intermediates);
         let anchors = roots.iter().filter_map(|root| webpki::anchor_from_trusted_cert(root).ok());
         let begun = revocations.iter().filter(|list| list.since <= now.as_secs().cast_signed());
-        let (anchors, lists) =
-            (Vec::from_iter(anchors), Vec::from_iter(begun.map(|dated| &dated.list)));
+        let anchors = Vec::from_iter(anchors);
+        let lists = Vec::from_iter(begun.map(|dated| &dated.list));
         if lists.is_empty() && !revocations.is_empty() {
             return Err(webpki::Error::UnknownRevocationStatus);
         }
@@ -170,8 +172,8 @@ impl Issuers<'_> {
             revocation.ok(),
             None,
         )?;
-        let (key, depth) =
-            (webpki::spki_for_anchor(path.anchor()), path.intermediate_certificates().count());
+        let key = webpki::spki_for_anchor(path.anchor());
+        let depth = path.intermediate_certificates().count();
         let root =
             self.roots.iter().find(|root| root.public_key().raw == &*key && allows(root, depth));
         let root = root.ok_or(webpki::Error::PathLenConstraintViolated)?;
@@ -189,11 +191,12 @@ impl Issuers<'_> {
 
     /// Follows the signatures to a root, and returns whether name constraints apply to the chain.
     fn chain(&self, leaf: &X509Certificate<'_>, algorithms: Algorithms<'_>) -> Option<bool> {
-        let (mut last, mut is_constrained) = (leaf, false);
+        let mut last = leaf;
+        let mut is_constrained = false;
         for depth in 0..=INTERMEDIATES_MAX {
             let has_signed = |issuer: &&X509Certificate<'_>| {
-                let (signed, signature) =
-                    (last.tbs_certificate.as_ref(), &last.signature_value.data);
+                let signed = last.tbs_certificate.as_ref();
+                let signature = &last.signature_value.data;
                 issuer.subject().as_raw() == last.issuer().as_raw()
                     && allows(issuer, depth)
                     && signs(issuer, signed, signature, algorithms)

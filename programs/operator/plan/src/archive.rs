@@ -13,8 +13,8 @@ pub const ARCHIVER: &str = "kubernetes-archiver";
 /// The next step towards the specification, or why the archiver does not run.
 pub(crate) fn next(seen: &Observed, spec: &Spec) -> Option<Next> {
     let act = |action, message: &str| Some(Next::act(Step::Configuring, action, message));
-    let (existing, has_token) =
-        (seen.objects.get(&Kind::Archiver), seen.admin.as_ref()?.has_archive_token);
+    let existing = seen.objects.get(&Kind::Archiver);
+    let has_token = seen.admin.as_ref()?.has_archive_token;
     let Some(archive) = spec.archive.clone() else {
         return match (existing, has_token) {
             (Some(_), _) => act(Action::Delete(Kind::Archiver), "stopping the archiver"),
@@ -22,7 +22,8 @@ pub(crate) fn next(seen: &Observed, spec: &Spec) -> Option<Next> {
             (None, false) => None,
         };
     };
-    let (name, view) = (&seen.name, seen.view().filter(|_| seen.is_open())?);
+    let name = &seen.name;
+    let view = seen.view().filter(|_| seen.is_open())?;
     if seen.has_foreign_archiver {
         let message = format!("the Deployment {name}-archive has another owner; rename it");
         return Some(Next::report("NameInUse", message));

@@ -178,7 +178,8 @@ impl Round<'_> {
             restore: restore.clone(),
         };
         let template = spec.template.clone();
-        let (replicas, image) = (record.replicas(), template.image(&seen.repository));
+        let replicas = record.replicas();
+        let image = template.image(&seen.repository);
         let set = Object::StatefulSet { replicas, template, image, founding, restore };
         let is_assigned = seen.claims.get(&0).is_some_and(|claim| claim.member == Some(FOUNDER));
         let assign = Action::Assign { index: 0, member: FOUNDER };

@@ -75,7 +75,8 @@ impl Record {
 
     /// Returns why this cluster cannot change to `spec`.
     pub(crate) fn check(&self, seen: &Observed, spec: &Spec) -> Result<(), String> {
-        let (wanted, level) = (spec.template.version, self.level);
+        let wanted = spec.template.version;
+        let level = self.level;
         spec.template.check_resources()?;
         if !self.founded {
             if self.restores && spec.restore.is_none() {

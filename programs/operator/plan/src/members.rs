@@ -152,12 +152,14 @@ impl<'a> Members<'a> {
         if index >= spec.size || member.state == MemberState::Leaving {
             return None;
         }
-        let (name, id) = (self.name(member), member.id);
+        let name = self.name(member);
+        let id = member.id;
         let is_reserved = member.state == MemberState::Reserved;
         let is_joining = is_reserved || member.state == MemberState::CatchingUp;
         let is_growth = is_joining && !self.view.is_successor(member);
         let step = if is_growth { Step::Growing } else { Step::Replacing };
-        let (claim, pod) = (self.seen.claims.get(&index), self.seen.pods.get(&index));
+        let claim = self.seen.claims.get(&index);
+        let pod = self.seen.pods.get(&index);
         let responds = self.view.node(id).is_some();
         if claim.map_or(responds, |claim| claim.terminating) {
             // Kubernetes keeps a deleted claim while a pod uses it.

@@ -321,7 +321,8 @@ impl Version {
 
     /// Whether nodes of both versions can run together: their releases are equal or consecutive.
     pub(crate) fn runs_with(self, other: Self) -> bool {
-        let (old, new) = (self.min(other), self.max(other));
+        let old = self.min(other);
+        let new = self.max(other);
         match new.major - old.major {
             0 => new.minor - old.minor <= 1,
             1 => new.minor == 0,

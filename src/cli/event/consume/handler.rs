@@ -262,7 +262,8 @@ impl Handler {
     /// Extends a delivery until it is lost. In an outage, the deadline stops the command.
     async fn keep(&self, id: Extension, lease: Lease, orders: &Orders) {
         let due = |lease: Lease| lease.since + lease.ack_timeout / EXTENSIONS_PER_TIMEOUT;
-        let (mut next, mut within) = (due(lease), lease.ack_timeout);
+        let mut next = due(lease);
+        let mut within = lease.ack_timeout;
         loop {
             sleep_until(next).await;
             // A frozen node must not use up the time that is left.
@@ -271,7 +272,8 @@ impl Handler {
                 Ok(Some(lease)) => {
                     // The group's timeout may have been updated.
                     orders.end_by(lease.since + lease.ack_timeout, grace(lease.ack_timeout)).await;
-                    (next, within) = (due(lease), lease.ack_timeout);
+                    next = due(lease);
+                    within = lease.ack_timeout;
                 }
                 Err(error) if is_transient(&error) => next = Instant::now() + RETRY_INTERVAL,
                 Ok(None) | Err(_) => return,

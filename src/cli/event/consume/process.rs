@@ -84,7 +84,8 @@ impl Tail {
         let mut reader = Receiver::from_owned_fd(reader.into())?;
         let (kept, bytes) = watch::channel(Vec::new());
         let copying = tokio::spawn(async move {
-            let (mut chunk, mut errors) = (vec![0; 8 << 10], tokio::io::stderr());
+            let mut chunk = vec![0; 8 << 10];
+            let mut errors = tokio::io::stderr();
             while let Ok(count @ 1..) = reader.read(&mut chunk).await {
                 kept.send_modify(|kept: &mut Vec<u8>| {
                     kept.extend_from_slice(&chunk[..count]);

@@ -39,7 +39,10 @@ impl Column {
         if is_string {
             self.first_string.get_or_insert_with(|| excerpt(cell));
         }
-        if let Some(text) = self.first_string.as_ref().filter(|_| self.has_other && !was_mixed) {
+        if let Some(text) = self.first_string.as_ref()
+            && self.has_other
+            && !was_mixed
+        {
             say(&format!(
                 "note: column {:?} mixes text such as {text:?} with numbers or booleans; see \
                  --null and --column-type",
@@ -56,7 +59,8 @@ pub(super) struct Columns(Vec<Column>);
 impl Columns {
     /// A column without a name is called `columnN`.
     pub(super) fn new(names: &[&str], types: &[(String, CellType)]) -> Result<Self, String> {
-        let (mut columns, mut seen) = (Self(Vec::new()), BTreeSet::new());
+        let mut columns = Self(Vec::new());
+        let mut seen = BTreeSet::new();
         for (number, name) in (1_usize..).zip(names) {
             let name = match name.trim() {
                 "" => format!("column{number}"),
@@ -115,7 +119,9 @@ impl Columns {
             let is_string = column.forced == Some(CellType::String);
             if Some(cell) == null || (cell.is_empty() && !is_string) {
                 out.extend_from_slice(b"null");
-            } else if let Some(forced) = column.forced.filter(|_| !is_string) {
+            } else if let Some(forced) = column.forced
+                && !is_string
+            {
                 let json = convert(cell.trim(), forced).map_err(|expected| {
                     format!("{:?} of column {:?} is not {expected}", excerpt(cell), column.name)
                 })?;
@@ -151,9 +157,10 @@ fn is_number(text: &str) -> bool {
 fn is_plain_number(text: &str) -> bool {
     let digits = text.trim_start_matches('-');
     is_number(text)
-        && match digits.contains(['.', '+', '-']) {
-            true => text.parse().is_ok_and(f64::is_finite),
-            false => digits.parse::<u64>().is_ok_and(|number| number <= EXACT_MAX),
+        && if digits.contains(['.', '+', '-']) {
+            text.parse().is_ok_and(f64::is_finite)
+        } else {
+            digits.parse::<u64>().is_ok_and(|number| number <= EXACT_MAX)
         }
 }
 

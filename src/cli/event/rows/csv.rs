@@ -59,9 +59,10 @@ impl Splitter {
             return Err(format!("the row has more than {DATA_BYTES_MAX} bytes{cause}"));
         }
         self.row_read += line.len();
-        let is_complete = match is_last {
-            true => self.read(format!("{line}\n").as_bytes())?,
-            false => self.read(line.as_bytes())?,
+        let is_complete = if is_last {
+            self.read(format!("{line}\n").as_bytes())?
+        } else {
+            self.read(line.as_bytes())?
         };
         if !is_complete {
             let unclosed = format!("the quote of cell {} is never closed", self.ends.len() + 1);

@@ -173,7 +173,8 @@ impl Parser for Rows {
             *hash = chain(*hash, &[line]);
             (line.as_bytes().to_vec(), args.event(*hash, |name| field(&fields, name))?)
         };
-        let (stream, r#type) = (template.stream.clone(), template.r#type.clone());
+        let stream = template.stream.clone();
+        let r#type = template.r#type.clone();
         let event = Event { stream, r#type, data: Some(data.into()), ..event };
         // The server would refuse the good rows of its batch too.
         check(event.clone(), false)?;

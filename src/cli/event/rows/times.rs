@@ -88,8 +88,10 @@ fn unix(text: &str, digits: u32) -> Option<Timestamp> {
 /// Rewrites a time that follows a pattern as RFC 3339.
 fn iso(mut text: &str, pattern: &str) -> Option<String> {
     let [mut year, mut hour, mut minute, mut second, mut noon] = [0_u32; 5];
-    let (mut month, mut day) = (1, 1);
-    let (mut fraction, mut zone) = (String::new(), "");
+    let mut month = 1;
+    let mut day = 1;
+    let mut fraction = String::new();
+    let mut zone = "";
     let mut parts = pattern.split('%');
     text = after(text, parts.next()?)?;
     for part in parts {

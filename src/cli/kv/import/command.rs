@@ -78,7 +78,9 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
         return Err(error.with_status(Code::ResourceExhausted));
     }
     let existing = kv.range(Range::keys(range).limit(1).keys_only()).await?;
-    if let Some(first) = existing.kvs.first().filter(|_| !args.replace) {
+    if let Some(first) = existing.kvs.first()
+        && !args.replace
+    {
         let what = format!("this cluster already has {}", key_name(&first.key));
         let hint = "--replace first deletes all its keys, or those with --prefix";
         return Err(Error::with_hint(what, hint).with_status(Code::FailedPrecondition));

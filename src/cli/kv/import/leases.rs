@@ -39,7 +39,8 @@ impl Leases {
             for session in page.sessions {
                 let Some(lease) = plan.leases.get(&session.lease_id) else { continue };
                 if session.ttl != Some(seconds(lease.ttl)) {
-                    let (id, ttl) = (lease_id(session.lease_id), duration(session.ttl.as_ref()));
+                    let id = lease_id(session.lease_id);
+                    let ttl = duration(session.ttl.as_ref());
                     let what =
                         format!("lease {id} has a TTL of {ttl} here and of {}s in etcd", lease.ttl);
                     let error = Error::with_hint(what, "nothing was written; revoke one of them");

@@ -92,7 +92,8 @@ impl Plan {
         }
         self.keys += 1;
         self.folders.add(&kv.key, self.limits);
-        let (key, value) = (kv.key.clone(), kv.value.clone());
+        let key = kv.key.clone();
+        let value = kv.value.clone();
         let put = Op::Put(PutRequest { key, value, ..PutRequest::default() });
         if let Err(refusal) = validate(&put) {
             self.add_problem(format!("{}: {}", key_name(&kv.key), refusal.message));

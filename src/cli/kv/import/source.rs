@@ -192,7 +192,8 @@ impl Source {
     pub(super) async fn head(&self) -> Result<Head, Error> {
         let request = RangeRequest { count_only: true, ..self.request() };
         let answer = self.read(request).await.map_err(|error| self.failed(&error))?;
-        let (header, keys) = (answer.header.unwrap_or_default(), answer.count.unsigned_abs());
+        let header = answer.header.unwrap_or_default();
+        let keys = answer.count.unsigned_abs();
         Ok(Head { revision: header.revision.unsigned_abs(), keys, cluster_id: header.cluster_id })
     }
 
@@ -371,7 +372,9 @@ impl Pages<'_> {
                 Err(error) => return Err(self.source.failed(&error)),
             }
         };
-        if let Some(last) = page.kvs.last().filter(|_| page.more) {
+        if let Some(last) = page.kvs.last()
+            && page.more
+        {
             let keys = page.kvs.len();
             let fitting = keys * PAGE_BYTES / page.encoded_len();
             request.limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * keys)) as i64;

@@ -254,9 +254,12 @@ impl Sweep {
 
 impl ShrinkArgs {
     fn run(&self) -> Result<u8, Error> {
-        let out = self.out.clone().unwrap_or_else(|| match self.file.is_stdin() {
-            true => "-".into(),
-            false => self.file.path().with_extension("min.jsonl").into(),
+        let out = self.out.clone().unwrap_or_else(|| {
+            if self.file.is_stdin() {
+                "-".into()
+            } else {
+                self.file.path().with_extension("min.jsonl").into()
+            }
         });
         file::reserve([&out])?;
         let plan = read_plan(&self.file)?;

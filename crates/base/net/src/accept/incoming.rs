@@ -77,8 +77,10 @@ const TLS_DEMANDED: &[u8] =
 pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
     // This fails only on a closed socket.
     let _gone = set_backlog(&listener, BACKLOG);
-    let (pool, (sender, ready)) = (Arc::clone(&options.pool), mpsc::channel(READY_MAX));
-    let (shared, waiting) = (Arc::new(ListenerShared::new(options)), Arc::new(Waiting::new()));
+    let pool = Arc::clone(&options.pool);
+    let (sender, ready) = mpsc::channel(READY_MAX);
+    let shared = Arc::new(ListenerShared::new(options));
+    let waiting = Arc::new(Waiting::new());
     let accept = tokio::spawn(accept(listener, Arc::clone(&shared), Arc::clone(&waiting)));
     let admit = tokio::spawn(admit(waiting, shared, sender));
     let sweep = tokio::spawn(async move {
@@ -142,7 +144,8 @@ async fn admit(
     sender: mpsc::Sender<Connection>,
 ) {
     let pool = &shared.options.pool;
-    let (mut evictions, mut due) = (0, Instant::now());
+    let mut evictions = 0;
+    let mut due = Instant::now();
     loop {
         let source = waiting.next_turn().await;
         // Each wait is short, so that other sources get their turns.
@@ -178,7 +181,8 @@ async fn admit(
             }
             Some(tls) => {
                 let acceptor = TlsAcceptor::from(tls.server_at(shared.options.listener));
-                let (shared, sender) = (Arc::clone(&shared), sender.clone());
+                let shared = Arc::clone(&shared);
+                let sender = sender.clone();
                 tokio::spawn(async move {
                     let caller = slot.caller.clone();
                     let connection = tokio::select! {

@@ -73,7 +73,8 @@ impl ListenerShared {
     }
 
     fn record(&self, from: SocketAddr, fault: Fault, diagnosis: Diagnosis, detail: &str) {
-        let (listener, reason) = (self.options.listener, fault.name());
+        let listener = self.options.listener;
+        let reason = fault.name();
         self.options.meter.handshake_failed(listener, reason);
         if fault == Fault::Closed {
             // Port scanners and health checks close connections early.

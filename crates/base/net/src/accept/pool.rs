@@ -289,7 +289,8 @@ impl Pool {
     /// Applies a change of the mode and the time limit, and closes stalled connections. Each
     /// listener of the pool calls it at [`SWEEP_INTERVAL`].
     pub(crate) fn sweep(&self) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         if now < state.swept_at + SWEEP_INTERVAL * 9 / 10 {
             return;
         }
@@ -368,7 +369,8 @@ impl Pool {
     }
 
     fn report(&self, member: &Member, cause: Cause) {
-        let (listener, from) = (member.source.listener, member.from);
+        let listener = member.source.listener;
+        let from = member.from;
         let reason = match cause {
             Cause::Evicted => "evicted",
             Cause::LoginTimeout => "login_timeout",

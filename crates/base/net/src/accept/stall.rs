@@ -42,10 +42,12 @@ impl Stalls {
         let is_short = excess > 0 || !of_tenants.is_empty();
         self.shortage_checks = if is_short { self.shortage_checks + 1 } else { 0 };
         let divisor = if self.shortage_checks > SHORTAGE_CHECKS_MAX { 1 } else { PROGRESS_DIVISOR };
-        let (mut before, mut stalled) = (std::mem::take(&mut self.released), Vec::new());
+        let mut before = std::mem::take(&mut self.released);
+        let mut stalled = Vec::new();
         for (id, caller) in callers {
             let usage = caller.usage(self.quota.resource());
-            let (held, released) = (usage.amount.load(Relaxed), usage.released.load(Relaxed));
+            let held = usage.amount.load(Relaxed);
+            let released = usage.released.load(Relaxed);
             if held == 0 {
                 continue;
             }
@@ -65,8 +67,8 @@ impl Stalls {
             let is_blamed = *of_tenant > 0 || (excess > 0 && !self.quota.is_inside_share(tenant));
             let is_needed = is_blamed && held >= held_min;
             if is_needed {
-                (excess, *of_tenant) =
-                    (excess.saturating_sub(held), of_tenant.saturating_sub(held));
+                excess = excess.saturating_sub(held);
+                *of_tenant = of_tenant.saturating_sub(held);
             }
             is_needed
         });

@@ -44,7 +44,8 @@ impl Consensus {
     ) -> Result<(Self, Option<Entry>), quorate_storage::Error> {
         let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
         let (wal, log) = Wal::open(disk.clone(), options)?;
-        let (durable, last) = ((log.hard_mark(), log.log_mark()), log.entries.last().cloned());
+        let durable = (log.hard_mark(), log.log_mark());
+        let last = log.entries.last().cloned();
         let restored =
             Restored { hard: log.hard, entries: log.entries, membership, ..Restored::default() };
         let raft = Raft::new(config, restored, now);
@@ -59,7 +60,8 @@ impl Consensus {
 
     /// Handles an input. A sync that begins now takes `sync_time`, which may be zero.
     pub(crate) fn step(&mut self, now: Instant, input: Input, sync_time: Duration) -> Effects {
-        let (mut ready, mut committed) = (Ready::default(), Vec::new());
+        let mut ready = Ready::default();
+        let mut committed = Vec::new();
         self.finish_sync(now, &mut ready);
         self.raft.step(now, input, &mut ready);
         loop {

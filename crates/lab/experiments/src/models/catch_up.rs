@@ -39,8 +39,10 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     pub(super) fn run(&self) -> Vec<Event> {
-        let (mut scene, mut leader) = (Recorder::default(), Service::new());
-        let (mut follower, mut snapshot) = (empty_machine(), None);
+        let mut scene = Recorder::default();
+        let mut leader = Service::new();
+        let mut follower = empty_machine();
+        let mut snapshot = None;
         for key in 0..self.keys {
             leader.call(0, write(&format!("user/{key}"), Some("old".into())));
         }
@@ -133,8 +135,10 @@ fn install(mut delta: Delta, follower: &mut Machine) {
 }
 
 fn evaluate(scene: &mut Recorder, leader: &Machine, follower: &Machine) -> Finding {
-    let (right, found) = (keys(leader), keys(follower));
-    let (index, hashes) = (follower.head().index, [hash(leader), hash(follower)]);
+    let right = keys(leader);
+    let found = keys(follower);
+    let index = follower.head().index;
+    let hashes = [hash(leader), hash(follower)];
     let differs = found.keys().chain(right.keys()).filter(|key| found.get(*key) != right.get(*key));
     // In the order of their numbers, like the steps.
     let differs = differs.min_by_key(|key| (key.len(), *key));

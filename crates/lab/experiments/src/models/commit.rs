@@ -125,7 +125,8 @@ impl Commit {
 impl<'a> Run<'a> {
     fn new(model: &'a Commit) -> Self {
         let mut service = Service::new();
-        let (cluster_id, state_format) = (CLUSTER.to_owned(), FEATURE_LEVEL);
+        let cluster_id = CLUSTER.to_owned();
+        let state_format = FEATURE_LEVEL;
         let founding = FoundCluster { cluster_id, state_format, ..Default::default() };
         service.call(0, Op::FoundCluster(founding));
         for Branch { resource, .. } in branches() {
@@ -165,7 +166,8 @@ impl<'a> Run<'a> {
         match step {
             Step::Prepare => {}
             Step::Decision => {
-                let (transaction_id, branches) = (self.transaction_id.clone(), branches());
+                let transaction_id = self.transaction_id.clone();
+                let branches = branches();
                 let request = CommitRequest { transaction_id, branches, ..Default::default() };
                 self.service.call(self.scene.now, Op::CommitTransaction(request));
                 self.scene.message(COORDINATOR, QUORATE, "request", "commit");

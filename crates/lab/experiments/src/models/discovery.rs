@@ -48,11 +48,13 @@ struct Instance {
 
 impl Discovery {
     pub(super) fn run(&self) -> Vec<Event> {
-        let (mut scene, mut service) = (Recorder::default(), Service::new());
+        let mut scene = Recorder::default();
+        let mut service = Service::new();
         let instance =
             |n| Instance { id: CALLER + n, name: format!("api-{n}"), ..Default::default() };
         let mut instances: Vec<Instance> = (1..=self.instances).map(instance).collect();
-        let (mut broken, mut failed) = (None, 0);
+        let mut broken = None;
+        let mut failed = 0;
         scene.step(format!("The instances register with a TTL of {} ms.", self.ttl_ms));
         for now in 0..self.duration_ms {
             scene.now = now;
@@ -76,7 +78,8 @@ impl Discovery {
                 let role = if *paused { "paused" } else { "running" };
                 scene.card(*id, name, role, &[("calls served", served)]);
                 if listed.contains(name) == *paused && now - since > self.wrong_ms_max {
-                    let (found, ms) = (list(&listed), now - since);
+                    let found = list(&listed);
+                    let ms = now - since;
                     let why = format!("found {found}, although {name} had been {role} for {ms} ms");
                     broken.get_or_insert(Finding::Broken(vec![op], why));
                 }
@@ -105,7 +108,8 @@ impl Discovery {
         }
         let paused = self.pauses.iter().any(|pause| pause.covers(now));
         if paused != instance.paused {
-            (instance.paused, instance.since) = (paused, now);
+            instance.paused = paused;
+            instance.since = now;
             if !paused {
                 scene.step("api-1 runs again.");
             }

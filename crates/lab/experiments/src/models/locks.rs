@@ -222,7 +222,9 @@ impl Run<'_> {
                     worker.phase = Phase::Watching;
                     return;
                 };
-                let (name, token, read) = (&worker.name, grant.fencing_token, self.counter());
+                let name = &worker.name;
+                let token = grant.fencing_token;
+                let read = self.counter();
                 self.scene.done(name, "get counter", &read.to_string());
                 self.scene
                     .step(format!("The lock goes to {name} with token {token}. It reads {read}."));
@@ -242,7 +244,8 @@ impl Run<'_> {
             require_lock: self.model.fencing.then_some(held),
             ..Default::default()
         };
-        let (name, before) = (&worker.name, self.counter());
+        let name = &worker.name;
+        let before = self.counter();
         let (op, answer) = self.call(worker, &format!("put counter = {value}"), Op::Put(put));
         if let Answer::Refusal(refusal) = answer {
             let why = refusal.message;

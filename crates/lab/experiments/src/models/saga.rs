@@ -62,7 +62,9 @@ impl Saga {
                     break;
                 }
             }
-            if let Some(op) = compensation.filter(|_| now == compensated_at) {
+            if let Some(op) = compensation
+                && now == compensated_at
+            {
                 stock.receive(&mut scene, Operation::Compensate);
                 scene.end(op, Ended::Ok, "done");
                 scene.card(RUNNER, "runner", "client", &[("saga", &"compensated")]);

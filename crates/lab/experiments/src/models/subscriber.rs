@@ -38,18 +38,23 @@ pub(crate) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn run(&self) -> Vec<Event> {
-        let (mut scene, mut service) = (Recorder::default(), Service::new());
+        let mut scene = Recorder::default();
+        let mut service = Service::new();
         let capacity =
             if self.buffer_kib == 0 { usize::MAX } else { self.buffer_kib as usize * 1024 };
         let (mut sender, mut buffer) = channel(capacity);
-        let (mut appends, mut received) = (Vec::new(), Vec::new());
-        let (mut sent, mut peak, mut excess) = (0, 0, None);
+        let mut appends = Vec::new();
+        let mut received = Vec::new();
+        let mut sent = 0;
+        let mut peak = 0;
+        let mut excess = None;
         scene.step(format!(
             "The writer appends {} KiB every {} ms. The subscriber reads one event every {} ms.",
             self.event_kib, self.write_every_ms, self.read_every_ms
         ));
         loop {
-            let (now, next) = (scene.now, appends.len() as u64 + 1);
+            let now = scene.now;
+            let next = appends.len() as u64 + 1;
             let writes = next <= self.events && now.is_multiple_of(self.write_every_ms);
             let reads = now.is_multiple_of(self.read_every_ms);
             if writes {

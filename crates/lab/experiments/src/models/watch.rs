@@ -64,9 +64,11 @@ struct Cache {
 
 impl Watch {
     pub(super) fn run(&self) -> Vec<Event> {
-        let (mut scene, mut service) = (Recorder::default(), Service::new());
+        let mut scene = Recorder::default();
+        let mut service = Service::new();
         let mut cache = Cache::default();
-        let (mut writes, mut last_write) = (self.writes.iter(), BTreeMap::new());
+        let mut writes = self.writes.iter();
+        let mut last_write = BTreeMap::new();
         let end = self.disconnected.end().max(self.writes.len() as u64 * WRITE_EVERY_MS);
         scene.step("The cache watches all keys, and applies each change to its copy.");
         for now in 0..=end + WRITE_EVERY_MS {
@@ -97,12 +99,16 @@ impl Watch {
             }
             show(&mut scene, &service.machine, &cache, absent);
         }
-        let (stored, mut broken) = (keys(&service.machine), None);
+        let stored = keys(&service.machine);
+        let mut broken = None;
         for (key, write) in last_write {
-            let (found, right) = (cache.keys.get(key), stored.get(key));
+            let found = cache.keys.get(key);
+            let right = stored.get(key);
             let op = scene.done("the cache", &format!("get {key}"), &list(found));
             if found != right {
-                let (found, right, revision) = (list(found), list(right), cache.revision);
+                let found = list(found);
+                let right = list(right);
+                let revision = cache.revision;
                 let why =
                     format!("returned {found} at revision {revision}, but Quorate has {right}");
                 broken.get_or_insert(Finding::Broken(vec![op, write], why));
@@ -166,7 +172,8 @@ impl Watch {
 
 fn show(scene: &mut Recorder, machine: &Machine, cache: &Cache, absent: bool) {
     let pairs = |keys: &BTreeMap<_, _>| list(keys.iter().map(|(key, to)| format!("{key}={to}")));
-    let (head, stored) = (machine.head(), pairs(&keys(machine)));
+    let head = machine.head();
+    let stored = pairs(&keys(machine));
     scene.card(
         QUORATE,
         "Quorate",

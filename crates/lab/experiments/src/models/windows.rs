@@ -49,8 +49,11 @@ impl Windows {
         let windows = quorate_dataflow::Windows::tumbling(Duration::from_millis(self.window_ms));
         let lateness = Duration::from_millis(self.lateness_ms);
         let mut operator = WindowAggregate::new(windows, Sum).allowed_lateness(lateness);
-        let (mut sold, mut report) = (Totals::new(), Totals::new());
-        let (mut late, mut out, mut watermark) = (Vec::new(), Vec::new(), 0);
+        let mut sold = Totals::new();
+        let mut report = Totals::new();
+        let mut late = Vec::new();
+        let mut out = Vec::new();
+        let mut watermark = 0;
         let mut sales = self.sales.clone();
         sales.sort_by_key(|sale| sale.at_ms + sale.travel_ms);
         for (id, name, role) in
@@ -63,7 +66,8 @@ impl Windows {
             self.watermark_delay_ms
         ));
         for Sale { at_ms, travel_ms, amount } in sales {
-            let (start, request) = (at_ms - at_ms % self.window_ms, format!("sell for {amount}"));
+            let start = at_ms - at_ms % self.window_ms;
+            let request = format!("sell for {amount}");
             scene.now = at_ms;
             let op = scene.begin("a shop", &request);
             scene.now += travel_ms;
@@ -112,7 +116,8 @@ impl Windows {
 
 fn publish(scene: &mut Recorder, out: &mut Vec<Change<Windowed<(), u64>>>, report: &mut Totals) {
     for Change { row, .. } in out.drain(..).filter(|change| change.kind.adds()) {
-        let (start, total) = (row.window.start as u64, row.value);
+        let start = row.window.start as u64;
+        let total = row.value;
         scene.message(OPERATOR, REPORT, "request", &format!("total {total}"));
         scene.step(match report.insert(start, total) {
             Some(old) => format!("The window from {start} ms is corrected from {old} to {total}."),

@@ -46,7 +46,8 @@ impl Cluster {
             client_address: address,
             etcd_url: String::new(),
         };
-        let (cluster_id, members) = (CLUSTER_ID.to_string(), vec![node]);
+        let cluster_id = CLUSTER_ID.to_string();
+        let members = vec![node];
         self.require(None, FoundCluster { cluster_id, members, state_format: FEATURE_LEVEL })?;
         let secret = |number| Some(Secret { sha256: token_hash(number).into(), scram: None });
         let mode = Mode::Enforce.into();
@@ -59,7 +60,8 @@ impl Cluster {
             let bytes = (tenant == HOSTILE[1]).then_some(30_000);
             let quotas = Some(Quotas { bytes, ..Quotas::default() });
             self.require(admin, CreateNamespaceRequest { name, quotas, ..Default::default() })?;
-            let (user, roles) = (format!("{tenant}/app"), vec![format!("{tenant}/admin")]);
+            let user = format!("{tenant}/app");
+            let roles = vec![format!("{tenant}/admin")];
             let name = user.clone();
             self.require(admin, CreateUserRequest { name, roles, ..Default::default() })?;
             let secret = secret(100 + number);

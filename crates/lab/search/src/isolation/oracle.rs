@@ -38,7 +38,8 @@ pub(crate) fn check(log: &Log, attack: Attack) -> Result<(), Failure> {
     for (index, step) in (1..).zip(&steps[..first]) {
         attacked.follow(step).map_err(applies(index))?;
     }
-    let (before, mut spared) = (attacked.state(), attacked.fork().map_err(applies(first))?);
+    let before = attacked.state();
+    let mut spared = attacked.fork().map_err(applies(first))?;
     for (index, step) in (first + 1..).zip(&steps[first..end]) {
         attacked.follow(step).map_err(applies(index))?;
         spared.follow(&step.emptied()).map_err(applies(index))?;
@@ -112,7 +113,8 @@ fn compare_rows(
 /// The outcome of a step on a copy of the state; it is empty if the caller waits. That of a query's
 /// commit shows nothing, so it comes with the status of the victims' queries.
 fn outcome_on(member: &Member, step: &Step) -> Result<(Outcome, Vec<QueryStatus>), Error> {
-    let (mut member, mut queries) = (member.fork()?, Vec::new());
+    let mut member = member.fork()?;
+    let mut queries = Vec::new();
     let (_, applied) = member.follow(step)?;
     if let Some(Op::CommitQuery(_)) = step.decode_command().op {
         let all = ListQueriesRequest { page_size: 1_000, ..Default::default() };

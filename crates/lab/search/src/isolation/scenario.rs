@@ -157,7 +157,8 @@ impl Scenario {
     /// a finished erasure. Returns the session; the producer and the query have the next ids.
     fn prepare(&mut self, actor: Actor, name: &str) -> Result<u64, Error> {
         self.cluster.require(Some(actor), OpenSessionRequest::default())?;
-        let (session, topic) = (self.cluster.len(), format!("{name}-topic"));
+        let session = self.cluster.len();
+        let topic = format!("{name}-topic");
         let own = [
             InitProducerRequest {}.into(),
             create_query(&format!("{name}-query")),
@@ -214,7 +215,8 @@ impl Scenario {
     /// Attacks the victims' transactions, the rows that no tenant can delete, and the limits of objects.
     fn exhaust(&mut self, user: usize, sessions: &[u64]) -> Result<(), Error> {
         let User { tenant, actor, .. } = self.users[user];
-        let (prefix, resource) = (format!("{tenant}/"), format!("{tenant}/none"));
+        let prefix = format!("{tenant}/");
+        let resource = format!("{tenant}/none");
         for number in OPEN_TRANSACTIONS {
             for session in sessions {
                 let resource = pick(&mut self.rng, &[&*resource, &*resource, ""]);
@@ -246,7 +248,8 @@ impl Scenario {
     /// Sends commands again and again, each time with new names and ids.
     fn repeat(&mut self, user: usize, ops: &[Op], count: u64) -> Result<(), Error> {
         let User { tenant, actor, .. } = self.users[user];
-        let (keeps_names, mut refused) = (ops.len() == 1 && chance(&mut self.rng, 20), 0);
+        let keeps_names = ops.len() == 1 && chance(&mut self.rng, 20);
+        let mut refused = 0;
         for _ in 0..count {
             self.repetitions += 1;
             refused += 1;
@@ -357,7 +360,8 @@ fn commit(session: u64, number: u64) -> Op {
 }
 
 fn abort(session: u64, number: u64, resource: &str) -> Op {
-    let (transaction_id, resource) = (transaction_id(session, number), resource.to_owned());
+    let transaction_id = transaction_id(session, number);
+    let resource = resource.to_owned();
     AbortRequest { transaction_id, resource, ..Default::default() }.into()
 }
 
@@ -405,7 +409,8 @@ fn create_user(name: &str) -> Op {
 
 fn create_query(name: &str) -> Op {
     let streams = Some(QueryStreams { output: format!("{name}-out"), ..Default::default() });
-    let (name, kind) = (name.to_owned(), ObjectKind::Query.into());
+    let name = name.to_owned();
+    let kind = ObjectKind::Query.into();
     let definition = Some(Definition { name, kind, ..Default::default() });
     CreateDefinition { definition, streams, ..Default::default() }.into()
 }

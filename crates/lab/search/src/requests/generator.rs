@@ -52,7 +52,8 @@ impl Generator {
 
     /// Sets the cluster's id, and its time of day in milliseconds since 1970.
     pub const fn set_cluster(&mut self, id: Uuid, now_ms: u64) {
-        (self.setting.cluster_id, self.setting.now_ms) = (id, now_ms);
+        self.setting.cluster_id = id;
+        self.setting.now_ms = now_ms;
     }
 
     /// The name that most fields of the last message have.
@@ -145,7 +146,8 @@ impl Generator {
 
     /// The milliseconds of a duration or a timestamp; `None` for other messages.
     fn time(&mut self, message: &Message) -> Option<u64> {
-        let (rng, now_ms) = (&mut self.rng, self.setting.now_ms);
+        let rng = &mut self.rng;
+        let now_ms = self.setting.now_ms;
         match &*message.name {
             "google.protobuf.Duration" | "google.protobuf.Timestamp" if chance(rng, 1) => {
                 Some(pick(rng, &[u64::MAX, 315_576_000_000_000, 253_402_300_799_999]))

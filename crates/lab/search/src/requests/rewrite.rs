@@ -19,7 +19,8 @@ impl Schema {
         edit: &mut dyn FnMut(&str, Value) -> Option<Value>,
     ) -> Vec<u8> {
         const WELL_FORMED: &str = "prost has encoded it";
-        let (message, mut rewritten) = (self.message(name), Vec::new());
+        let message = self.message(name);
+        let mut rewritten = Vec::new();
         while !encoded.is_empty() {
             let start = encoded;
             let (number, wire_type) = decode_key(&mut encoded).expect(WELL_FORMED);

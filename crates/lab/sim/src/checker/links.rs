@@ -52,7 +52,8 @@ impl Links {
         let mut nodes = vec![Node::Border];
         nodes.extend(events.iter().map(|(_, node)| *node));
         nodes.push(Node::Border);
-        let (mut call_of, mut return_of) = (vec![NONE; entries], vec![NONE; entries]);
+        let mut call_of = vec![NONE; entries];
+        let mut return_of = vec![NONE; entries];
         let mut order = Vec::new();
         for (at, node) in (0_u32..).zip(&nodes) {
             match node {
@@ -153,7 +154,8 @@ impl Chain {
 
     fn remove(&mut self, node: u32) {
         if node != NONE {
-            let (prev, next) = (self.prev[node as usize], self.next[node as usize]);
+            let prev = self.prev[node as usize];
+            let next = self.next[node as usize];
             self.next[prev as usize] = next;
             self.prev[next as usize] = prev;
         }
@@ -161,7 +163,8 @@ impl Chain {
 
     fn restore(&mut self, node: u32) {
         if node != NONE {
-            let (prev, next) = (self.prev[node as usize], self.next[node as usize]);
+            let prev = self.prev[node as usize];
+            let next = self.next[node as usize];
             self.next[prev as usize] = node;
             self.prev[next as usize] = node;
         }

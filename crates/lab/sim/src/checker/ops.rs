@@ -184,13 +184,15 @@ pub(crate) fn read(history: &History) -> Result<Vec<Op<'_>>, Malformed> {
                 op.end = match outcome {
                     Outcome::Ok(answer) if describe::fits(op.call, answer) => End::Ok(answer),
                     Outcome::Ok(answer) => {
-                        let (call, answer) = (describe::call(op.call), describe::answer(answer));
+                        let call = describe::call(op.call);
+                        let answer = describe::answer(answer);
                         return Err(wrong(format!("{answer} is not an answer to {call}")));
                     }
                     Outcome::Refused { reason, actual } => End::Refused { reason, actual: *actual },
                     Outcome::Unknown { .. } => continue,
                 };
-                (op.returned, op.return_time) = (at, *time);
+                op.returned = at;
+                op.return_time = *time;
             }
             _ => {}
         }

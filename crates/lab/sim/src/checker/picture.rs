@@ -193,7 +193,8 @@ fn page_ops(history: &History, all: &[Op<'_>], drawn: &[Op<'_>], report: &Report
             End::Refused { reason, .. } => ("refused", format!("refused, {reason}")),
             End::Unknown => ("unknown", "unknown".to_owned()),
         };
-        let (call, answer) = (shortened(describe::call(op.call)), shortened(answer));
+        let call = shortened(describe::call(op.call));
+        let answer = shortened(answer);
         let known = op.returned != usize::MAX;
         let heard = heard.get(&op.id);
         PageOp {

@@ -39,7 +39,8 @@ pub(super) fn refute<M: Model>(model: &M, entries: &[Entry<M::Op>], line: usize)
 
 fn zones<M: Model>(model: &M, entries: &[Entry<M::Op>], line: usize) -> Vec<Zone> {
     let mut zones: BTreeMap<u32, Zone> = BTreeMap::new();
-    let (mut needs, mut makes) = (Vec::new(), Vec::new());
+    let mut needs = Vec::new();
+    let mut makes = Vec::new();
     for entry in entries.iter().filter(|entry| entry.called <= line) {
         needs.clear();
         makes.clear();

@@ -72,7 +72,8 @@ fn stuck<M: Model>(model: &M, entries: &[Entry<M::Op>], budget: &mut Budget<'_>)
         .map(|(at, entry)| (entry.returned, at))
         .collect();
     returns.sort_unstable();
-    let (mut legal, mut illegal) = (0, returns.len());
+    let mut legal = 0;
+    let mut illegal = returns.len();
     // A direct contradiction is found quickly; the search then only covers the part before it.
     let refuted = returns.partition_point(|(line, _)| !refute(model, entries, *line));
     if refuted < illegal {
@@ -94,7 +95,8 @@ fn stuck<M: Model>(model: &M, entries: &[Entry<M::Op>], budget: &mut Budget<'_>)
     }
     let (line, entry) = returns[illegal - 1];
     let mut search = Search::new(model, entries, line - 1);
-    let (mut order, mut states) = (Vec::new(), Vec::new());
+    let mut order = Vec::new();
+    let mut states = Vec::new();
     let mut few = Budget::steps(ANSWER_STEPS_MAX);
     while states.len() < LEGAL_MAX {
         let budget = if states.is_empty() { &mut *budget } else { &mut few };
@@ -368,7 +370,8 @@ fn twins<M: Model>(
     entries: &[Entry<M::Op>],
     optional: impl Iterator<Item = usize>,
 ) -> Vec<Option<usize>> {
-    let (mut last, mut twins) = (BTreeMap::new(), vec![None; entries.len()]);
+    let mut last = BTreeMap::new();
+    let mut twins = vec![None; entries.len()];
     for at in optional {
         if let Some(class) = model.class(&entries[at].op) {
             twins[at] = last.insert(class, at);
@@ -393,8 +396,8 @@ impl Needs {
         entries: &[Entry<M::Op>],
         counted: impl Iterator<Item = (usize, bool)>,
     ) -> Self {
-        let (mut needed_by, mut made_by) =
-            (vec![Vec::new(); entries.len()], vec![Vec::new(); entries.len()]);
+        let mut needed_by = vec![Vec::new(); entries.len()];
+        let mut made_by = vec![Vec::new(); entries.len()];
         let mut most = 0;
         for (at, must) in counted {
             model.makes(&entries[at].op, &mut made_by[at]);
@@ -410,7 +413,8 @@ impl Needs {
             }
             counts
         };
-        let (needed, made) = (count(&needed_by), count(&made_by));
+        let needed = count(&needed_by);
+        let made = count(&made_by);
         Self { needed_by, made_by, needed, made }
     }
 

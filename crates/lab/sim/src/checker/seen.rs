@@ -25,7 +25,8 @@ pub(crate) struct Done {
 impl Done {
     /// No completed operations.
     pub(crate) fn new(required: impl Iterator<Item = bool>) -> Self {
-        let (mut must, mut may) = (0_u32, 0_u32);
+        let mut must = 0_u32;
+        let mut may = 0_u32;
         let place: Vec<_> = required
             .map(|required| {
                 let count = if required { &mut must } else { &mut may };

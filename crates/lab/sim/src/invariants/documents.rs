@@ -23,7 +23,8 @@ pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Brok
         };
         let history =
             catch_refusal(view.document_history(&name)).expect(readable).unwrap_or_default();
-        let (newest, oldest) = (get(0), history.last().map_or(0, |kept| kept.revision));
+        let newest = get(0);
+        let oldest = history.last().map_or(0, |kept| kept.revision);
         let versions = (1..=newest.version).rev().take(history.len().max(1));
         let mut whole = history.iter().map(|kept| kept.version).eq(versions);
         if change.kind == ChangeKind::Put && newest == new {

@@ -409,9 +409,11 @@ impl Model {
         given: &Deliveries,
         now: u64,
     ) -> Result<(), Broken> {
-        let (name, is_alone) = (self.settings.name.clone(), given.deliveries.len() == 1);
+        let name = self.settings.name.clone();
+        let is_alone = given.deliveries.len() == 1;
         for delivery in &given.deliveries {
-            let (at, event) = (delivery.position, &log.events[&delivery.position]);
+            let at = delivery.position;
+            let event = &log.events[&delivery.position];
             let is_free = !self.is_held(at, now) && !self.is_parked(at, now);
             require(
                 self.must_deliver(event) && log.is_kept(event) && is_free,
@@ -463,7 +465,8 @@ impl Model {
         let last = self.given.get(&at);
         let is_current = last.is_some_and(|last| last.id == id && last.due.is_some());
         require(if accepted { is_current } else { !(is_current && must) }, "group-settles", || {
-            let (name, verb) = (&self.settings.name, if accepted { "accepts" } else { "refuses" });
+            let name = &self.settings.name;
+            let verb = if accepted { "accepts" } else { "refuses" };
             format!("{name} {verb} an answer to delivery {id} of event {at}; its last is {last:?}")
         })
     }
@@ -499,7 +502,9 @@ impl Model {
     ) -> Result<(), Broken> {
         self.check_answer(at, id, accepted, self.is_held(at, now) && !log.is_erased(at))?;
         let due = self.due(now);
-        if let Some(last) = self.given.get_mut(&at).filter(|_| accepted) {
+        if let Some(last) = self.given.get_mut(&at)
+            && accepted
+        {
             last.due = due;
         }
         Ok(())
@@ -531,7 +536,9 @@ impl Model {
         is_prompt: bool,
     ) -> Result<(), Broken> {
         let name = &self.settings.name;
-        let (mut lag, mut parked, mut missed) = (0, BTreeSet::new(), self.missed_before);
+        let mut lag = 0;
+        let mut parked = BTreeSet::new();
+        let mut missed = self.missed_before;
         // A group need not count them as missed, because it gets a later event of their key.
         let mut compacted = 0;
         // They are in flight, unless an erasure has made them missed.
@@ -552,12 +559,13 @@ impl Model {
             format!("{name} has parked {listed:?}, but only {parked:?} have failed")
         })?;
         let &Progress { parked_count, missed_count, provisional, .. } = progress;
-        let (shown, counted) =
-            ([progress.lag, parked_count, missed_count], [lag, parked.len() as u64, missed]);
+        let shown = [progress.lag, parked_count, missed_count];
+        let counted = [lag, parked.len() as u64, missed];
         let message = || format!("{name} shows lag, parked and missed {shown:?}, not {counted:?}");
         let sum = |counts: [u64; 3]| counts.iter().sum::<u64>();
         require(sum(shown) >= sum(counted), "group-none-lost", message)?;
-        let (lags, missed_max) = (lag - erased..=lag, missed + compacted + erased);
+        let lags = lag - erased..=lag;
+        let missed_max = missed + compacted + erased;
         let is_true = match (provisional, is_prompt) {
             (false, true) => {
                 lags.contains(&progress.lag) && shown[1] == counted[1] && missed_count <= missed_max

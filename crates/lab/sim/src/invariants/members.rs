@@ -69,7 +69,8 @@ impl Checks {
             _ => &[],
         });
         for member in roster.members().chain(answers).filter(|node| !node.incarnation.is_empty()) {
-            let (id, disk) = (member.node_id, &member.incarnation);
+            let id = member.node_id;
+            let disk = &member.incarnation;
             let first = self.disks.entry(id).or_insert_with(|| disk.clone());
             if first != disk {
                 return Err(Broken::new("one-disk-an-id", format!("n{id} has {first} and {disk}")));

@@ -133,7 +133,9 @@ fn check_views(view: &View, input: &[(RecordedEvent, Sale)]) -> Result<bool, Bro
         let sale = |json| serde_json::from_slice::<Sale>(json).expect("it is JSON");
         let rows = Vec::from_iter(page.rows.iter().map(|row| sale(&row.1)).map(|of| (of.k, of.v)));
         if rows != expected || state.rows != rows.len() as u64 {
-            let (name, at, count) = (&definition.name, state.position, state.rows);
+            let name = &definition.name;
+            let at = state.position;
+            let count = state.rows;
             let message = format!("{name} has {count} rows {rows:?} at {at}, not {expected:?}");
             return Err(Broken::new("query-exactly-once", message));
         }
@@ -150,7 +152,8 @@ fn compare(
     complete: bool,
 ) -> Result<(), Broken> {
     let broken = |message| Err(Broken::new("query-exactly-once", format!("{stream}: {message}")));
-    let (mut groups, mut due) = (groups.into_iter(), Vec::new());
+    let mut groups = groups.into_iter();
+    let mut due = Vec::new();
     for (event, sale) in read(view, stream) {
         if due.is_empty() {
             due = groups.next().unwrap_or_default();
@@ -168,7 +171,8 @@ fn compare(
 }
 
 fn totals(sales: impl Iterator<Item = Sale>) -> Vec<Vec<Line<'static>>> {
-    let (mut sums, mut lines) = (BTreeMap::new(), Vec::new());
+    let mut sums = BTreeMap::new();
+    let mut lines = Vec::new();
     for Sale { k, v, .. } in sales {
         let sum = sums.get(&k).unwrap_or(&0) + v.unwrap_or(0);
         match sums.insert(k, sum) {
@@ -184,7 +188,8 @@ fn windows(
     sales: impl Iterator<Item = Sale>,
 ) -> (Vec<Vec<Line<'static>>>, Vec<Vec<Line<'static>>>) {
     let mut sums: BTreeMap<u64, BTreeMap<u64, u64>> = BTreeMap::new();
-    let (mut watermark, mut late) = (0, Vec::new());
+    let mut watermark = 0;
+    let mut late = Vec::new();
     for Sale { k, v, ts } in sales {
         let last = ts - ts % 2_000 + 1_999;
         if last <= watermark {

@@ -177,7 +177,8 @@ impl Checks {
         if promised.is_lost() {
             return Ok(());
         }
-        let (hard, was) = (raft.hard_state(), promised.hard);
+        let hard = raft.hard_state();
+        let was = promised.hard;
         let forgets = hard.term == was.term && was.vote.is_some() && hard.vote != was.vote;
         if hard.term < was.term || forgets {
             let [was, is] = [was, hard].map(|state| match state.vote {

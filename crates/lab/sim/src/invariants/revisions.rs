@@ -14,12 +14,15 @@ fn check_deletion(view: &View, head: &Head, at: Revision, range: &KeyRange) -> R
         return Ok(());
     }
     let keys = |revision: Revision| {
-        let ((key, range_end), revision) = (range.clone().into_wire(), revision.value());
+        let (key, range_end) = range.clone().into_wire();
+        let revision = revision.value();
         let request = RangeRequest { key, range_end, revision, ..Default::default() };
         view.range(&request).expect("the revision is kept").kvs
     };
-    let (mut others, left) = (keys(at.previous()), keys(at));
-    let (before, after) = (others.len() as u64, left.len() as u64);
+    let mut others = keys(at.previous());
+    let left = keys(at);
+    let before = others.len() as u64;
+    let after = left.len() as u64;
     // The range of an ended lease starts with one of its keys.
     let lease = others.first().map_or(0, |first| first.lease_id);
     others.retain(|kv| kv.lease_id != lease);
@@ -56,7 +59,8 @@ pub(crate) fn check_revisions(
             used.sort_unstable();
         }
         used.dedup();
-        let (mut old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
+        let mut old = before.revision_of(part).value();
+        let new = head.revision_of(part).value();
         // A skip leaves a gap, and compacts up to its end.
         if part == Keyspace::User && applied.leapt {
             old = old.max(head.kv.compact_revision.value());
@@ -79,7 +83,8 @@ pub(crate) fn check_revisions(
     }
     let last = applied.changes.iter().rfind(|change| change.keyspace == Keyspace::User);
     let Some(change) = last else { return Ok(()) };
-    let (key, revision) = (&change.kv.key, change.kv.mod_revision - 1);
+    let key = &change.kv.key;
+    let revision = change.kv.mod_revision - 1;
     if revision < head.compact_revision_of(Keyspace::User).value().max(1) {
         return Ok(());
     }

@@ -69,7 +69,8 @@ fn faults(settings: &mut Settings, features: &Features, root: &Rng) -> Vec<Timed
     faults.extend(wrong_clocks(settings, &mut root.stream("wrong clocks")));
     if settings.founders > 0 {
         // Any node may come to be a majority. The operator destroys disks when one can be spared.
-        (settings.skew_ms, settings.drift_ppm) = (Vec::new(), Vec::new());
+        settings.skew_ms = Vec::new();
+        settings.drift_ppm = Vec::new();
         faults.retain(|planned| {
             !planned.fault.loses_disk() && !matches!(planned.fault, Fault::Jump { .. })
         });
@@ -171,7 +172,8 @@ fn settings(seed: u64, nodes: u64, features: &Features, rng: &mut Rng) -> Settin
         let one = |rng: &mut Rng| rng.below(2 * bound + 1).cast_signed() - bound.cast_signed();
         (0..nodes).map(|_| if clocks { one(rng) } else { 0 }).collect()
     };
-    let (drift_ppm, skew_ms) = (each(20_000), each(10_000));
+    let drift_ppm = each(20_000);
+    let skew_ms = each(10_000);
     let mut settings = Settings {
         quorate_plan: VERSION,
         seed,
@@ -248,7 +250,8 @@ fn adjust_sizes(settings: &mut Settings, features: &Features) {
 fn slow_disks(settings: &mut Settings, rng: &mut Rng) -> bool {
     let slow = rng.below(12) == 0;
     if slow {
-        (settings.heartbeat_ms, settings.election_ms) = (50, (300, 600));
+        settings.heartbeat_ms = 50;
+        settings.election_ms = (300, 600);
         settings.sync_us = (400_000, 700_000);
     }
     slow
@@ -264,7 +267,8 @@ fn wrong_clocks(settings: &mut Settings, rng: &mut Rng) -> Vec<Timed> {
     let jump = |node, at_ms, by_ms| Timed { at_ms, fault: Fault::Jump { node, by_ms } };
     match rng.below(8) {
         0..3 => {
-            let (first, ahead) = (rng.below(settings.nodes), rng.below(4) > 0);
+            let first = rng.below(settings.nodes);
+            let ahead = rng.below(4) > 0;
             let by_ms = if ahead { far } else { -far };
             let wrong = (0..(settings.nodes - 1) / 2).map(|n| 1 + (first + n) % settings.nodes);
             wrong.map(|node| jump(node, rng.below(until / 2), by_ms)).collect()

@@ -207,7 +207,8 @@ impl Settings {
         let mut config = MachineConfig::default();
         if self.transactions {
             // Decisions are dropped while their late requests and unlisted branches still exist.
-            (config.kept_decisions, config.decision_window) = (12, Duration::from_secs(3));
+            config.kept_decisions = 12;
+            config.decision_window = Duration::from_secs(3);
         }
         MachineConfig {
             retained_revisions: self.retained_revisions,

@@ -22,7 +22,8 @@ pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
 /// Nearly all members are damaged. They keep running, or have all just lost power, or are killed in the
 /// middle of the repair.
 fn episode(settings: &Settings, at_ms: u64, rng: &mut Rng) -> Vec<Timed> {
-    let (course, places_max) = (rng.below(3), 1 + rng.below(5));
+    let course = rng.below(3);
+    let places_max = 1 + rng.below(5);
     let mut faults = Vec::new();
     for node in 1..=settings.nodes {
         let for_ms = 100 + rng.below(1_500);

@@ -22,7 +22,8 @@ pub(crate) fn calls(history: &History, culprit: Option<u64>, end_ms: f64) -> Vec
     let total = history.lines.iter().filter(|line| matches!(line, Line::Call { .. })).count();
     let last = culprit.unwrap_or(total as u64).max(OPS_MAX);
     let shown = last - OPS_MAX + 1..=last;
-    let (mut events, mut notes) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut notes = Vec::new();
     let mut open = BTreeMap::new();
     let width = end_ms / POINTS as f64;
     let mut latencies = vec![Vec::new(); POINTS];

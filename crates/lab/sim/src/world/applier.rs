@@ -147,7 +147,8 @@ impl World {
             probed.check(&before, entries, &applied, &View::new(process.store.readable()))?;
         }
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
-        let (head, hash) = (applied.head.clone(), process.store.hash());
+        let head = applied.head.clone();
+        let hash = process.store.hash();
         let view = View::new(process.store.readable());
         self.checks.like_shadows(node, &before, &applied, &view)?;
         self.checks.applied(node, &head, hash)?;
@@ -183,7 +184,8 @@ impl World {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         if let Some(Learned::Members { registered, .. }) = learned {
             report.roster = Some(process.directory.roster());
-            (report.founded, report.registered) = (true, registered);
+            report.founded = true;
+            report.registered = registered;
         }
         let cluster = process.directory.cluster_id();
         for (sequence, outcome) in &reported.outcomes {
@@ -348,9 +350,10 @@ impl World {
 /// Whether a snapshot is to be installed. It never moves the state back.
 fn needs(process: &Process, transfer: &Transfer) -> bool {
     let applied = process.machine.head().index;
-    match transfer.is_repair {
-        true => transfer.index >= applied && process.replica.wants_snapshot(),
-        false => transfer.index > applied,
+    if transfer.is_repair {
+        transfer.index >= applied && process.replica.wants_snapshot()
+    } else {
+        transfer.index > applied
     }
 }
 
@@ -358,7 +361,8 @@ fn needs(process: &Process, transfer: &Transfer) -> bool {
 fn load(transfer: &Transfer, old: &SimStore) -> Result<(Head, Arc<SimStore>), SnapshotError> {
     if is_delta(&transfer.chunks[0]) {
         let mut delta = Delta::open(transfer.chunks.clone())?;
-        let (head, store) = (delta.verify(old.snapshot())?, old.fork()?);
+        let head = delta.verify(old.snapshot())?;
+        let store = old.fork()?;
         delta.merge(&store, || {})?;
         return Ok((head, Arc::new(store)));
     }

@@ -136,12 +136,15 @@ impl World {
         let mut machine = Machine::open(Arc::clone(&me.store) as Arc<dyn Store>, config)?;
         // The state has at least what its node removed from memory.
         let loaded = Loaded { from: me.evicted, bytes: settings.retained_log_bytes };
-        let (options, Head { index, term, time, .. }) = (me.wal_options(settings), machine.head());
+        let options = me.wal_options(settings);
+        let Head { index, term, time, .. } = machine.head();
         let state = LogStart { index: *index, term: *term, time: *time };
         let (mut wal, recovered, damage) =
             Wal::open_repairing(me.files.clone(), options, loaded, state)?;
         self.counts.add_events("logs repaired at a start", damage.is_some().into());
-        if let Some(damage) = damage.filter(|_| !me.damaged) {
+        if let Some(damage) = damage
+            && !me.damaged
+        {
             return Err(damage.into());
         }
         me.log_begun = true;
@@ -194,7 +197,9 @@ impl World {
         let me = &mut self.nodes[node];
         let incarnation = Incarnation::new(me.incarnation);
         let config = replica_config(&self.plan, directory.node_id, me, incarnation);
-        let (boot, name, limits) = (me.boots, config.boot, config.repair);
+        let boot = me.boots;
+        let name = config.boot;
+        let limits = config.repair;
         me.persisted = me.persisted.max(machine.head().index);
         let store = Arc::clone(&me.store);
         let bases = Arc::new(Bases::new(Arc::clone(machine.store()), limits));

@@ -47,9 +47,10 @@ impl World {
     pub(super) fn damage(&mut self, node: usize, file: DataFile, how: Damage, for_ms: u64) -> bool {
         let copies = core::mem::take(&mut self.nodes[node].copies);
         self.nodes.iter_mut().for_each(|other| other.copies.clear());
-        let can_spare = match self.plan.settings.successors {
-            true => self.can_spare_log(node),
-            false => self.nodes.iter().all(|other| !other.lost && other.disks.accepted),
+        let can_spare = if self.plan.settings.successors {
+            self.can_spare_log(node)
+        } else {
+            self.nodes.iter().all(|other| !other.lost && other.disks.accepted)
         };
         if !can_spare {
             return false;
@@ -79,7 +80,8 @@ impl World {
             Damage::Deleted | Damage::Emptied | Damage::OlderCopy => me.store.accept_any_rows(),
             Damage::Truncated | Damage::Zeroed | Damage::Flipped => me.store.expect_damage(),
         }
-        (me.damaged, me.evicted) = (true, LogIndex::ZERO);
+        me.damaged = true;
+        me.evicted = LogIndex::ZERO;
         self.start_again(node, for_ms, true, &format!("its file {name} is damaged: {how:?}"))
     }
 

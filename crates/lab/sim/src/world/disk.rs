@@ -121,7 +121,8 @@ impl World {
     /// gets only some of them, or none as after an error.
     pub(super) fn log_read(&mut self, boot: Boot, read: ReadLog) -> Result<(), Broken> {
         let me = &mut self.nodes[boot.node];
-        let (is_damaged, returned) = (me.damaged, 4 * me.sync_rng.below(30) as usize);
+        let is_damaged = me.damaged;
+        let returned = 4 * me.sync_rng.below(30) as usize;
         let Some(process) = me.running(boot.count) else { return Ok(()) };
         let reader = process.wal.as_ref().expect("a process has its log").reader();
         let result = reader.read(read.from..=read.through, read.bytes_max);
@@ -149,7 +150,8 @@ impl World {
     pub(super) fn persist_state(&mut self, node: usize) {
         let me = &mut self.nodes[node];
         let Some(process) = me.process.as_deref_mut() else { return };
-        let (index, store) = (process.feed.head().index, Arc::clone(&process.store));
+        let index = process.feed.head().index;
+        let store = Arc::clone(&process.store);
         let boot = Boot { node, count: process.boot };
         let span = Duration::from_micros(500 + me.sync_rng.below(50_000));
         let at = self.now.after(span).max(me.stalled_until);

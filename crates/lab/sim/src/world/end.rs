@@ -139,8 +139,10 @@ impl World {
     /// Writes and reads everything through each intact node, and checks that each lock is free or
     /// becomes free within a TTL.
     fn begin_audit(&mut self) {
-        let (mut keys, mut locks) = (BTreeSet::new(), BTreeSet::new());
-        let (mut services, mut streams) = (BTreeSet::new(), BTreeSet::new());
+        let mut keys = BTreeSet::new();
+        let mut locks = BTreeSet::new();
+        let mut services = BTreeSet::new();
+        let mut streams = BTreeSet::new();
         for planned in &self.plan.intents {
             match &planned.intent {
                 Intent::Get { key, .. }

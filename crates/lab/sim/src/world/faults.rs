@@ -65,7 +65,8 @@ impl World {
             Fault::Alarm { node } => self.raise_alarm(index(node)),
             Fault::Panic { node, .. } => self.plant_panic(index(node)),
             Fault::Pause { node, for_ms } => {
-                let (node, until) = (index(node), until(for_ms));
+                let node = index(node);
+                let until = until(for_ms);
                 let me = &mut self.nodes[node];
                 let runs = me.process.is_some() && me.paused_until.is_none();
                 if runs {
@@ -92,18 +93,21 @@ impl World {
                 runs
             }
             Fault::Stall { node, for_ms } => {
-                let (node, until) = (index(node), until(for_ms));
+                let node = index(node);
+                let until = until(for_ms);
                 self.nodes[node].stalled_until = until.max(self.nodes[node].stalled_until);
                 self.note(Some(node), "its disk is paused");
                 true
             }
             Fault::SlowApply { node, for_ms } => {
-                let (node, until) = (index(node), until(for_ms));
+                let node = index(node);
+                let until = until(for_ms);
                 self.nodes[node].slow_until = until.max(self.nodes[node].slow_until);
                 true
             }
             Fault::Short { node, for_ms } => {
-                let (node, until) = (index(node), until(for_ms));
+                let node = index(node);
+                let until = until(for_ms);
                 self.nodes[node].short_until = until;
                 self.note(Some(node), "is low on disk space");
                 self.check_disk_space(node);
@@ -201,8 +205,9 @@ impl World {
             let me = &mut self.nodes[node];
             me.files.heal();
             me.store.files.heal();
-            (me.stalled_until, me.slow_until, me.short_until) =
-                (Instant::ZERO, Instant::ZERO, Instant::ZERO);
+            me.stalled_until = Instant::ZERO;
+            me.slow_until = Instant::ZERO;
+            me.short_until = Instant::ZERO;
             self.correct_program(node);
             self.resume(node);
             self.check_disk_space(node);
@@ -316,7 +321,8 @@ impl World {
         }
         let place = usize::try_from(me.rng.below(spans.len() as u64)).expect("a few files");
         let (name, below) = &spans[place];
-        let (at, bit) = (me.rng.below(*below), me.rng.below(8));
+        let at = me.rng.below(*below);
+        let bit = me.rng.below(8);
         me.files.damage(name, at, 1 << bit);
         me.damaged = true;
         self.kill(node);

@@ -135,7 +135,8 @@ impl World {
         self.film_nodes(None);
         while let Some(((at, _), what)) = self.queue.pop_first() {
             if at > self.now {
-                (self.now, self.at_once) = (at, 0);
+                self.now = at;
+                self.at_once = 0;
             }
             self.at_once += 1;
             if self.at_once > AT_ONCE_MAX {
@@ -237,7 +238,8 @@ impl World {
             Some(node) => format!("n{}: {text}", node + 1),
             None => text.to_owned(),
         });
-        let (time, node) = (self.now.as_nanos(), node.map(|node| node as u64 + 1));
+        let time = self.now.as_nanos();
+        let node = node.map(|node| node as u64 + 1);
         self.recorder.line(Line::Note { time, node, text: text.to_owned() });
     }
 }

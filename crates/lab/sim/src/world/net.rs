@@ -135,7 +135,10 @@ impl World {
     }
 
     pub(super) fn arrives(&mut self, packet: Packet) -> Result<(), Broken> {
-        let (from, to, epoch, boots) = (packet.from, packet.to, packet.epoch, packet.boots);
+        let from = packet.from;
+        let to = packet.to;
+        let epoch = packet.epoch;
+        let boots = packet.boots;
         let stream = !packet.cargo.is_loose();
         if !stream && self.net.is_cut(from, to) {
             self.counts.count("message cut off");
@@ -244,10 +247,12 @@ impl World {
         else {
             return;
         };
-        let (sender, receiver) = (&sender.directory, &receiver.directory);
+        let sender = &sender.directory;
+        let receiver = &receiver.directory;
         receiver.meet(&sender.identity(receiver.node_id));
         sender.accepted_by(receiver.node_id);
-        let (sender, receiver) = (sender.disks(), receiver.disks());
+        let sender = sender.disks();
+        let receiver = receiver.disks();
         self.nodes[from].disks = sender;
         self.nodes[to].disks = receiver;
     }

@@ -287,7 +287,8 @@ impl Node {
 
     /// The options of its log.
     pub(super) fn wal_options(&self, settings: &Settings) -> WalOptions {
-        let (segment_bytes, begun) = (settings.segment_bytes, self.log_begun);
+        let segment_bytes = settings.segment_bytes;
+        let begun = self.log_begun;
         WalOptions { segment_bytes, salt: 0x5eed, begun, ..WalOptions::default() }
     }
 

@@ -80,7 +80,8 @@ impl World {
         if let Some(store) = copied {
             store.persist().expect("its disk is new");
             let me = &mut self.nodes[node];
-            (me.store, me.evicted) = (Arc::new(store), LogIndex::ZERO);
+            me.store = Arc::new(store);
+            me.evicted = LogIndex::ZERO;
             self.counts.count("lost states replaced");
             self.note(Some(node), "replaces its lost state");
         }
@@ -93,7 +94,8 @@ impl World {
         let pause = self.nodes[node].repair_rng.between(Duration::from_millis(1), ASK_AGAIN);
         let me = &self.nodes[node];
         let Some(disk) = me.successor_disk else { return Ok(()) };
-        let (old, cluster) = (node as u64 + 1, me.cluster);
+        let old = node as u64 + 1;
+        let cluster = me.cluster;
         let incarnation = me.incarnation.to_string();
         self.after(pause, WorldEvent::SuccessorDue { node });
         // It stands in for the read barrier.
@@ -117,7 +119,9 @@ impl World {
             }
             let new = &mut self.nodes[place(id)];
             if new.cluster.is_none() {
-                (new.lost, new.cluster, new.incarnation) = (false, cluster, disk);
+                new.lost = false;
+                new.cluster = cluster;
+                new.incarnation = disk;
                 self.note(Some(place(id)), &format!("succeeds n{old}"));
                 self.start(place(id))?;
             }

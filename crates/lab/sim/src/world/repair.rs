@@ -65,7 +65,8 @@ impl Process {
 
     /// The term, vote and log before a turn, if all its events are those of repairs.
     pub(super) fn promised(&self, events: &[Event]) -> Option<Promised> {
-        let (raft, status) = (self.replica.raft(), self.replica.status());
+        let raft = self.replica.raft();
+        let status = self.replica.status();
         let is_repair = |event: &Event| match event {
             Event::Installed(snapshot) => {
                 snapshot.from.is_zero() && snapshot.index <= status.commit
@@ -78,12 +79,14 @@ impl Process {
 
     /// Checks that after such a turn. A timeout may have begun an election in it.
     pub(super) fn check_promised(&self, before: Promised) -> Result<(), Broken> {
-        let (hard, status) = (self.replica.raft().hard_state(), self.replica.status());
+        let hard = self.replica.raft().hard_state();
+        let status = self.replica.status();
         let is_kept = (hard.term, hard.vote) == (before.hard.term, before.hard.vote);
         if status.last >= before.last && (is_kept || status.role != RoleKind::Follower) {
             return Ok(());
         }
-        let (id, last) = (self.directory.node_id, status.last);
+        let id = self.directory.node_id;
+        let last = status.last;
         let message = format!("n{id} had {before:?}, and has {hard:?} and {last:?} after a repair");
         Err(Broken::new("repair-keeps-the-log", message))
     }
@@ -148,7 +151,9 @@ impl World {
         match &message.content {
             Some(Content::Fetch(fetch)) => self.trace_line(|| line(format!("{fetch:?}"))),
             Some(Content::Page(page)) => {
-                let (index, outcome, parts) = (page.index, page.outcome(), page.parts.len());
+                let index = page.index;
+                let outcome = page.outcome();
+                let parts = page.parts.len();
                 self.trace_line(|| line(format!("rows at {index}: {outcome:?}, {parts} parts")));
                 let process = self.nodes[to].process.as_deref_mut().expect("it has arrived");
                 process.repairs.sources.extend((parts > 0).then_some(from));
@@ -227,7 +232,8 @@ impl World {
     /// The applier has met damage.
     pub(super) fn stick(&mut self, node: usize, needs_reload: bool) {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
-        let (event, index) = (process.repairs.hold.stick(needs_reload), process.feed.head().index);
+        let event = process.repairs.hold.stick(needs_reload);
+        let index = process.feed.head().index;
         process.repairs.is_stuck = true;
         let running = self.nodes.iter().filter_map(|node| node.process.as_deref());
         let stuck = running.filter(|process| process.repairs.is_stuck);
@@ -322,7 +328,8 @@ impl World {
         {
             return;
         }
-        let (store, mut next) = (Arc::clone(&process.store), Some(0));
+        let store = Arc::clone(&process.store);
+        let mut next = Some(0);
         while let Some(from) = next {
             match store.verify(from, SCRUB_BYTES) {
                 Ok(position) => next = position,

@@ -36,13 +36,15 @@ impl World {
         }
         process.wakes_at = at;
         process.wake += 1;
-        let (boot, wake) = (Boot { node, count: process.boot }, process.wake);
+        let boot = Boot { node, count: process.boot };
+        let wake = process.wake;
         self.at(at, WorldEvent::Turn { boot, wake });
     }
 
     pub(super) fn turn(&mut self, boot: Boot, wake: u64) -> Result<(), Broken> {
         let node = boot.node;
-        let (now, me) = (self.now, &mut self.nodes[node]);
+        let now = self.now;
+        let me = &mut self.nodes[node];
         let clock = me.clock;
         let paused = me.paused_until;
         let Some(process) = me.running(boot.count) else { return Ok(()) };
@@ -54,7 +56,8 @@ impl World {
             self.wake(node, until.since(now));
             return Ok(());
         }
-        let (shown, wall) = (clock.monotonic(now), clock.wall(now));
+        let shown = clock.monotonic(now);
+        let wall = clock.wall(now);
         self.checks.times.clock_read(node, now, wall, self.speeds);
         let many = process.inbox.len().min(EVENTS_PER_TURN_MAX);
         let mut events: Vec<Event> = process.inbox.drain(..many).collect();
@@ -110,7 +113,8 @@ impl World {
         process.replica.raft().check_invariants();
         let Some(process) = self.nodes[node].process.as_deref() else { return Ok(()) };
         let durable: Vec<_> = self.nodes.iter().map(|node| &node.durable).collect();
-        let (raft, status) = (process.replica.raft(), process.replica.status());
+        let raft = process.replica.raft();
+        let status = process.replica.status();
         let appends = appends(jobs);
         self.checks.appended(node, raft, &appends)?;
         if let Some(topics) = &mut self.checks.topics {
@@ -144,7 +148,8 @@ impl World {
         let follows = status.leader.is_some() && status.role == RoleKind::Follower;
         let covered = process.requested.max((status.term, status.commit));
         if is_awaited && follows && process.deferred > covered {
-            let (id, index) = (node + 1, process.deferred.1);
+            let id = node + 1;
+            let index = process.deferred.1;
             let message =
                 format!("n{id} has a reader, and has not asked for the commit of {index:?}");
             return Err(Broken::new("waiter-is-notified", message));

@@ -83,7 +83,8 @@ impl World {
 
     /// The part of a handshake in which `from` announces its levels.
     pub(super) fn announce(&mut self, from: usize, to: usize) {
-        let (node, support) = (NodeId::new(from as u64 + 1), self.nodes[from].support);
+        let node = NodeId::new(from as u64 + 1);
+        let support = self.nodes[from].support;
         self.nodes[from].has_allowed = self.nodes[from].has_allowed.max(support.allowed);
         let process = self.nodes[to].process.as_deref_mut().expect("it has connected");
         process.inbox.push_back(Event::Announced { node, support });

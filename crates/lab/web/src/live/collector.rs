@@ -90,7 +90,8 @@ async fn sample(shared: Arc<Shared>, address: String) {
     let mut is_confirming = false;
     loop {
         let edition = *shared.edition.borrow();
-        let (asked, began) = (shared.feed.now(), Instant::now());
+        let asked = shared.feed.now();
+        let began = Instant::now();
         let mut pause = INTERVAL;
         match client.cluster().observe(ObserveRequest {}).await {
             Ok(seen) => {

@@ -109,8 +109,10 @@ async fn read(client: &Client, call: &Call) -> Result<Answer, Error> {
 
 /// Renews a session or a lock, or sends the command of a call.
 async fn change(client: &Client, call: &Call) -> Result<Answer, Error> {
-    let (kv, discovery) = (client.kv(), client.discovery());
-    let (sessions, locks) = (client.sessions(), client.locks());
+    let kv = client.kv();
+    let discovery = client.discovery();
+    let sessions = client.sessions();
+    let locks = client.locks();
     // The client library draws the request id.
     let done = match (call.clone(), answers::op(call, "")) {
         (Call::RenewSession { session }, _) => {

@@ -123,7 +123,8 @@ impl Picture {
         seen: &ObserveResponse,
     ) -> Option<u64> {
         let status = seen.status.as_ref()?;
-        let (id, now) = (status.node_id, self.feed.now());
+        let id = status.node_id;
+        let now = self.feed.now();
         let card = self.cards.entry(id).or_default();
         if card.address.get_or_insert_with(|| address.to_owned()) != address {
             return None;

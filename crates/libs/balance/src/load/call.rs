@@ -46,7 +46,8 @@ impl Call {
         load.picks.fetch_add(1, Ordering::Relaxed);
         raise(&load.asked);
         let (sent, extension) = load.monitor.begin(request, role, clock.now());
-        let (is_extended, reading) = (extension.is_some(), Reading::NotBegun);
+        let is_extended = extension.is_some();
+        let reading = Reading::NotBegun;
         (Self { load, clock, sent, is_extended, has_ended: false, reading }, extension)
     }
 

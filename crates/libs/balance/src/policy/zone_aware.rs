@@ -68,7 +68,8 @@ impl<P: Policy> ZoneAware<P> {
             let all = weigh(&mut candidates.all.iter(), wanted);
             if all > 0.0 { (ready(wanted) / all * self.overprovisioning).min(1.0) } else { 0.0 }
         };
-        let (own, others) = (health(true), health(false));
+        let own = health(true);
+        let others = health(false);
         let kept = if own + others < 1.0 { own / (own + others) } else { own };
         let Some(clients) = self.client_share else { return kept };
         let endpoints = ready(true) / (ready(true) + ready(false));

@@ -136,7 +136,8 @@ impl Client {
                     continue;
                 }
             };
-            let (started, request) = (Instant::now(), encode());
+            let started = Instant::now();
+            let request = encode();
             let send_to = |node: &Picked, attempts: &Attempts<'_>, request: Bytes| {
                 let message = self.message(request, attempts);
                 raw::unary(attempts.with_layers(node.clone()), method, message, batches)
@@ -145,7 +146,8 @@ impl Client {
             let silence = attempts.hedge_delay();
             let (at, response) = if let (None, Some(token)) = (silence, attempts.waits_with_jwt()) {
                 let first = send_to(&node, &attempts, request);
-                let (again, mut in_doubt) = (|| send_to(&node, &attempts, encode()), false);
+                let again = || send_to(&node, &attempts, encode());
+                let mut in_doubt = false;
                 let waiting = across_tokens((token, started), first, again, &mut in_doubt);
                 let response = Box::pin(waiting).await;
                 attempts.in_doubt |= in_doubt;
@@ -163,7 +165,8 @@ impl Client {
                                     node.is_silent(silence);
                                 }
                                 let mut second = Box::pin(send_to(&other, &attempts, request));
-                                let (first, second) = ((node, first), (other, second.as_mut()));
+                                let first = (node, first);
+                                let second = (other, second.as_mut());
                                 Box::pin(attempts.first_decisive_response(first, second, silence))
                                     .await
                             }

@@ -27,7 +27,8 @@ pub(super) async fn across_tokens<R, F: Future<Output = Result<R, Status>>>(
             response = &mut old => return response,
             () = credential.replaced(sent_at) => {}
         }
-        let (now, mut new) = (Instant::now(), Box::pin(send()));
+        let now = Instant::now();
+        let mut new = Box::pin(send());
         tokio::select! {
             biased;
             // Even after a grant the repetition must run, because a node revokes what it cannot deliver.

@@ -312,7 +312,8 @@ async fn connect<Q: Resume>(
                 let cluster = client.history.responded(response.metadata());
                 // A stream may end without a response, and has still confirmed its start.
                 cluster.iter().for_each(|cluster| client.history.record(cluster, &request, &()));
-                let (address, responses) = (node.address().into(), response.into_inner());
+                let address = node.address().into();
+                let responses = response.into_inner();
                 return Ok(Connected { address, since, responses, cluster });
             }
             Ok(Err(status)) => client.review_token(status.into(), since),

@@ -77,7 +77,8 @@ struct Current {
 
 impl Current {
     fn new(token: &Token, changed_at: Option<Instant>) -> Self {
-        let (header, is_jwt) = (header(token), token.is_jwt());
+        let header = header(token);
+        let is_jwt = token.is_jwt();
         Self { header, is_jwt, read_at: Instant::now(), changed_at, refused_at: None }
     }
 }
@@ -182,7 +183,8 @@ impl Connect for Connector {
         if let Err(error) = self.check(endpoint) {
             return Box::pin(ready(Err(error.into())));
         }
-        let (connecting, credential) = (self.inner.connect(endpoint), self.credential.clone());
+        let connecting = self.inner.connect(endpoint);
+        let credential = self.credential.clone();
         Box::pin(async move {
             let inner = connecting.await?;
             let connection = Arc::new(Authenticated { inner, credential });

@@ -147,7 +147,8 @@ impl Memory {
         let key = key(counter, name);
         let known = self.recent.remove(&key).or_else(|| self.older.remove(&key));
         let mut seen = known.filter(|seen| seen.cluster == *cluster).unwrap_or_else(|| {
-            let (cluster, none) = (Arc::clone(cluster), (u64::MAX, 0));
+            let cluster = Arc::clone(cluster);
+            let none = (u64::MAX, 0);
             Seen { cluster, all: none, read: none, listed: 0, written: 0 }
         });
         let widen = |(low, high): (u64, u64)| (low.min(value), high.max(value));

@@ -71,7 +71,8 @@ impl LogFollower {
             let error = match self.stream.next().await {
                 Ok(Some(mut response)) => {
                     self.position.advance(&mut response);
-                    (self.search, self.searches) = (None, 0);
+                    self.search = None;
+                    self.searches = 0;
                     return Ok(response);
                 }
                 Ok(None) => Error::broken("the stream ended"),

@@ -277,7 +277,8 @@ impl Registration {
             // The session counts from its own last renewal, so the first renewal is due now.
             Lease::unconfirmed(new_rng(), sent, ttl.unwrap_or(TTL_DEFAULT), sent)
         };
-        let (service, is_probed) = (request.service.clone(), request.probe.is_some());
+        let service = request.service.clone();
+        let is_probed = request.probe.is_some();
         let shared = Arc::new(RegistrationShared { client, request: Mutex::new(request) });
         let (publish, state_watch) = watch::channel(RegistrationState::Registered { again: 0 });
         let registered = Registered {
@@ -520,7 +521,8 @@ impl Renewable for Registered {
 
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
         let discovery = self.shared.client.for_renewals().with_timeout(within).discovery();
-        let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
+        let service = self.service.clone();
+        let instance_id = self.instance_id.clone();
         let request = RenewRequest { service, instance_id, registration_id: self.registration_id };
         let ttl = match discovery.renew(request).await {
             Ok(response) => {
@@ -555,7 +557,8 @@ impl Renewable for Registered {
 
     async fn end(&self, is_awaited: bool) -> Result<DeregisterResponse, Error> {
         let client = self.shared.client.for_release(is_awaited);
-        let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
+        let service = self.service.clone();
+        let instance_id = self.instance_id.clone();
         let registration_id = self.registration_id;
         let request =
             DeregisterRequest { service, instance_id, registration_id, ..Default::default() };

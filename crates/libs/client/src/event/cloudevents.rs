@@ -86,7 +86,9 @@ impl Malformed {
 /// If it violates CloudEvents 1.0 or that format.
 pub fn from_json(text: &str) -> Result<Event, Malformed> {
     let members = json::members(text, false, ATTRIBUTES_MAX).map_err(Malformed::syntax)?;
-    let (mut attributes, mut data, mut base64) = (Attributes::new(), None, None);
+    let mut attributes = Attributes::new();
+    let mut data = None;
+    let mut base64 = None;
     for (n, (name, value)) in members.iter().enumerate() {
         if members[..n].iter().any(|(earlier, _)| earlier == name) {
             return Err(Malformed::new(name, "is given twice"));
@@ -181,7 +183,8 @@ pub fn from_attributes(mut all: Attributes, data: Option<Bytes>) -> Result<Event
 /// the same event, with the same bytes as its payload.
 #[must_use]
 pub fn to_json(event: &RecordedEvent) -> String {
-    let (mut all, mut rest) = (Attributes::new(), Event::default());
+    let mut all = Attributes::new();
+    let mut rest = Event::default();
     let mut set = |name: &str, value: &str| {
         let is_valid = check(name, value).is_ok();
         if is_valid {
@@ -223,10 +226,12 @@ pub fn to_json(event: &RecordedEvent) -> String {
         rest.stream = std::mem::replace(&mut stream, event.stream.escape_debug().to_string());
     }
     // An integer of CloudEvents has only 32 bits, so the numbers are strings.
-    let (version, position) = (event.version.to_string(), event.position.to_string());
+    let version = event.version.to_string();
+    let position = event.position.to_string();
     let place = [stream, version, position, text(event.record_time)];
     all.extend(POSITION_ATTRIBUTES.into_iter().map(str::to_owned).zip(place));
-    (rest.tags, rest.headers) = (event.tags.clone(), event.headers.clone());
+    rest.tags = event.tags.clone();
+    rest.headers = event.headers.clone();
     if rest != Event::default() {
         all.insert(REST.to_owned(), BASE64.encode(rest.encode_to_vec()));
     }

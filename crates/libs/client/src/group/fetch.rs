@@ -22,8 +22,9 @@ impl Groups {
     ) -> Result<FetchResponse, Error> {
         let wait = bounded(wait);
         let request = FetchRequest { wait: wait.try_into().ok(), ..request.clone() };
-        let (group, client, cleaner) =
-            (request.group.clone(), self.client.clone(), self.client.clone());
+        let group = request.group.clone();
+        let client = self.client.clone();
+        let cleaner = self.client.clone();
         let call = async move {
             let limit = Limit::Waiting(client.timeout + wait);
             client.call_within(limit, request, |fetch| fetch.wait.as_mut(), &mut |_| ()).await

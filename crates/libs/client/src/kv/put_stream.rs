@@ -299,7 +299,8 @@ impl StreamShared {
         if buffer.puts.is_empty() || !(partly || closed || self.is_full(&buffer)) {
             return None;
         }
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for put in buffer.puts.iter().take(self.message_puts) {
             if count > 0 && bytes + size(put) > MESSAGE_BYTES_MAX {
                 break;
@@ -368,7 +369,8 @@ impl StreamSender {
         let mut limit =
             Limit::Outage { first: client.timeout, established: client.reconnect_timeout };
         loop {
-            let (started, before) = (Instant::now(), self.acknowledged());
+            let started = Instant::now();
+            let before = self.acknowledged();
             let attempts = outage.get_or_insert_with(|| {
                 Attempts::new(&client, PutStreamRequest::METHOD.effect, limit)
             });
@@ -414,7 +416,8 @@ impl StreamSender {
             Err(_) => return Err(Error::broken("no response")),
         };
         let shared = Arc::clone(&self.shared);
-        let (mut opening, mut open) = (true, true);
+        let mut opening = true;
+        let mut open = true;
         loop {
             if self.gather() {
                 drop(sender);

@@ -320,7 +320,8 @@ impl Resume for Watching {
         self.repeated -= again;
         if response.revision > 0 && self.request.start_revision != response.revision + 1 {
             self.request.start_revision = response.revision + 1;
-            (self.delivered, self.repeated) = (0, 0);
+            self.delivered = 0;
+            self.repeated = 0;
         }
         if !response.fragment {
             return Disposition::Deliver;

@@ -56,7 +56,8 @@ impl Kv {
             lease_id,
             ..Default::default()
         };
-        let (kv, caller) = (self.clone(), CancellationToken::new());
+        let kv = self.clone();
+        let caller = CancellationToken::new();
         let _leaves_if_dropped = caller.clone().drop_guard();
         let write = async move { kv.put_with_lease(request, open, &caller).await };
         DetachOnDrop::new(write, Duration::MAX, |_| async {}).await
@@ -69,13 +70,15 @@ impl Kv {
         caller: &CancellationToken,
     ) -> Result<PutResponse, Error> {
         let lease_id = open.lease_id;
-        let (sessions, current) = (self.client.sessions(), Range::key(request.key.clone()));
+        let sessions = self.client.sessions();
+        let current = Range::key(request.key.clone());
         let (opened, before) = tokio::join!(sessions.open(open), self.range(current.keys_only()));
         opened?;
         // A late put could overwrite what the caller has written since.
-        let written = match caller.is_cancelled() {
-            true => Err(Error::invalid("the caller has left")),
-            false => self.put(PutRequest { lease_id, ..request }).await,
+        let written = if caller.is_cancelled() {
+            Err(Error::invalid("the caller has left"))
+        } else {
+            self.put(PutRequest { lease_id, ..request }).await
         };
         let unused = match &written {
             // A caller that may not read the key leaves the old lease to expire.

@@ -131,7 +131,8 @@ impl Claim {
 
     /// Resolves when the lease is lost. Checks the clock itself.
     pub(crate) fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
-        let (changes, clock) = (self.lease.subscribe(), self.clock);
+        let changes = self.lease.subscribe();
+        let clock = self.clock;
         lost(changes, clock)
     }
 
@@ -217,7 +218,9 @@ impl<R: Renewable> KeptAlive<R> {
 impl<R: Renewable> Drop for KeptAlive<R> {
     fn drop(&mut self) {
         self.claim.change(|lease, _| lease.end(LostReason::Released));
-        if let Some(order) = self.order.take().filter(|_| !self.expires_if_dropped) {
+        if let Some(order) = self.order.take()
+            && !self.expires_if_dropped
+        {
             // The task may be gone.
             let _ = order.send(None);
         }

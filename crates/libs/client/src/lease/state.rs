@@ -182,7 +182,8 @@ impl Lease {
             valid_until = valid_until.max(before);
         }
         self.ttl = ttl.unwrap_or(self.ttl);
-        let (first, last) = (self.ttl / EARLIEST_RENEWAL_DIVISOR, self.ttl / RENEWAL_DIVISOR);
+        let first = self.ttl / EARLIEST_RENEWAL_DIVISOR;
+        let last = self.ttl / RENEWAL_DIVISOR;
         self.renew_at = sent.after(self.rng.between(first, last).max(RETRY_DELAY_MIN));
         self.state = LeaseState::Held { valid_until };
         self.last = None;

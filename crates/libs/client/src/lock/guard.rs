@@ -365,7 +365,8 @@ impl Renewable for HeldGrant {
 
     async fn end(&self, is_awaited: bool) -> Result<ReleaseResponse, Error> {
         let client = self.client.for_release(is_awaited);
-        let (name, fencing_token) = (self.name.clone(), self.fencing_token);
+        let name = self.name.clone();
+        let fencing_token = self.fencing_token;
         let request = ReleaseRequest { name, fencing_token, ..Default::default() };
         client.locks().release(request).await
     }

@@ -19,8 +19,9 @@ pub fn from_json<'a>(object: &str, names: impl Iterator<Item = &'a str>) -> Stri
 /// Text as a cell.
 #[must_use]
 pub fn cell(text: &str) -> String {
-    match text.is_empty() || text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text.to_owned(),
+    if text.is_empty() || text.contains([',', '"', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text.to_owned()
     }
 }

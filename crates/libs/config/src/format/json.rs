@@ -25,7 +25,8 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Reads the next number outside of strings, which serde_json has just accepted.
     fn number<E: de::Error>(self) -> Result<Value, E> {
-        let (mut quoted, mut escaped) = (false, false);
+        let mut quoted = false;
+        let mut escaped = false;
         let rest = self.rest.get().trim_start_matches(|c: char| {
             quoted ^= c == '"' && !escaped;
             escaped = c == '\\' && !escaped;

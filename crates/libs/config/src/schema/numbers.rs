@@ -72,7 +72,8 @@ impl Verdicts {
         let verdict = verdicts.entry(keyword.to_owned()).or_default();
         verdict.applications += 1;
         let Value::Number(number) = value else { return };
-        let (exact, exact_bound) = (Digits::of(number), Digits::of(bound));
+        let exact = Digits::of(number);
+        let exact_bound = Digits::of(bound);
         let [float, float_bound] = [number, bound].map(|of| of.as_f64().unwrap_or_default());
         let order = exact.compare(&exact_bound);
         let is_exclusive = !flag(keyword).is_empty() && schema[flag(keyword)] == true;

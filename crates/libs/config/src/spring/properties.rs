@@ -28,7 +28,8 @@ impl Unit {
 pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Properties>, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut lines = (1_u32..).zip(text.split('\n'));
-    let (mut parts, mut part) = (Vec::new(), Properties::default());
+    let mut parts = Vec::new();
+    let mut part = Properties::default();
     // The first character of the previous line, if that is a comment.
     let mut comment = None;
     while let Some((number, line)) = lines.next() {

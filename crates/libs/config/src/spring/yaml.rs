@@ -105,7 +105,8 @@ impl<'a> Reader<'a> {
     /// Where the last event's node begins. The parser's span omits an anchor, a tag and the header of
     /// a block scalar; otherwise only punctuation and comments are between two events.
     fn origin(&self, is_omitted: bool) -> (usize, usize) {
-        let (from, to) = (self.previous.end, self.span.start);
+        let from = self.previous.end;
+        let to = self.span.start;
         let gap = from.byte_offset().zip(to.byte_offset());
         let gap = gap.and_then(|(from, to)| self.text.get(from..to)).unwrap_or_default();
         let found = gap.split('\n').enumerate().find_map(|(index, line)| {

@@ -233,7 +233,8 @@ impl<P: Process> ProcessManager<P> {
         let identity = self.cluster.identity().await?;
         if self.progress().await?.is_none() {
             // A group counts only the events that are removed after its creation.
-            let (prefixes, tolerance) = (selection.prefixes(), selection.tolerance);
+            let prefixes = selection.prefixes();
+            let tolerance = selection.tolerance;
             if !self.from_end
                 && let Some(gap) =
                     gaps::find(&self.cluster, &prefixes, tolerance, &self.records).await?
@@ -400,7 +401,9 @@ impl<P: Process> Run<'_, P> {
         };
         if settlement.action() == Action::Retry && self.manager.retry(is_parked).await? {
             tracing::warn!(process = P::NAME, position, "event parked");
-            (settlement.action, settlement.delay, stop) = (Action::Park.into(), None, None);
+            settlement.action = Action::Park.into();
+            settlement.delay = None;
+            stop = None;
         }
         // In a restored cluster, the position may belong to another event.
         self.manager.retry(|| self.check_identity()).await?;
@@ -497,7 +500,8 @@ impl<P: Process> Run<'_, P> {
     /// fails or this process ends.
     async fn run_timer(&self, due: Due, data: bytes::Bytes) -> Result<(), ProcessError> {
         let ProcessManager { cluster, timers, process, .. } = self.manager;
-        let (key, kv) = (due.key(timers), cluster.client.kv());
+        let key = due.key(timers);
+        let kv = cluster.client.kv();
         let later = Due { at: clock::now() + PAUSE_MAX, ..due };
         let postpone = Txn::new()
             .when(Condition::exists(key.clone()))

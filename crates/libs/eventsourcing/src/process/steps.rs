@@ -108,7 +108,8 @@ impl Steps {
         after: Duration,
         about: &T,
     ) -> Result<(), BoxError> {
-        let (id, data) = (self.next(), serde_json::to_vec(about)?);
+        let id = self.next();
+        let data = serde_json::to_vec(about)?;
         if serde_json::from_slice::<T>(&data)? != *about {
             return Err("the value of the timer differs after it was written and read".into());
         }
@@ -151,7 +152,8 @@ impl Due {
             let millis = Duration::from_millis(parts.next()?.parse().ok()?);
             SystemTime::UNIX_EPOCH.checked_add(millis)
         };
-        let (at, due) = (time()?, time()?);
+        let at = time()?;
+        let due = time()?;
         Some(Self { at, due, id: parts.next()?.to_owned() })
     }
 }

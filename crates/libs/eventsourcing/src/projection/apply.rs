@@ -207,7 +207,8 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
             if activate {
                 self.projection.activate(&mut view).await.map_err(Failure::View)?;
             }
-            (checkpoint.position, checkpoint.activate) = (done.max(reached), activate);
+            checkpoint.position = done.max(reached);
+            checkpoint.activate = activate;
             progress.active |= activate;
             progress.position = Some(checkpoint.position);
             progress.origin = Some(checkpoint.origin.clone());

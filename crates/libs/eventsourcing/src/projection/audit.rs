@@ -118,7 +118,8 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
 
     /// If the event before still exists, the view has it, even if release 0.1 did not note that.
     async fn has_predecessor(&self, event: &RecordedEvent) -> Result<bool, StoreError> {
-        let (stream, from) = (event.stream.clone(), event.version - 1);
+        let stream = event.stream.clone();
+        let from = event.version - 1;
         match first_event(self.store, ReadRequest { stream, from, ..Default::default() }).await {
             Err(StoreError::Trimmed(_)) => Ok(false),
             found => Ok(found?.is_some_and(|event| event.version == from)),
@@ -140,7 +141,8 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
         origin: &Origin,
         events: &[RecordedEvent],
     ) -> Result<Option<Gap>, ProjectionError> {
-        let (prefixes, tolerance) = (self.selection.prefixes(), self.selection.tolerance);
+        let prefixes = self.selection.prefixes();
+        let tolerance = self.selection.tolerance;
         let floor = origin.verified.max(self.state.accepted);
         let mut survey =
             gaps::survey(self.store, &prefixes, tolerance, origin.verified, floor).await?;

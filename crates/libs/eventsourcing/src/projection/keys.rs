@@ -408,7 +408,8 @@ impl Views for Keys {
         version: u32,
         streams: &[String],
     ) -> Result<BTreeMap<String, u64>, BoxError> {
-        let (name, mut found) = (&self.path(name), BTreeMap::new());
+        let name = &self.path(name);
+        let mut found = BTreeMap::new();
         let Some((own, _)) = self.versions(name).await?.positions.remove(&version) else {
             return Ok(found);
         };

@@ -97,7 +97,9 @@ impl<T> MemoryView<T> {
         let (view, origin, store) = {
             let saved = changes.wait_for(|saved| includes(saved) || saved.stopped.is_some()).await;
             let saved = saved.expect("this holds the sender");
-            if let Some(reason) = saved.stopped.clone().filter(|_| !includes(&saved)) {
+            if let Some(reason) = saved.stopped.clone()
+                && !includes(&saved)
+            {
                 return Err(ReadError::Stopped(reason));
             }
             (Arc::clone(&saved.view), saved.progress.origin.clone(), saved.store.clone())
@@ -152,7 +154,8 @@ impl<T: Clone + Send + Sync + 'static> Views for MemoryView<T> {
         let saved = self.current.send_if_modified(|saved| {
             let same = saved.commits == draft.commits;
             if same {
-                (saved.view, saved.stopped) = (draft.view, None);
+                saved.view = draft.view;
+                saved.stopped = None;
                 saved.commits += 1;
                 saved.progress.position = Some(checkpoint.position);
                 saved.progress.origin = Some(checkpoint.origin);

@@ -132,7 +132,8 @@ impl Origin {
                 return Err(ProjectionError::OtherSelection);
             }
         }
-        let (verified, inherited) = (self.verified.min(position), self.inherited.min(position));
+        let verified = self.verified.min(position);
+        let inherited = self.inherited.min(position);
         Ok((position, Self { last: self.last, verified, inherited, ..now }))
     }
 }

@@ -125,13 +125,15 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     /// # Errors
     /// [`ProjectionError::Restored`] if the view is ahead of the store; or if either cannot be reached.
     pub async fn accept_restore(&self, reason: &str) -> Result<(), ProjectionError> {
-        let (views, selection) = (&self.applier.views, self.applier.projection.events());
+        let views = &self.applier.views;
+        let selection = self.applier.projection.events();
         let (view, progress) =
             views.begin(P::NAME, P::VERSION).await.map_err(ProjectionError::View)?;
         let (Some(position), Some(mut origin)) = (progress.position, progress.origin) else {
             return Ok(());
         };
-        (origin.store, origin.is_obsolete) = (self.store.identity().await?, false);
+        origin.store = self.store.identity().await?;
+        origin.is_obsolete = false;
         let origin = origin.adopt(&*self.store, &selection, position).await?;
         let record = Record { position: Some(position), ..Record::because(reason) };
         self.records.add(RESTORE_ACCEPTED, record).await?;
@@ -157,7 +159,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
 
     /// Checks that the store continues the view's history, and returns the view's origin.
     async fn resume(&self, selection: &Selection) -> Result<Origin, ProjectionError> {
-        let (store, views) = (&*self.store, &self.applier.views);
+        let store = &*self.store;
+        let views = &self.applier.views;
         loop {
             let now = Origin::new(store.identity().await?, selection);
             let begun = views.begin(P::NAME, P::VERSION).await;
@@ -199,7 +202,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
         let mut origin = self.resume(selection).await?;
         // Prepares the view, if this is the beginning.
         let begun = self.applier.apply(Batch { origin: Some(&origin), ..Batch::default() }).await?;
-        let (mut after, mut active) = (begun.position.unwrap_or_default(), begun.active);
+        let mut after = begun.position.unwrap_or_default();
+        let mut active = begun.active;
         origin = begun.origin.unwrap_or(origin);
         let mut audit = Audit {
             store: &*self.store,
@@ -209,7 +213,9 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
             state: AuditState::new(&origin, after),
         };
         let mut responses = self.store.subscribe(subscription(selection, &origin, after));
-        let (mut is_first, mut caught_up, mut through) = (true, false, after);
+        let mut is_first = true;
+        let mut caught_up = false;
+        let mut through = after;
         // When to save a position that no event of this projection has.
         let mut save_at = None;
         loop {
@@ -224,7 +230,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
                 if !std::mem::take(&mut is_first) && !response.cluster_id.is_empty() {
                     return Ok(None);
                 }
-                let (before, last) = (through, response.events.last());
+                let before = through;
+                let last = response.events.last();
                 through =
                     through.max(response.position).max(last.map_or(0, |event| event.position));
                 audit.check(&origin, &response, through - before).await?;
@@ -233,7 +240,8 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
             caught_up |= reached;
             let overdue = save_at.is_some_and(|at| at <= Instant::now());
             if !events.is_empty() || *reached || (caught_up && !active) || overdue {
-                let (expected, evidence) = (Some(&origin), audit.state.evidence);
+                let expected = Some(&origin);
+                let evidence = audit.state.evidence;
                 let batch = Batch {
                     after,
                     events,
@@ -244,9 +252,11 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
                     parked: &[],
                 };
                 let progress = self.apply(batch).await?;
-                (active, origin) = (progress.active, progress.origin.unwrap_or(origin));
+                active = progress.active;
+                origin = progress.origin.unwrap_or(origin);
                 audit.state.saved(&origin, progress.position.unwrap_or_default());
-                (after, save_at) = (through, None);
+                after = through;
+                save_at = None;
                 self.status.recover();
             } else if through > after {
                 save_at.get_or_insert_with(|| Instant::now() + PROGRESS_PAUSE);

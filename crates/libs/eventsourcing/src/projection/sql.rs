@@ -71,7 +71,8 @@ fn progress(rows: Vec<(i64, i64, bool, Option<String>)>, own: i64) -> Result<Pro
         }
         progress.active |= version >= own && active;
         if version == own {
-            (progress.position, progress.origin) = (Some(position), origin);
+            progress.position = Some(position);
+            progress.origin = origin;
         }
     }
     Ok(progress)

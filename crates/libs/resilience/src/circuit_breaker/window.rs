@@ -107,7 +107,8 @@ impl Window {
         match self {
             Self::Calls(calls) => {
                 calls.slots.fill(0);
-                (calls.next, calls.sum) = (0, Tally::default());
+                calls.next = 0;
+                calls.sum = Tally::default();
             }
             Self::Time(time) => {
                 time.slots.fill(Tally::default());

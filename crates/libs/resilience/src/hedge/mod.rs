@@ -75,7 +75,8 @@ impl Config {
     /// # Errors
     /// The first invalid parameter.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
-        let (hour, copies) = (Duration::from_hours(1), (1..=5).contains(&self.copies_max));
+        let hour = Duration::from_hours(1);
+        let copies = (1..=5).contains(&self.copies_max);
         ConfigError::range(copies, "copies_max", "1 to 5")?;
         match self.delay {
             Delay::Fixed(delay) => ConfigError::range(delay <= hour, "delay", "0 to 1 h")?,

@@ -91,7 +91,8 @@ impl Failure {
 
     fn in_error(error: &(dyn Error + 'static)) -> Option<Self> {
         let failure = |not_done| {
-            let (code, pushback) = (Code::Unavailable, Pushback::None);
+            let code = Code::Unavailable;
+            let pushback = Pushback::None;
             Some(Self { code, not_done, claims_not_done: not_done, pushback })
         };
         if NotSent::is_in(error) || causes(error).any(is_refused) {

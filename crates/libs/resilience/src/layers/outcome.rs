@@ -190,7 +190,8 @@ pub(super) fn observe_until(
         ended(Outcome::Status(code), response.headers(), Reading::NotBegun);
         return response;
     }
-    let (reading, ended) = (Reading::NotBegun, Some(ended));
+    let reading = Reading::NotBegun;
+    let ended = Some(ended);
     response.map(|body| Body::new(Observed { body, reading, first_message, ended }))
 }
 

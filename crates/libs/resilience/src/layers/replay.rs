@@ -31,7 +31,8 @@ impl Replay {
     /// # Errors
     /// The original body, if it cannot be stored.
     pub fn keep(mut body: Body, bytes_max: usize) -> Result<Self, Body> {
-        let (mut kept, mut bytes) = (Self::default(), 0);
+        let mut kept = Self::default();
+        let mut bytes = 0;
         // The reader of the rest polls again, and is woken then.
         let mut context = Context::from_waker(Waker::noop());
         let odd = loop {

@@ -129,7 +129,9 @@ struct Followed {
 
 impl Followed {
     fn read(&mut self, mut data: &[u8]) {
-        while let Some((byte, rest)) = data.split_first().filter(|_| self.prefix < PREFIX_BYTES) {
+        while let Some((byte, rest)) = data.split_first()
+            && self.prefix < PREFIX_BYTES
+        {
             self.left = if self.prefix == 0 { 0 } else { self.left << 8 | u64::from(*byte) };
             self.prefix += 1;
             data = rest;
@@ -163,7 +165,9 @@ impl HttpBody for Followed {
             Poll::Pending if is_open => self.progress.set(INCOMPLETE),
             Poll::Pending => {}
             Poll::Ready(Some(Ok(frame))) if !self.body.is_end_stream() => {
-                if let Some(data) = frame.data_ref().filter(|_| is_open) {
+                if let Some(data) = frame.data_ref()
+                    && is_open
+                {
                     self.read(data);
                 }
             }

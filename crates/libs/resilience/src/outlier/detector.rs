@@ -195,7 +195,8 @@ impl<K: Ord + Clone> Detector<K> {
 
     /// Whether another host can be ejected: according to A50's percentage, but always one.
     fn has_capacity(&self) -> bool {
-        let (ejected, all) = (self.ejected() as u64, self.hosts.len() as u64);
+        let ejected = self.ejected() as u64;
+        let all = self.hosts.len() as u64;
         ejected == 0 || ejected * 100 < u64::from(self.config.0.max_ejection_percent) * all
     }
 

@@ -145,7 +145,8 @@ impl RateLimiter {
         if n > self.config.config.burst {
             return Err(Instant::FAR);
         }
-        let (reach, cost) = (self.config.reach(), self.config.interval * u64::from(n));
+        let reach = self.config.reach();
+        let cost = self.config.interval * u64::from(n);
         let latest = now.after(wait_max).as_nanos();
         let mut before = self.ahead.load(Relaxed);
         loop {

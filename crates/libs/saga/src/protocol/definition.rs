@@ -149,7 +149,8 @@ impl Definition {
     }
 
     pub(super) fn check(&self) -> Result<(), Invalid> {
-        let (count, attempts) = (self.steps.len(), self.attempts);
+        let count = self.steps.len();
+        let attempts = self.attempts;
         if !(1..=STEPS_MAX).contains(&count) {
             return Err(Invalid(format!("the saga has {count} steps; give it 1 to {STEPS_MAX}")));
         }

@@ -160,7 +160,8 @@ impl Machine {
             let limit = if is_action { ACTION_WAIT_MAX } else { PAUSE_MAX };
             return Output::Wait(retry.min(now.after(limit)));
         }
-        let (step, operation) = (saga.due_step(), saga.operation);
+        let step = saga.due_step();
+        let operation = saga.operation;
         let target = step.url(operation).and_then(|url| url.parse().ok());
         Output::Call(Request {
             call: Call {
@@ -221,7 +222,8 @@ impl Machine {
     }
 
     fn stick(&self, saga: &mut Saga, error: &str) -> Output {
-        (saga.state, saga.error) = (State::Stuck, fit(error));
+        saga.state = State::Stuck;
+        saga.error = fit(error);
         let event = entry(&self.id, EventType::SagaStuck, &saga.due_step().name, &saga.error);
         self.write(saga, vec![event])
     }

@@ -158,7 +158,8 @@ impl Saga {
 
     /// Moves on after the call that was due has succeeded, and returns the event for that.
     pub(super) fn succeed(&mut self) -> EventType {
-        let (at, count) = (self.step, self.definition.steps.len());
+        let at = self.step;
+        let count = self.definition.steps.len();
         let (kind, operation, steps) = match self.operation {
             Operation::Action if at + 1 < count => {
                 (EventType::StepSucceeded, Operation::Action, at + 1..count)
@@ -183,8 +184,12 @@ impl Saga {
         let is_undone = operation == Operation::Compensate;
         let next = if is_undone { steps.next_back() } else { steps.next() };
         if let Some(step) = next {
-            (self.state, self.operation, self.step) = (State::Running, operation, step);
-            (self.failures, self.deadline_ms, self.retry_ms) = (0, 0, 0);
+            self.state = State::Running;
+            self.operation = operation;
+            self.step = step;
+            self.failures = 0;
+            self.deadline_ms = 0;
+            self.retry_ms = 0;
             self.error.clear();
         } else {
             self.state = if is_undone { State::Compensated } else { State::Completed };

@@ -154,7 +154,8 @@ impl Membership {
 
     /// Resolves when the assignment has not shown the member as present for a while.
     async fn absent(&self) {
-        let (id, session) = (&self.instance.instance_id, SessionId::new(self.instance.session_id));
+        let id = &self.instance.instance_id;
+        let session = SessionId::new(self.instance.session_id);
         let is = |present: bool| {
             self.shared.until(move |state: &mut State| {
                 (state.assignment.is_present(id, session) == present).then_some(())

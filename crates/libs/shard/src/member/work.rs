@@ -37,7 +37,8 @@ pub(super) type Start = Box<dyn Fn(u32, Callback) -> BoxFuture<Result<(), BoxErr
 /// Hides the handler's type, so that the member's code is compiled once.
 pub(super) fn erase<H: Handler>(handler: Arc<H>, set: Arc<str>) -> Start {
     Box::new(move |shard, callback| {
-        let (handler, set) = (Arc::clone(&handler), Arc::clone(&set));
+        let handler = Arc::clone(&handler);
+        let set = Arc::clone(&set);
         Box::pin(async move {
             match callback {
                 Callback::Prepare => handler.prepare(shard).await,
@@ -74,7 +75,8 @@ pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infall
         };
         for (shard, callback) in due {
             let work = catch_panic_async(start(shard, callback));
-            let (shared, permits) = (Arc::clone(shared), Arc::clone(&permits));
+            let shared = Arc::clone(shared);
+            let permits = Arc::clone(&permits);
             running.spawn(async move {
                 let _permit = match callback {
                     Callback::Acquire(_) => permits.acquire().await.ok(),

@@ -134,7 +134,9 @@ impl Slot {
         if let Role::Serve(token) | Role::Release(token) = self.role {
             self.ended = self.ended.max(token);
         }
-        (self.role, self.failures, self.retry_at) = (role, 0, None);
+        self.role = role;
+        self.failures = 0;
+        self.retry_at = None;
     }
 
     /// The role to act on: a member that stops releases what it has, and takes nothing.
@@ -192,7 +194,8 @@ impl Machine {
     pub fn opened(&mut self, instance_id: &str, session: SessionId, valid_until: Instant) {
         self.lose();
         instance_id.clone_into(&mut self.instance_id);
-        (self.session, self.valid_until) = (Some(session), valid_until);
+        self.session = Some(session);
+        self.valid_until = valid_until;
     }
 
     /// Sets the deadline for the session after a renewal.
@@ -234,7 +237,8 @@ impl Machine {
     fn role_in(&self, shard: &Shard) -> Role {
         let Some(session) = self.session.map(SessionId::value) else { return Role::None };
         let token = FencingToken::new(shard.fencing_token);
-        let (owns, is_next) = (shard.session_id == session, shard.next_session_id == session);
+        let owns = shard.session_id == session;
+        let is_next = shard.next_session_id == session;
         match shard.state() {
             State::Owned | State::Preparing if owns => Role::Serve(token),
             State::Releasing if owns => Role::Release(token),

@@ -125,7 +125,8 @@ impl Caller<'_, '_> {
 
     fn check(&mut self, mut arguments: Vec<Expr>, has_any: bool) -> Result<Expr> {
         use Aggregation::{Avg, Collect, Count, First, Last, Max, Min, Spread, Sum};
-        let (name, span) = (self.name, self.span);
+        let name = self.name;
+        let span = self.span;
         let text = |text: &str| literal(Value::String(text.into()), Type::String);
         let is_true = |flag: &Expr| flag.kind == ExprKind::Literal(Value::Bool(true));
         if name == "COUNT" && arguments.len() > 1 {

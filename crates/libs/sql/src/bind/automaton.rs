@@ -102,7 +102,8 @@ impl Builder<'_> {
             }
         } else {
             self.loops += 1;
-            let (start, back) = (self.positions.len(), ACCEPT - self.loops);
+            let start = self.positions.len();
+            let back = ACCEPT - self.loops;
             let again = self.primary(factor, &[back])?;
             let after = or_leave(self, &again)?;
             for index in start..self.positions.len() {

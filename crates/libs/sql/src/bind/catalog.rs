@@ -184,7 +184,8 @@ impl Catalog {
         Ok(match syntax {
             Syntax::Create { alias, if_not_exists, or_replace, temporary, definition } => {
                 let relation = binder.create(&alias, &definition, size)?;
-                let (Ident { value: name, span, .. }, uses) = (alias.name, binder.uses());
+                let Ident { value: name, span, .. } = alias.name;
+                let uses = binder.uses();
                 if (or_replace || temporary) && !if_not_exists && uses.contains(&name) {
                     return fail(span, format!("`{name}` would read itself; choose another name"));
                 }
@@ -265,7 +266,8 @@ impl Catalog {
     /// write to that table, and a query without a name would take that of its stream.
     fn check_target(&self, insert: &Insert) -> Result<(), SqlError> {
         let Ident { value: name, span, .. } = &insert.stream;
-        let (definition, is_view) = (self.definitions.get(name), self.views.contains_key(name));
+        let definition = self.definitions.get(name);
+        let is_view = self.views.contains_key(name);
         let problem = if insert.is_bare && (is_view || definition.is_some()) {
             format!("INSERT INTO the source or view `{name}` is not supported")
         } else if insert.name.is_none() && (is_view || definition.is_some_and(|sql| is_stored(sql)))
@@ -295,7 +297,8 @@ impl Catalog {
         sql: &str,
     ) -> Result<Query, SqlError> {
         let mut query = self.binder().outermost(query, true, sql)?;
-        let (given, needed) = (names.len(), query.columns.len());
+        let given = names.len();
+        let needed = query.columns.len();
         for (at, name) in names.iter().enumerate() {
             if given != needed {
                 return fail(
@@ -337,7 +340,9 @@ impl Catalog {
     /// The columns of a source or view, each with a remark such as its watermark.
     pub fn describe(&self, name: &str) -> Result<Vec<(Column, String)>, SqlError> {
         let relation = self.binder().named(&Ident::with_span(START, name))?;
-        if let Some(view) = self.views.get(name).filter(|_| !self.definitions.contains_key(name)) {
+        if let Some(view) = self.views.get(name)
+            && !self.definitions.contains_key(name)
+        {
             let remarks = view.columns.iter().map(|(column, _)| remark(&view.key, column));
             return Ok(relation.columns().into_iter().zip(remarks).collect());
         }

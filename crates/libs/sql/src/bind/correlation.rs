@@ -182,7 +182,8 @@ pub(super) fn subplan(
     is_single: bool,
 ) -> Result<Subplan> {
     let Relation { mut plan, names } = relation;
-    let (id, width) = (subquery.id, names.len());
+    let id = subquery.id;
+    let width = names.len();
     let ty = plan.columns[0].ty.clone();
     if !subquery.is_scalar {
         // NOT IN asks whether there is a NULL. For that, its join needs only two distinct rows.

@@ -96,7 +96,9 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
         name.hidden |= WINDOW_COLUMNS.contains(&name.column.as_str());
     }
     names.extend(WINDOW_COLUMNS.map(Name::new));
-    if let Some(zone) = call.zone.as_ref().filter(|_| input.plan.columns[time].ty == Type::Date) {
+    if let Some(zone) = call.zone.as_ref()
+        && input.plan.columns[time].ty == Type::Date
+    {
         return fail(
             zone.span,
             "a DATE has no time of day that ZONE could convert; leave ZONE out",

@@ -73,7 +73,8 @@ impl Scope<'_> {
             Some(bound) if reads_now(&bound.expr) => bound,
             other => return Ok((other, Vec::new())),
         };
-        let (mut rest, mut comparisons) = (Vec::new(), Vec::new());
+        let mut rest = Vec::new();
+        let mut comparisons = Vec::new();
         for condition in expr.conjuncts().into_iter().flat_map(halves) {
             if !reads_now(&condition) {
                 rest.push(condition);
@@ -119,7 +120,8 @@ pub fn may_follow_time(sql: &str) -> bool {
 /// The time after SINCE, in milliseconds since 1970.
 pub(super) fn since(ast: &ast::Expr, budget: &mut Budget) -> Result<i64> {
     let span = position(ast);
-    let (unit, now) = (Relation::unit(), budget.now.unwrap_or_default());
+    let unit = Relation::unit();
+    let now = budget.now.unwrap_or_default();
     let mut scope = Scope::new(&unit, budget);
     scope.now = Some(integer(now, Type::Timestamp));
     let time = scope.bind(ast, Level::Columns)?;

@@ -201,7 +201,8 @@ impl Scope<'_> {
             Ok(Some(sign * length))
         };
         let bounds = (&frame.start_bound, frame.end_bound.as_ref().unwrap_or(&CurrentRow));
-        let (start, end) = (offset(bounds.0)?, offset(bounds.1)?);
+        let start = offset(bounds.0)?;
+        let end = offset(bounds.1)?;
         if matches!(bounds, (Following(None), _) | (_, Preceding(None)))
             || end.is_some() && start > end
         {
@@ -292,7 +293,9 @@ pub(super) fn overs(
             arrival = Some(plan.columns.len());
             let all = Over { partition: Vec::new(), order: Vec::new(), extent: over.extent };
             plan = analytic(plan, all, vec![OverCall::RowNumber], span, budget)?;
-        } else if let Some(column) = arrival.filter(|_| restores.next_if_eq(&at).is_some()) {
+        } else if let Some(column) = arrival
+            && restores.next_if_eq(&at).is_some()
+        {
             let order = vec![SortKey { column, descending: false, nulls_first: true }];
             plan = numbered(plan, Vec::new(), order, UNLIMITED);
         }
@@ -318,7 +321,8 @@ fn needs_arrival(operators: &[Shared], roles: &[Role], budget: &Budget) -> Vec<u
     if !budget.ends || has_window {
         return Vec::new();
     }
-    let (mut found, mut is_sorted) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut is_sorted = false;
     for (at, Shared { over, calls, .. }) in
         operators.iter().enumerate().filter(|(_, of)| of.stage == Stage::Whole)
     {

@@ -107,7 +107,8 @@ fn order(input: &Relation, syntax: &Recognize) -> Result<(usize, Vec<SortKey>)> 
         };
         keys.push(sort_key(key, input.find(None, name)?));
     }
-    let (first, span) = (keys.remove(0), position(&syntax.order[0].expr));
+    let first = keys.remove(0);
+    let span = position(&syntax.order[0].expr);
     if first.descending {
         return fail(span, "expected the time attribute in ascending order");
     }

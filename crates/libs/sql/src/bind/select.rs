@@ -46,7 +46,9 @@ pub(super) fn select(
     rank: &mut Option<Span>,
 ) -> Result<Selected> {
     let mut scope = Scope::new(&input, budget);
-    (scope.windows, scope.outer, scope.subplans) = (&select.windows, outer, subplans);
+    scope.windows = &select.windows;
+    scope.outer = outer;
+    scope.subplans = subplans;
     for (index, NamedWindow { name, .. }) in select.windows.iter().enumerate() {
         if select.windows[..index].iter().any(|other| other.name.value == name.value) {
             return fail(name.span, format!("the window `{}` is defined twice", name.value));
@@ -106,7 +108,9 @@ pub(super) fn select(
     plan = slide(plan.filter(all_of(conditions)), filter_times, |time| placed(time, &places));
     if groups {
         plan = aggregate(plan, &mut found, (later, &mut link), &input.names, budget)?;
-        if let Some(outer) = outer.filter(|_| is_single) {
+        if let Some(outer) = outer
+            && is_single
+        {
             plan = link.pad(plan, outer);
         }
     }

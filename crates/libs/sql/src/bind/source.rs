@@ -68,7 +68,8 @@ pub(super) fn source(
     }
     let implicit = first_implicit..fields.len();
     let format = format(schema)?;
-    let (is_primary, event_key) = (!schema.primary_key.is_empty(), fields.len());
+    let is_primary = !schema.primary_key.is_empty();
+    let event_key = fields.len();
     if format == Format::Changes && !is_primary {
         let column = Column { name: "EVENT_KEY()".into(), ty: Type::String };
         row.plan.columns.push(column.clone());

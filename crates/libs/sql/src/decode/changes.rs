@@ -71,7 +71,8 @@ impl ChangeDecoder {
         if source.format == Format::Json {
             return None;
         }
-        let (mut fields, mut used) = (source.fields.clone(), used.to_vec());
+        let mut fields = source.fields.clone();
+        let mut used = used.to_vec();
         let key = source.primary_key.iter().map(|&at| (at, fields[at].clone())).collect();
         for &at in &source.primary_key {
             (fields[at].not_null, used[at]) = (false, true);
@@ -209,7 +210,8 @@ impl ChangeDecoder {
     }
 
     fn read(&self, reader: &Reader, event: &Event<'_>, data: Message<'_>) -> Result<Row, String> {
-        let (json, mut row) = (data.converted(&reader.ty)?, Row::new());
+        let json = data.converted(&reader.ty)?;
+        let mut row = Row::new();
         match reader.decoder.decode(&Event { data: &json, ..*event }, &mut row) {
             Ok(()) => Ok(row),
             Err(why) if data.schema.is_none() && self.format != Format::Changes => {

@@ -77,7 +77,9 @@ pub(crate) struct Decoder {
 impl Decoder {
     /// Fields that are not `used` are checked, so that all queries skip the same events, but become NULL.
     pub(crate) fn new(fields: &[Field], used: &[bool]) -> Self {
-        let (mut data, mut metadata, mut required) = (Vec::new(), Vec::new(), Vec::new());
+        let mut data = Vec::new();
+        let mut metadata = Vec::new();
+        let mut required = Vec::new();
         for (index, (field, &used)) in fields.iter().zip(used).enumerate() {
             if field.origin == Origin::Data {
                 let mut member = Member::new(index, &field.column, used);
@@ -465,7 +467,8 @@ impl Slot<'_> {
         keys: &Shape,
         values: &Shape,
     ) -> Result<(), A::Error> {
-        let (mut entries, progress) = (Vec::new(), self.progress);
+        let mut entries = Vec::new();
+        let progress = self.progress;
         while let Some(name) = object.next_key::<String>()? {
             progress.count(3)?;
             let [mut key, mut value] = [Value::Null, Value::Null];

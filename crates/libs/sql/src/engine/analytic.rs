@@ -170,7 +170,8 @@ fn evaluate(call: &OverCall, rows: &[Placed<'_>], index: usize) -> Value {
         OverCall::DenseRank => group,
         // The first tiles have one more row than the others.
         OverCall::Ntile(tiles) => {
-            let (size, larger) = (rows.len() / *tiles as usize, rows.len() % *tiles as usize);
+            let size = rows.len() / *tiles as usize;
+            let larger = rows.len() % *tiles as usize;
             if index < larger * (size + 1) { index / (size + 1) } else { (index - larger) / size }
         }
         OverCall::RowNumber | OverCall::Aggregate(_) => index,
@@ -207,7 +208,9 @@ impl Stage for Analytic {
             return Ok(());
         }
         let new = self.compute(&partition, out)?;
-        if let Some((last, _)) = new.last().filter(|_| !self.ranking.retracts) {
+        if let Some((last, _)) = new.last()
+            && !self.ranking.retracts
+        {
             let beyond = (Bound::Excluded(last), Bound::Excluded(&partition.end));
             while self.rows.pop_in(beyond).is_some() {}
         }

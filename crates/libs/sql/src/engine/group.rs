@@ -214,7 +214,8 @@ impl<O, T: Rows> Windowing<O, T> {
     fn step<R>(&mut self, out: &mut Out, call: impl FnOnce(&mut Self) -> R) -> Result<R, Stop> {
         let allowed = out.work_max.saturating_sub(out.work) + 1;
         if let Some(calls) = (self.calls)(&mut self.operator) {
-            (calls.steps_left, calls.query_bytes) = (allowed, out.query_bytes());
+            calls.steps_left = allowed;
+            calls.query_bytes = out.query_bytes();
             calls.pace.follow(&out.pace);
         }
         let returned = call(self);

@@ -77,7 +77,8 @@ struct Regular {
 
 impl Stage for Regular {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
-        let (side, other) = (port.side, 1 - port.side);
+        let side = port.side;
+        let other = 1 - port.side;
         let Change { kind, row } = change;
         if self.pairing.has_null_key(side, &row) {
             return self.pairing.alone(side, kind, &row, out);
@@ -168,7 +169,8 @@ impl Stage for Bounded {
         Change { row, .. }: Change<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {
-        let (side, other) = (port.side, 1 - port.side);
+        let side = port.side;
+        let other = 1 - port.side;
         let time = time_of(&row, self.times[side])?;
         // The last watermark at which a window is open is 2 before its end.
         let (time, watermark) =

@@ -118,7 +118,8 @@ pub(super) fn spread(
             let places = if let Type::Decimal(_, places) = ty { *places } else { 0 };
             // With one more digit than the result has, which decides its rounding.
             let digits = u32::from(places + 1) * if root { 2 } else { 1 };
-            let (ten, given) = (I256::new(10), 2 * u32::from(scale));
+            let ten = I256::new(10);
+            let given = 2 * u32::from(scale);
             let variance = scatter.checked_mul(ten.checked_pow(digits.saturating_sub(given))?)?
                 / (I256::from(count) * I256::from(freedom))
                 / ten.checked_pow(given.saturating_sub(digits))?;

@@ -61,7 +61,9 @@ impl Over {
         frame: Frame,
         calls: &[OverCall],
     ) -> Self {
-        let (mut aggregates, mut lag, mut lead) = (Vec::new(), 0, 0);
+        let mut aggregates = Vec::new();
+        let mut lag = 0;
+        let mut lead = 0;
         for call in calls {
             match call {
                 OverCall::Aggregate(call) => aggregates.push(call.clone()),

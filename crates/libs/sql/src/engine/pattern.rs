@@ -118,14 +118,18 @@ impl Recognizer {
         out: &mut Out,
         change: impl FnOnce(&mut Matcher, &mut Partition, &mut Out) -> Result<(), Stop>,
     ) -> Result<(), Stop> {
-        let (mut before, mut after, mut is_needed, mut outcome) = (END, END, false, Ok(()));
+        let mut before = END;
+        let mut after = END;
+        let mut is_needed = false;
+        let mut outcome = Ok(());
         self.partitions.update(key.clone(), |stored| {
             let mut new = Partition::default();
             let partition = stored.unwrap_or(&mut new);
             before = partition.deadline();
             outcome = change(&mut self.matcher, partition, out)
                 .and_then(|()| partition.emit(&self.matcher, self.now, false, out));
-            (after, is_needed) = (partition.deadline(), partition.is_needed());
+            after = partition.deadline();
+            is_needed = partition.is_needed();
             new.is_needed().then_some(new)
         });
         if !is_needed {

@@ -268,7 +268,8 @@ impl Engine {
     pub fn advance(&mut self, log_time: i64) -> Result<(), RunError> {
         let log_time = self.reachable(log_time);
         while self.slide(log_time)? {}
-        (self.out.work, self.measured) = (0, 0);
+        self.out.work = 0;
+        self.measured = 0;
         let due = !self.started || self.follows_log_time && log_time > self.saved.log_time;
         self.started = true;
         self.saved.log_time = self.saved.log_time.max(log_time);

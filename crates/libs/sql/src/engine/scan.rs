@@ -43,8 +43,8 @@ impl Scan {
             .computed
             .iter()
             .for_each(|expr| expr.read_fields(&mut |field, _| used[field] = true));
-        let (decoder, changes) =
-            (Decoder::new(&source.fields, &used), ChangeDecoder::new(&source, &used));
+        let decoder = Decoder::new(&source.fields, &used);
+        let changes = ChangeDecoder::new(&source, &used);
         Self { decoder, changes, source, used, is_read_directly: false, last: (Time::MIN, 0) }
     }
 

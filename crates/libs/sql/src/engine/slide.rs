@@ -34,7 +34,8 @@ impl Slide {
 
     /// The log times at which all comparisons hold.
     fn period(&self, row: &[Value], out: &mut Out) -> Result<(Time, Time), Stop> {
-        let (mut from, mut until) = (Time::MIN, NEVER);
+        let mut from = Time::MIN;
+        let mut until = NEVER;
         for (time, Edge { operator, shift }) in &self.comparisons {
             let nanos = match out.eval(time, row)? {
                 Value::Int(millis) => i128::from(millis) * MILLI_NANOS,

@@ -103,7 +103,8 @@ impl Out {
     pub(super) fn eval(&mut self, expr: &Expr, row: &[Value]) -> Result<Value, Stop> {
         let input = Input::new(row, self.work_max.saturating_sub(self.work));
         let input = input.paced(&self.pace, self.query_bytes()).zoned(&self.zones);
-        let (value, steps) = (expr.eval(&input), input.steps());
+        let value = expr.eval(&input);
+        let steps = input.steps();
         match &value {
             Ok(new @ Value::String(text)) if Arc::strong_count(text) == 1 => {
                 self.hold(new.heap_bytes())?

@@ -23,7 +23,8 @@ impl Expr {
 
 /// CAST, or TRY_CAST if `lenient`.
 pub(super) fn cast(expr: Expr, to: &Type, lenient: bool) -> Result<Expr, String> {
-    let (from, to) = (expr.ty.clone(), to.clone());
+    let from = expr.ty.clone();
+    let to = to.clone();
     if from == to {
         return Ok(expr);
     } else if !castable(&from, &to) {
@@ -83,7 +84,9 @@ pub(super) fn coerce(expr: &mut Expr, to: &Type) -> Result<(), String> {
     if readings(expr).is_some() {
         adopt(expr, to)?;
     }
-    if let Some(value) = constant(expr).filter(|_| castable(&expr.ty, to)) {
+    if let Some(value) = constant(expr)
+        && castable(&expr.ty, to)
+    {
         convert(value, &expr.ty, to).map_err(|error| error.to_string())?;
     }
     *expr = std::mem::replace(expr, literal(Type::Null, Value::Null)).cast(to)?;

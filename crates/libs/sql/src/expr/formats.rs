@@ -149,7 +149,9 @@ fn offset(text: &mut &str) -> Option<i64> {
 fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
     let text = &mut text;
     let mut parts = [1970, 1, 1, 0, 0, 0, 0];
-    let (mut is_afternoon, mut weekday, mut ahead) = (None, None, 0);
+    let mut is_afternoon = None;
+    let mut weekday = None;
+    let mut ahead = 0;
     for piece in pieces {
         match *piece {
             Piece::Text(c) => *text = text.strip_prefix(c)?,
@@ -175,7 +177,9 @@ fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
             Piece::Letter(..) => ahead = offset(text)?,
         }
     }
-    if let Some(half) = is_afternoon.filter(|_| parts[3] <= 12) {
+    if let Some(half) = is_afternoon
+        && parts[3] <= 12
+    {
         parts[3] = parts[3] % 12 + 12 * half;
     }
     let time = join(parts).filter(|_| text.is_empty())?;

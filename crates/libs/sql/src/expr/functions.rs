@@ -315,7 +315,9 @@ pub(super) fn signatures() -> impl Iterator<Item = (&'static str, &'static str)>
 
 /// The type as which a kind of parameter takes an argument, if it does.
 fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
-    if let Some(all) = readings(argument).filter(|_| !matches!(kind, "any" | "clause")) {
+    if let Some(all) = readings(argument)
+        && !matches!(kind, "any" | "clause")
+    {
         // Many texts are also Base64, and every one is a STRING.
         let mut others = all.iter().rev().filter(|reading| reading.ty != Type::Bytes);
         return others.find_map(|reading| accepts(kind, reading));

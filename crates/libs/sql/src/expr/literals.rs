@@ -147,11 +147,15 @@ pub(super) fn interval(interval: &ast::Interval, given: Option<String>) -> Resul
 fn fields(mut text: &str, first: i64, last: i64, smaller: &[(i64, char)]) -> Option<i64> {
     let read =
         |field: &str, size: i64| i64::try_from(field.parse::<u64>().ok()?).ok()?.checked_mul(size);
-    let (mut sum, mut size, mut limit) = (0_i64, first, i64::MAX);
+    let mut sum = 0_i64;
+    let mut size = first;
+    let mut limit = i64::MAX;
     for &(next, separator) in smaller.iter().filter(|(size, _)| (last..first).contains(size)) {
         let (field, rest) = text.split_once(separator)?;
         sum = sum.checked_add(read(field, size).filter(|length| *length < limit)?)?;
-        (text, limit, size) = (rest, size, next);
+        text = rest;
+        limit = size;
+        size = next;
     }
     sum.checked_add(read(text, size).filter(|length| *length < limit && size == last)?)
 }

@@ -53,7 +53,9 @@ pub(super) fn connect<const DECIDES: bool>(a: &[Expr], row: &Input<'_>) -> Outco
 }
 
 pub(super) fn between(a: &[Expr], row: &Input<'_>) -> Outcome {
-    let (value, low, high) = (a[0].peek(row)?, a[1].peek(row)?, a[2].peek(row)?);
+    let value = a[0].peek(row)?;
+    let low = a[1].peek(row)?;
+    let high = a[2].peek(row)?;
     let beyond =
         |bound: &Value, side| !value.null() && !bound.null() && compare(&value, bound) == side;
     Ok(if beyond(&low, Ordering::Less) || beyond(&high, Ordering::Greater) {
@@ -66,7 +68,8 @@ pub(super) fn between(a: &[Expr], row: &Input<'_>) -> Outcome {
 }
 
 pub(super) fn between_symmetric(a: &[&Value]) -> Outcome {
-    let (first, second) = (compare(a[0], a[1]), compare(a[0], a[2]));
+    let first = compare(a[0], a[1]);
+    let second = compare(a[0], a[2]);
     Ok(Value::Bool(first != second || first.is_eq()))
 }
 

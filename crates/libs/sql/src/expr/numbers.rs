@@ -19,7 +19,8 @@ const SHORT_PRODUCT_SCALE: u8 = 18;
 
 /// `+`, `-`, `*`, `/` or `%` of two numbers.
 pub(super) fn arithmetic<const OP: char>(a: &mut [Expr]) -> Resolved {
-    let (left, right) = (&a[0].ty, &a[1].ty);
+    let left = &a[0].ty;
+    let right = &a[1].ty;
     Ok(match (common_type(left, right), exact_digits(left).zip(exact_digits(right))) {
         (Some(Type::Decimal(..)), Some((left, right))) => {
             (decimal_type(OP, left, right), Code::Binary(decimals::<OP>))
@@ -54,7 +55,8 @@ fn by_zero() -> Outcome {
 
 /// Also for times and intervals.
 pub(super) fn integers<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
-    let (a, b) = (a.int(), b.int());
+    let a = a.int();
+    let b = b.int();
     let result = match OP {
         '+' => a.checked_add(b),
         '-' => a.checked_sub(b),
@@ -67,7 +69,8 @@ pub(super) fn integers<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outco
 }
 
 fn doubles<const OP: char>(a: &Value, b: &Value, _: &Type) -> Outcome {
-    let (a, b) = (a.float(), b.float());
+    let a = a.float();
+    let b = b.float();
     finite(match OP {
         '+' => a + b,
         '-' => a - b,
@@ -80,12 +83,14 @@ fn doubles<const OP: char>(a: &Value, b: &Value, _: &Type) -> Outcome {
 
 /// A DOUBLE has so many more digits that rounding twice gives the result of 32-bit arithmetic.
 fn floats<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
-    let (a, b) = (fit_float(a.float(), ty)?, fit_float(b.float(), ty)?);
+    let a = fit_float(a.float(), ty)?;
+    let b = fit_float(b.float(), ty)?;
     fit_float(doubles::<OP>(&a, &b, ty)?.float(), ty)
 }
 
 fn decimals<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
-    let (a, b) = (a.exact(), b.exact());
+    let a = a.exact();
+    let b = b.exact();
     let &Type::Decimal(_, scale) = ty else { return Err(overflow(ty)) };
     let result = match OP {
         '+' => a.plus(&b),

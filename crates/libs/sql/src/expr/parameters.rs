@@ -67,8 +67,8 @@ impl Argument {
                 format!("{} is no DECIMAL of at most {MAX_PRECISION} digits", excerpt(text))
             }),
             Self::Timestamp { seconds, nanos: nanos @ 0..1_000_000_000 } => {
-                let (millis, nanos) =
-                    (i64::from(*nanos) / MILLI_NANOS, i64::from(*nanos) % MILLI_NANOS);
+                let millis = i64::from(*nanos) / MILLI_NANOS;
+                let nanos = i64::from(*nanos) % MILLI_NANOS;
                 let places = 3 + 3 * u8::from(nanos != 0) + 3 * u8::from(nanos % 1_000 != 0);
                 let time = seconds.saturating_mul(SECOND).saturating_add(millis);
                 of(Type::timestamp(places), fit_instant((time, nanos), &Type::timestamp(places)))
@@ -112,7 +112,8 @@ impl Argument {
             _ => self.to_expr(),
         }?;
         adopt(&mut expr, ty)?;
-        let (from, given) = (&expr.ty, constant(&expr).unwrap_or(&Value::Null));
+        let from = &expr.ty;
+        let given = constant(&expr).unwrap_or(&Value::Null);
         let shown = || excerpt(&given.to_text(from));
         if common_type(from, ty).is_none() {
             return Err(format!("expected {ty}, found the {from} {}", shown()));
@@ -160,7 +161,8 @@ impl Parameters {
 
     /// The values without a name are numbered from 1.
     pub(crate) fn new(given: Vec<(String, Argument)>) -> Self {
-        let (mut all, mut number) = (BTreeMap::new(), 0);
+        let mut all = BTreeMap::new();
+        let mut number = 0;
         for (name, argument) in given {
             number += usize::from(name.is_empty());
             let key = if name.is_empty() { format!("${number}") } else { format!(":{name}") };

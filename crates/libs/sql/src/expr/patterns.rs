@@ -69,7 +69,9 @@ fn escape(a: &[&Value]) -> Outcome<Option<char>> {
 fn segments(a: &[&Value], row: &Input<'_>) -> Outcome<Vec<Segment>> {
     let escape = escape(a)?;
     row.spend(8 * a[0].str().len())?;
-    let (mut all, mut segment, mut text) = (Vec::new(), Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut segment = Vec::new();
+    let mut text = String::new();
     let mut pattern = a[0].str().chars();
     while let Some(c) = pattern.next() {
         if Some(c) == escape {
@@ -263,7 +265,8 @@ impl Pattern {
         row: &Input<'_>,
         mut visit: impl FnMut(Range<usize>) -> Outcome<bool>,
     ) -> Outcome<()> {
-        let (mut start, mut searched) = (0, 0);
+        let mut start = 0;
+        let mut searched = 0;
         while start <= text.len() {
             // Each search can read to the end of the text, however early its match is.
             let rest = if self.is_literal && start > 0 { 1 } else { text.len() - start };
@@ -295,7 +298,8 @@ impl Pattern {
         most: usize,
         row: &Input<'_>,
     ) -> Outcome<Vec<&'a str>> {
-        let (mut parts, mut copied) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut copied = 0;
         self.each(text, row, |found| {
             parts.extend((found.end > 0).then(|| &text[copied..found.start]));
             copied = found.end;
@@ -336,7 +340,8 @@ pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
 /// NULL if the pattern lacks the group, which is 1 by default.
 pub(super) fn regexp_extract_all(a: &mut [Expr]) -> Resolved {
     matching(a, Type::Array(Type::String.into()), true, |pattern, a, row| {
-        let (text, index) = (a[0].str(), a.get(2).map_or(1, |index| index.int()));
+        let text = a[0].str();
+        let index = a.get(2).map_or(1, |index| index.int());
         if !(0..pattern.regex.captures_len() as i64).contains(&index) {
             return Ok(Value::Null);
         }
@@ -376,7 +381,9 @@ pub(super) fn regexp_substr(a: &mut [Expr]) -> Resolved {
 
 pub(super) fn regexp_replace(a: &mut [Expr]) -> Resolved {
     matching(a, Type::String, false, |pattern, a, row| {
-        let (text, mut out, mut copied) = (a[0].str(), String::new(), 0);
+        let text = a[0].str();
+        let mut out = String::new();
+        let mut copied = 0;
         pattern.each(text, row, |found| {
             append(&mut out, &text[copied..found.start])?;
             copied = found.end;
@@ -394,7 +401,9 @@ pub(super) fn similar(a: &mut [Expr]) -> Resolved {
 /// The pattern of SIMILAR TO (SQL:2016 §8.6). As in Flink, a period stands for any character too.
 fn as_regex(a: &[&Value]) -> Outcome<String> {
     let escape = escape(a)?;
-    let (mut out, mut rest, mut in_class) = (String::new(), a[0].str(), false);
+    let mut out = String::new();
+    let mut rest = a[0].str();
+    let mut in_class = false;
     while let Some(mut c) = rest.chars().next() {
         rest = &rest[c.len_utf8()..];
         let is_escaped = Some(c) == escape;

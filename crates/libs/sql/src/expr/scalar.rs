@@ -193,7 +193,8 @@ impl Argument for Value {
 
     fn instant(&self) -> (i64, i64) {
         let Self::Decimal(time) = self else { return (self.int(), 0) };
-        let (nanos, unit) = (time.unscaled().as_i128(), MILLI_NANOS.into());
+        let nanos = time.unscaled().as_i128();
+        let unit = MILLI_NANOS.into();
         (nanos.div_euclid(unit) as i64, nanos.rem_euclid(unit) as i64)
     }
 

@@ -70,7 +70,8 @@ fn call(expr: &Expr, name: &str, arguments: &[Expr], shown: &[String]) -> String
         ("IS JSON", [a, _]) => format!("{a} IS JSON {}", word(1)),
         ("JSON_EXISTS", [a, path, _]) => format!("{name}({a}, {path} {} ON ERROR)", word(2)),
         ("JSON_QUERY", [a, path, _, _, _, _]) => {
-            let (ty, [wrapper, empty, error]) = (&expr.ty, [3, 4, 5].map(word));
+            let ty = &expr.ty;
+            let [wrapper, empty, error] = [3, 4, 5].map(word);
             format!(
                 "{name}({a}, {path} RETURNING {ty} {wrapper} WRAPPER {empty} ON EMPTY {error} ON ERROR)"
             )

@@ -48,7 +48,8 @@ pub(super) fn concat_ws(a: &[Expr], row: &Input<'_>) -> Outcome {
 }
 
 pub(super) fn substring(a: &[&Value]) -> Outcome {
-    let (text, start) = (a[0].str(), a[1].int());
+    let text = a[0].str();
+    let start = a[1].int();
     let skipped = if start < 0 { length(text) + start } else { (start - 1).max(0) };
     let rest = if skipped < 0 { "" } else { cut(text, skipped).1 };
     match a.get(2).map(|length| length.int()) {
@@ -67,7 +68,9 @@ pub(super) fn right(a: &[&Value]) -> Outcome {
 }
 
 pub(super) fn overlay(a: &[&Value]) -> Outcome {
-    let (text, new, start) = (a[0].str(), a[1].str(), a[2].int());
+    let text = a[0].str();
+    let new = a[1].str();
+    let start = a[2].int();
     if !(1..=length(text)).contains(&start) {
         return string(text);
     }
@@ -89,13 +92,15 @@ pub(super) fn trim<const START: bool, const END: bool>(a: &[&Value]) -> Outcome 
 }
 
 pub(super) fn pad<const LEFT: bool>(a: &[&Value]) -> Outcome {
-    let (wanted, filler) = (a[1].int(), a[2].str());
+    let wanted = a[1].int();
+    let filler = a[2].str();
     if wanted < 0 || filler.is_empty() {
         return Ok(Value::Null);
     }
     check_size(wanted as usize)?;
     let text = cut(a[0].str(), wanted).0;
-    let (missing, each) = (wanted - length(text), length(filler));
+    let missing = wanted - length(text);
+    let each = length(filler);
     let padding = filler.repeat((missing / each) as usize) + cut(filler, missing % each).0;
     string(if LEFT { [&padding, text] } else { [text, &padding] }.concat())
 }
@@ -116,7 +121,8 @@ pub(super) fn replace(a: &[&Value]) -> Outcome {
 }
 
 pub(super) fn split_index(a: &[&Value]) -> Outcome {
-    let (text, separator) = (a[0].str(), a[1].str());
+    let text = a[0].str();
+    let separator = a[1].str();
     let index = usize::try_from(a[2].int()).ok().filter(|_| !text.is_empty());
     string_or_null(index.and_then(|index| match separator.as_bytes() {
         [] => text.split(char::is_whitespace).nth(index),
@@ -142,9 +148,11 @@ pub(super) fn chr(a: &[&Value]) -> Outcome {
 /// Characters without a replacement are removed. Only the text makes the result NULL.
 pub(super) fn translate(a: &[Expr], row: &Input<'_>) -> Outcome {
     let Value::String(text) = &*a[0].peek(row)? else { return Ok(Value::Null) };
-    let (from, to) = (a[1].peek(row)?, a[2].peek(row)?);
+    let from = a[1].peek(row)?;
+    let to = a[2].peek(row)?;
     row.spend(8 * (text.len() + from.str().len()))?;
-    let (mut table, mut replacements) = (BTreeMap::new(), to.str().chars());
+    let mut table = BTreeMap::new();
+    let mut replacements = to.str().chars();
     for c in from.str().chars() {
         table.entry(c).or_insert(replacements.next());
     }

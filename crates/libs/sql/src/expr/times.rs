@@ -115,7 +115,8 @@ pub(super) fn shift<const OP: char>(a: &mut [Expr]) -> Resolved {
         ty => ty.clone(),
     };
     let precise = Code::Binary(|a, b, ty| {
-        let (a, b) = (a.instant(), b.instant());
+        let a = a.instant();
+        let b = b.instant();
         let time = if OP == '+' { a.0.checked_add(b.0) } else { a.0.checked_sub(b.0) };
         fit_instant((time.ok_or_else(|| overflow(ty))?, a.1 + b.1), ty)
     });
@@ -134,7 +135,8 @@ pub(super) fn overlaps(a: &mut [Expr]) -> Resolved {
         .try_for_each(|other| check_comparable(&a[0].ty, &other.ty))?;
     prepared(Type::Boolean, move |a| {
         let [first, second] = [0, 1].map(|period| {
-            let (start, end) = (a[2 * period].instant(), a[2 * period + 1].instant());
+            let start = a[2 * period].instant();
+            let end = a[2 * period + 1].instant();
             let end =
                 if is_length[period] { (start.0.saturating_add(end.0), start.1) } else { end };
             (min(start, end), max(start, end))
@@ -158,7 +160,8 @@ impl Unit {
             Self::Millis(size) => time.checked_add(count.checked_mul(size)?),
             Self::Months(size) => {
                 let months = months_since_year_0(time).checked_add(count.checked_mul(size)?)?;
-                let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
+                let year = months.div_euclid(12);
+                let month = months.rem_euclid(12) + 1;
                 // In a shorter month it is the last day.
                 let mut days = (1..=split(time)[2]).rev();
                 days.find_map(|day| join([year, month, day, 0, 0, 0, time.rem_euclid(DAY)]))
@@ -196,7 +199,8 @@ impl Unit {
 
 /// CEIL if `UP`, else FLOOR.
 pub(super) fn whole<const UP: bool>(a: &mut [Expr]) -> Resolved {
-    let (ty, unit) = (a[0].ty.clone(), unit_of(&a[1], &a[0].ty)?);
+    let ty = a[0].ty.clone();
+    let unit = unit_of(&a[1], &a[0].ty)?;
     prepared(ty.clone(), move |a| {
         let time = a[0].instant();
         match unit.floor(time.0) {

@@ -67,7 +67,8 @@ pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
             Type::Row(fields.collect::<Option<_>>()?)
         }
         _ => {
-            let (a, b) = (exact_digits(a)?, exact_digits(b)?);
+            let a = exact_digits(a)?;
+            let b = exact_digits(b)?;
             let scale = a.1.max(b.1);
             Type::Decimal((a.0.max(b.0) + scale).min(MAX_PRECISION), scale)
         }

@@ -39,7 +39,8 @@ pub(super) fn parse(a: &mut [Expr]) -> Resolved {
     check_names(&a[2..])?;
     formats::parse_then(a, Type::Timestamp, |local, a, row| {
         let zone = zone(a[2], row)?;
-        let (later, earlier) = (zone.utc(local), zone.utc(local - DAY) + DAY);
+        let later = zone.utc(local);
+        let earlier = zone.utc(local - DAY) + DAY;
         Ok(if zone.local(earlier) == local { earlier } else { later })
     })
 }

@@ -397,7 +397,8 @@ fn conditions(
     condition: Option<&Expr>,
     timing: Timing,
 ) -> Result<Vec<String>> {
-    let (left, right) = (&plan.inputs[0], &plan.inputs[1]);
+    let left = &plan.inputs[0];
+    let right = &plan.inputs[1];
     let pair =
         |(l, r): (usize, usize)| compared(plan, columns, [l, left.columns.len() + r].into_iter());
     let mut all = keys.iter().map(|key| Ok(pair(*key)?.join(" = "))).collect::<Result<Vec<_>>>()?;

@@ -200,7 +200,8 @@ impl Script<'_> {
 
     /// Adds the table of a stream, and the INSERT that writes the events of a persistent query.
     pub(super) fn sink(&mut self, stream: &str, columns: &[Column], result: &View) -> Result<()> {
-        let (mut elements, mut items) = (Vec::new(), Vec::new());
+        let mut elements = Vec::new();
+        let mut items = Vec::new();
         for (Column { name: column, ty }, item) in columns.iter().zip(&result.columns) {
             // As a STRING, a time keeps its three places.
             let is_time = *ty == Type::Timestamp;
@@ -259,7 +260,8 @@ fn fields(
     kind: &str,
     key: &str,
 ) -> Result<(Vec<String>, Vec<String>)> {
-    let (mut elements, mut items) = (Vec::new(), Vec::new());
+    let mut elements = Vec::new();
+    let mut items = Vec::new();
     // Flink needs a field of the data even if the query reads none.
     let mut has_data = false;
     for (field, used) in source.fields.iter().zip(used) {

@@ -138,7 +138,8 @@ impl Inspector {
                 continue;
             };
             let mut report = |path: &[&str], what: &str| {
-                let (name, path) = (&source.name, path.join("."));
+                let name = &source.name;
+                let path = path.join(".");
                 if noted.len() > MAX_NOTES || !noted.insert(format!("{name} {path:.200}")) {
                     return;
                 }
@@ -177,7 +178,8 @@ impl Inspector {
             let is_free =
                 |name: &&String| check.source.fields.iter().all(|of| of.column.name != **name);
             let free: Vec<_> = check.names.iter().filter(is_free).map(String::as_str).collect();
-            let (source, events) = (&check.source.name, check.events);
+            let source = &check.source.name;
+            let events = check.events;
             notes.extend(check.absent.iter().take(MAX_NOTES).map(|column| {
                 let hint = nearest(column, &free);
                 format!(

@@ -65,7 +65,8 @@ impl Flink {
 
     /// Leaves a placeholder for a subquery, which [`subquery_id`] recognises.
     fn skip_subquery(&self, parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
-        let (start, span) = (parser.index(), parser.peek_token_ref().span);
+        let start = parser.index();
+        let span = parser.peek_token_ref().span;
         let end = closing(parser, start);
         self.attempts.update(|attempts| attempts + (end - start) / 16);
         self.measure(parser, 0, 0, |parser| {

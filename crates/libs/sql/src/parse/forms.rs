@@ -123,7 +123,8 @@ fn map(parser: &mut Parser<'_>) -> Parsed {
 /// `sqlparser` does not know all types, so a type is passed on as text. It ends before a closing
 /// parenthesis or one of the words.
 fn data_type(parser: &mut Parser<'_>, ends: &str) -> Parsed<DataType> {
-    let (mut words, mut depth) = (Vec::new(), 0);
+    let mut words = Vec::new();
+    let mut depth = 0;
     loop {
         let token = parser.peek_token_ref();
         depth += i32::from(token.token == Token::LParen) - i32::from(token.token == Token::RParen);
@@ -217,10 +218,8 @@ fn json_search(parser: &mut Parser<'_>) -> Parsed {
     }
     let null = || Expr::value(Value::Null);
     let clauses = "NULL ERROR DEFAULT EMPTY WITH WITHOUT";
-    let data_type = match eat(parser, "RETURNING") {
-        true => data_type(parser, clauses)?,
-        false => DataType::String(None),
-    };
+    let data_type =
+        if eat(parser, "RETURNING") { data_type(parser, clauses)? } else { DataType::String(None) };
     arguments.push(Expr::Cast {
         kind: CastKind::Cast,
         expr: null().into(),
@@ -381,9 +380,10 @@ fn json_aggregate(parser: &mut Parser<'_>) -> Parsed {
         parser.expect_token(&Token::RParen)?;
     }
     if eat(parser, "OVER") {
-        function.over = Some(match parser.consume_token(&Token::LParen) {
-            true => WindowType::WindowSpec(parser.parse_window_spec()?),
-            false => WindowType::NamedWindow(parser.parse_identifier()?),
+        function.over = Some(if parser.consume_token(&Token::LParen) {
+            WindowType::WindowSpec(parser.parse_window_spec()?)
+        } else {
+            WindowType::NamedWindow(parser.parse_identifier()?)
         });
     }
     Ok(Expr::Function(function))

@@ -172,9 +172,10 @@ impl Reader<'_> {
         let span = self.span();
         self.expect("{")?;
         let least = if self.sees(",") { 0 } else { self.count()? };
-        let most = match self.eat(",") {
-            true => (!self.sees("}")).then(|| self.count()).transpose()?,
-            false => Some(least),
+        let most = if self.eat(",") {
+            (!self.sees("}")).then(|| self.count()).transpose()?
+        } else {
+            Some(least)
         };
         if most.is_some_and(|most| most < least.max(1)) {
             return fail(span, format!("expected an upper bound of at least {}", least.max(1)));

@@ -134,11 +134,13 @@ impl Reader<'_> {
             let all = !self.skip("DISTINCT") && self.eat("ALL");
             let operator =
                 if is_union { SetOperator::Union { all } } else { SetOperator::Except { all } };
-            let (span, mut next) = (self.span(), self.intersection()?);
+            let span = self.span();
+            let mut next = self.intersection()?;
             let term = if next.len() == 1 {
                 next.remove(0).1
             } else {
-                let (with, order) = (Vec::new(), Vec::new());
+                let with = Vec::new();
+                let order = Vec::new();
                 Term::Query(Box::new(Query {
                     span,
                     with,
@@ -430,7 +432,8 @@ impl Reader<'_> {
             if index < 2 && is_plain {
                 let step =
                     if matches!(name, "HOP" | "CUMULATE") { "INTERVAL '5' MINUTE, " } else { "" };
-                let (word, found) = (["TABLE", "DESCRIPTOR"][index], reader.peek(0));
+                let word = ["TABLE", "DESCRIPTOR"][index];
+                let found = reader.peek(0);
                 let form =
                     format!("{name}(TABLE name, DESCRIPTOR(column), {step}INTERVAL '1' HOUR)");
                 return fail(

@@ -177,7 +177,8 @@ impl<'a> Reader<'a> {
 
     /// Some tokens as they were written, in one short line.
     pub(super) fn title(&self, tokens: Range<usize>) -> String {
-        let (mut title, mut end) = (String::new(), None);
+        let mut title = String::new();
+        let mut end = None;
         for TokenWithSpan { token, span } in tokens.map(|at| self.parser.token_at(at)) {
             if end.replace(span.end).is_some_and(|end| end != span.start) {
                 title.push(' ');

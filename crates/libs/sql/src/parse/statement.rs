@@ -123,7 +123,9 @@ pub(crate) fn parse_with(text: &str, parameters: Option<&Parameters>) -> Result<
     let syntax = whole(&mut reader).map_err(|error| reader.name_clause(error))?;
     let is_query =
         matches!(syntax, Syntax::Select { .. } | Syntax::Materialize { explain: true, .. });
-    if let Some((_, span)) = reader.placeholders.first().filter(|_| !is_query) {
+    if let Some((_, span)) = reader.placeholders.first()
+        && !is_query
+    {
         let message = "only SELECT and EXPLAIN take parameters, because a definition is kept as \
             text; write the value in the statement, or filter in the query that reads it";
         return fail(*span, message);
@@ -257,7 +259,8 @@ impl Reader<'_> {
             self.running()?;
             Syntax::Resume { name: self.label()?, options: self.options()? }
         } else {
-            let (query, continuous) = (self.query()?, self.emit()?);
+            let query = self.query()?;
+            let continuous = self.emit()?;
             if !continuous && self.sees_since() {
                 let message = "SINCE needs EMIT CHANGES before it, as in EMIT CHANGES SINCE NOW(); \
                     in a query that ends, filter by `record_time`";
@@ -366,7 +369,8 @@ impl Reader<'_> {
                 return fail(span, "CREATE TEMPORARY QUERY is not supported; use EMIT CHANGES");
             }
             Object::Query => {
-                let (name, options) = (Some(alias.name.value), self.options()?);
+                let name = Some(alias.name.value);
+                let options = self.options()?;
                 self.expect("AS INSERT")?;
                 return Ok(Syntax::Insert(Insert {
                     name,
@@ -380,7 +384,8 @@ impl Reader<'_> {
     }
 
     fn materialized(&mut self, name: Ident) -> Result<Materialized> {
-        let (mut columns, mut key) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut key = Vec::new();
         if self.sees("(") {
             self.tuple(|reader| {
                 if key.is_empty() && reader.eat("PRIMARY KEY") {
@@ -398,7 +403,9 @@ impl Reader<'_> {
         let options = self.options()?;
         self.expect("AS")?;
         let query = self.query()?;
-        if let Some(first) = query.order.first().filter(|_| query.limit.is_none()) {
+        if let Some(first) = query.order.first()
+            && query.limit.is_none()
+        {
             let message = "a materialized view is stored by its key and cannot keep an order; \
                 write ORDER BY in the SELECT that reads it, or add a LIMIT to keep the first rows";
             return fail(position(&first.expr), message);
@@ -407,7 +414,9 @@ impl Reader<'_> {
                 and write it in the SELECT that reads the view";
             return fail(self.span(), message);
         }
-        let (if_not_exists, or_replace, query) = (false, false, self.since(query)?);
+        let if_not_exists = false;
+        let or_replace = false;
+        let query = self.since(query)?;
         Ok(Materialized { name, if_not_exists, or_replace, columns, key, options, query })
     }
 

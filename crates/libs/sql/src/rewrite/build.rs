@@ -109,7 +109,8 @@ impl Plan {
         frame: Frame,
         calls: Vec<OverCall>,
     ) -> Self {
-        let (time, ties) = (order[0].column, order[1..].to_vec());
+        let time = order[0].column;
+        let ties = order[1..].to_vec();
         self.driven_by(time).then(Step::Over { time, ties, partition, frame, calls })
     }
 

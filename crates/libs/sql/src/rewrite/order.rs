@@ -71,12 +71,15 @@ impl<'a> Joins<'a> {
         let mut equations = Vec::new();
         for condition in &self.conditions {
             if let Some(("=", a, b)) = condition.as_binary() {
-                let (a, b) = (self.read_by(a), self.read_by(b));
+                let a = self.read_by(a);
+                let b = self.read_by(b);
                 equations.extend([(a, b), (b, a)]);
             }
         }
         equations.retain(|(known, next)| *known != 0 && next.is_power_of_two());
-        let (mut order, mut joined, mut keyless): (_, Inputs, _) = (vec![0], 1, 0);
+        let mut order = vec![0];
+        let mut joined: Inputs = 1;
+        let mut keyless = 0;
         while order.len() < self.inputs.len() {
             let fitting =
                 equations.iter().filter(|(known, next)| known & !joined == 0 && next & joined == 0);
@@ -97,13 +100,15 @@ impl<'a> Joins<'a> {
         }
         let mut open: Vec<_> =
             self.conditions.iter().map(|expr| (self.read_by(expr), expr)).collect();
-        let (mut plan, mut joined): (_, Inputs) = (self.inputs[0].clone(), 1);
+        let mut plan = self.inputs[0].clone();
+        let mut joined: Inputs = 1;
         for &next in &order[1..] {
             joined |= 1 << next;
             let due = open.extract_if(.., |(read, _)| *read & !joined == 0);
             let mut condition = all_of(due.map(|(_, expr)| expr.clone()).collect());
             condition.iter_mut().for_each(|expr| expr.renumber(|n| places[n]));
-            let (kind, timing) = (JoinKind::Inner, Timing::Always);
+            let kind = JoinKind::Inner;
+            let timing = Timing::Always;
             let step = Step::Join { kind, keys: Vec::new(), condition, timing };
             plan = Plan::node(step, vec![plan, self.inputs[next].clone()]);
         }

@@ -139,7 +139,8 @@ impl Facts {
         match condition.as_call() {
             Some(("AND", parts)) => parts.iter().for_each(|part| self.require(part, columns)),
             Some(("=", [a, b])) => {
-                let (a, b) = (self.value(a, columns), self.value(b, columns));
+                let a = self.value(a, columns);
+                let b = self.value(b, columns);
                 self.equate(a, b);
             }
             Some((operator, [a, b]))
@@ -174,7 +175,8 @@ impl Facts {
                     Step::WindowAggregate { time, .. } => Some(rows.columns[time]),
                     _ => None,
                 };
-                let (mut key, row) = (rows.at(keys), rows.identity);
+                let mut key = rows.at(keys);
+                let row = rows.identity;
                 rows.columns = key.clone();
                 rows.identity = self.attribute();
                 if let (Step::WindowAggregate { window, calls, .. }, Some(time)) =
@@ -336,7 +338,8 @@ fn recoverable(expr: &Expr) -> Option<usize> {
     match expr.as_call() {
         Some(("ARRAY", [inner])) => recoverable(inner),
         Some(("CAST", [inner])) => {
-            let (from, to) = (exact_digits(&inner.ty)?, exact_digits(&expr.ty)?);
+            let from = exact_digits(&inner.ty)?;
+            let to = exact_digits(&expr.ty)?;
             recoverable(inner).filter(|_| from.1 <= to.1)
         }
         Some(_) => expr.as_shifted().map(|(column, _)| column),

@@ -188,7 +188,8 @@ impl Lock {
     async fn beat(&mut self) -> Result<(), Error> {
         let is_held = match &mut self.hold {
             Hold::Session { beat } => {
-                let (old, new) = (*beat, 3 - *beat);
+                let old = *beat;
+                let new = 3 - *beat;
                 *beat = new;
                 let select = if self.connection.dialect().is_postgres {
                     format!(

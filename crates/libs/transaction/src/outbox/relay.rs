@@ -59,7 +59,8 @@ impl Relay {
 
     /// A relay for the outbox in the database of a pool.
     pub fn new(client: Client, outbox: impl Into<Outbox>) -> Self {
-        let (outbox, interval) = (outbox.into(), Duration::from_millis(100));
+        let outbox = outbox.into();
+        let interval = Duration::from_millis(100);
         Self { client, outbox, stream: None, interval, memory: Arc::default() }
     }
 
@@ -237,7 +238,8 @@ impl Relay {
         window: &mut Window,
     ) -> Result<(Vec<i64>, Vec<Event>), Error> {
         let columns = format!("id, {EVENT_COLUMNS}");
-        let (mut ids, mut events) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut events = Vec::new();
         // The chosen rows may be parked or deleted meanwhile.
         while ids.is_empty() {
             let chosen = choose(&window.poll(connection).await?);
@@ -316,7 +318,8 @@ impl Relay {
 /// The ids of the next batch, from rows with the columns id, batch and bytes.
 fn choose(rows: &[Row]) -> Vec<i64> {
     let marked = rows.iter().find_map(|row| row.number(1));
-    let (mut ids, mut bytes) = (Vec::new(), 0);
+    let mut ids = Vec::new();
+    let mut bytes = 0;
     for row in rows.iter().filter(|row| row.number(1) == marked) {
         bytes += row.number(2).unwrap_or(0);
         if bytes > BATCH_BYTES_MAX && !ids.is_empty() {

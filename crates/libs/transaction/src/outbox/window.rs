@@ -133,7 +133,8 @@ impl Head {
     }
 
     fn of(row: &Row) -> Self {
-        let (server, next_id) = (row.text(0).unwrap_or_default(), row.number(1));
+        let server = row.text(0).unwrap_or_default();
+        let next_id = row.number(1);
         Self { server, next_id: next_id.unwrap_or(i64::MAX), snapshot: row.text(2) }
     }
 }
@@ -182,7 +183,8 @@ impl Window {
     pub(super) const fn take_progress(&mut self) -> bool {
         let is_far = self.progress >= RANGE_IDS;
         if is_far {
-            (self.progress, self.is_long_round) = (0, self.round.is_some());
+            self.progress = 0;
+            self.is_long_round = self.round.is_some();
         }
         is_far
     }
@@ -200,7 +202,8 @@ impl Window {
                 return Ok(Vec::new());
             };
             let Some((low, high)) = ranges.front_mut() else {
-                let (server, snapshot) = (head.server.clone(), head.snapshot.clone());
+                let server = head.server.clone();
+                let snapshot = head.snapshot.clone();
                 self.unread = Unread { server, from: i64::MAX, late: Vec::new(), snapshot };
                 self.round = None;
                 if mem::take(&mut self.is_long_round) {
@@ -226,7 +229,8 @@ impl Window {
             // Within a backlog, the id describes the rest best. After a late row come deleted ones.
             let end = high.saturating_add(RANGE_IDS);
             if end == i64::MAX || ranges.get(1).is_some_and(|(next, _)| *next <= end) {
-                let (server, snapshot) = (head.server.clone(), head.snapshot.clone());
+                let server = head.server.clone();
+                let snapshot = head.snapshot.clone();
                 self.unread = Unread { server, from: first, late: Vec::new(), snapshot };
             }
             return Ok(rows);
@@ -264,7 +268,8 @@ impl Window {
             head
         };
         if !self.unread.fits(&head) {
-            (self.unread, self.progress) = (Unread::default(), RANGE_IDS);
+            self.unread = Unread::default();
+            self.progress = RANGE_IDS;
         }
         self.round = Some((head, VecDeque::from([(i64::MIN, i64::MAX)])));
         Ok(true)
@@ -277,7 +282,8 @@ impl Window {
     ) -> Result<Vec<Row>, Error> {
         if self.settling.as_ref().is_none_or(|(_, time)| *time <= Instant::now()) {
             let head = Head::read(connection).await?;
-            let (earlier, before) = (self.settling.take(), self.unread.from);
+            let earlier = self.settling.take();
+            let before = self.unread.from;
             if !self.unread.fits(&head) {
                 self.unread = Unread { server: head.server.clone(), ..Unread::default() };
             } else if let Some((earlier, _)) = earlier {
@@ -354,7 +360,8 @@ impl Window {
 }
 
 async fn first_rows(connection: &mut Connection, rows: &str) -> Result<Vec<Row>, Error> {
-    let (plan, bytes) = (connection.by_index(), connection.dialect().bytes);
+    let plan = connection.by_index();
+    let bytes = connection.dialect().bytes;
     let select =
         format!("{plan} SELECT id, batch, {bytes} FROM {rows} ORDER BY id LIMIT {BATCH_ROWS_MAX}");
     connection.query(&select).await

@@ -159,7 +159,9 @@ impl Commit {
             (Phase::Deciding, Input::Answered(Ok(decision))) => self.follow(decision),
             (Phase::Deciding, Input::Answered(Err(failure))) => self.ask(failure),
             (Phase::Asking(failure), Input::Answered(Ok(mut decision))) => {
-                if let Some(refusal) = failure.refusal.filter(|_| decision.cause == REQUESTED) {
+                if let Some(refusal) = failure.refusal
+                    && decision.cause == REQUESTED
+                {
                     decision.cause = refusal;
                 }
                 self.follow(decision)

@@ -61,8 +61,10 @@ impl Api {
 
     /// Applies the budget while clients need a credential: at once, and as long as the future runs.
     pub fn follow_mode(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (node, admission) = (self.node.clone(), self.admission().clone());
-        let (mut changes, requires_auth) = (node.feed().watch_permissions(), self.requires_auth);
+        let node = self.node.clone();
+        let admission = self.admission().clone();
+        let mut changes = node.feed().watch_permissions();
+        let requires_auth = self.requires_auth;
         let apply = move || {
             let Ok(head) = node.view().auth_head() else { return false };
             let is_early = requires_auth && head.version == 0;

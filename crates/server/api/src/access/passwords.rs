@@ -105,7 +105,8 @@ impl Api {
             let message = "the user is unknown, or the password is wrong";
             return Err(denied(refusal(Reason::Unauthenticated, message)));
         };
-        (call.principal, call.rights) = (Principal::of_password(actor), None);
+        call.principal = Principal::of_password(actor);
+        call.rights = None;
         self.authorize(&call, &Requirement::AnyMode).await?;
         // The logins of one second share a token, and so an entry in the cache of rights.
         let expires = self.node.time_of_day().after(self.passwords.options.token_ttl);

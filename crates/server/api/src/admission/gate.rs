@@ -111,8 +111,8 @@ impl Admission {
         });
         let is_forwarded = matches!(principal, Principal::Forwarded(..));
         let overload = self.overload.as_ref().filter(|_| !is_forwarded && !is_unproven);
-        let (mut slot, tenant) =
-            (None, connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant));
+        let mut slot = None;
+        let tenant = connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant);
         if !kind.is_exempt() {
             if self.drain.streams.is_cancelled() {
                 return Err(Rejection::Refused(draining()));
@@ -292,7 +292,8 @@ impl Ticket {
     ) -> Result<T, Refusal> {
         let Operation { kind, class, .. } = *self.operation;
         let had_slot = self.slot.take().map(Slot::ignore).is_some();
-        (self.permit, call.permit) = (None, None);
+        self.permit = None;
+        call.permit = None;
         let mut held = None;
         Memory::of(call).hold_request(&mut held, OPEN_CALL_BYTES)?;
         let limit = self.at + DEADLINE_DEFAULT;

@@ -79,9 +79,10 @@ impl Memory {
     /// The size of the largest message that may be decoded, in bytes.
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
-        match self.connection.as_ref().is_some_and(Caller::is_budgeted) {
-            true => self.quotas.message_bytes_max.min(UNAUTHENTICATED_MESSAGE_BYTES_MAX),
-            false => self.quotas.message_bytes_max,
+        if self.connection.as_ref().is_some_and(Caller::is_budgeted) {
+            self.quotas.message_bytes_max.min(UNAUTHENTICATED_MESSAGE_BYTES_MAX)
+        } else {
+            self.quotas.message_bytes_max
         }
     }
 
@@ -151,9 +152,12 @@ impl Memory {
     /// # Errors
     /// If a quota is used up: `OUTCOME_UNKNOWN` for a change, otherwise `OVERLOADED`.
     pub fn hold_response(&self, bytes: usize) -> Result<Permit, Refusal> {
-        self.share().take(bytes).or_else(|full| match self.is_streamed {
-            true => Ok(self.share().count(bytes)),
-            false => Err(self.quotas.refuse_bytes(full, self.operation, bytes, true)),
+        self.share().take(bytes).or_else(|full| {
+            if self.is_streamed {
+                Ok(self.share().count(bytes))
+            } else {
+                Err(self.quotas.refuse_bytes(full, self.operation, bytes, true))
+            }
         })
     }
 
@@ -168,7 +172,8 @@ impl Memory {
         }
         let share = self.share();
         share.is_full().then(|| {
-            let (share, quotas) = (share.for_stream(), Arc::clone(&self.quotas));
+            let share = share.for_stream();
+            let quotas = Arc::clone(&self.quotas);
             async move {
                 tokio::select! {
                     biased;

@@ -46,9 +46,11 @@ impl Watch for FollowLogRequest {
         api: &Arc<Api>,
         call: Call,
     ) -> Result<Updates<FollowLogResponse>, Refusal> {
-        let (view, after_index) = (api.view(false, &call).await?, self.after_index);
+        let view = api.view(false, &call).await?;
+        let after_index = self.after_index;
         let cluster_id = view.archived_cluster(&self.cluster_id).map_err(to_refusal)?;
-        let (after, last) = (LogIndex::new(after_index), view.head().map_err(to_refusal)?.index);
+        let after = LogIndex::new(after_index);
+        let last = view.head().map_err(to_refusal)?.index;
         drop(view);
         if after > last {
             return Err(invalid(format!(
@@ -70,7 +72,8 @@ async fn stream(
     mut after: LogIndex,
     queue: Queue<FollowLogResponse>,
 ) -> Result<(), Refusal> {
-    let (mut heartbeat_at, _waiting) = (Instant::now(), node.feed().begin_wait());
+    let mut heartbeat_at = Instant::now();
+    let _waiting = node.feed().begin_wait();
     loop {
         let committed = node.commit_index();
         if after < committed || heartbeat_at <= Instant::now() {

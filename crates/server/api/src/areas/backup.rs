@@ -70,7 +70,9 @@ impl Watch for SaveSnapshotRequest {
                 "this node already streams two snapshots; retry later or use another node";
             refusal(Reason::Overloaded, description).with("limit", BACKUPS_MAX)
         })?;
-        if let Some(difference) = api.node.state_difference().filter(|_| !self.stale) {
+        if let Some(difference) = api.node.state_difference()
+            && !self.stale
+        {
             let description = format!("use another node for the backup, because {difference}");
             return Err(refusal(Reason::NoQuorum, description));
         }
@@ -101,7 +103,8 @@ impl Watch for SaveSnapshotRequest {
             node.metrics().record_backup(node.status().clock.unwrap_or_default().seconds);
             Ok::<_, Refusal>(())
         };
-        let (node, is_base) = (api.node.clone(), call.is_base);
+        let node = api.node.clone();
+        let is_base = call.is_base;
         let produce = move |queue| async move {
             let description = "this node purges its files for an erasure; begin the base again";
             tokio::select! {

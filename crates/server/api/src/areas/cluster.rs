@@ -210,7 +210,8 @@ impl Api {
             Some(target) if refusal.reason() == Reason::NotAVoter => not_a_voter(target),
             _ => self.refused(refusal),
         })?;
-        let (leader_id, term) = (leader.value(), term.value());
+        let leader_id = leader.value();
+        let term = term.value();
         Ok(TransferLeadershipResponse { leader_id, term })
     }
 

@@ -69,7 +69,9 @@ impl Api {
         let view = self.node.view();
         // The thread's own view cuts scans short once the caller is gone, so authorization must use
         // the complete view.
-        let (api, whole, tenant) = (Arc::clone(self), view.clone(), call.tenant);
+        let api = Arc::clone(self);
+        let whole = view.clone();
+        let tenant = call.tenant;
         let read = move |view: &View| {
             render(&|name: &str| {
                 let request = GetRequest { name: name.to_owned(), ..GetRequest::default() };
@@ -95,7 +97,8 @@ impl Api {
             validations += 1;
             self.barrier(call.deadline).await?;
             let check = || async {
-                let (op, view) = (op.clone(), self.node.view());
+                let op = op.clone();
+                let view = self.node.view();
                 let rights = self.auth.rights(&view, &call.principal, Some(rights))?;
                 let view = view.for_viewer(rights);
                 self.reads.run_validation(call.tenant, view, |view| with_check(op, view)).await
@@ -143,7 +146,8 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
     }
     match &mut op {
         Op::PublishConfig(PublishConfig { request: Some(request), check }) => {
-            let (format, content) = (request.format(), &request.content);
+            let format = request.format();
+            let content = &request.content;
             parse(&request.name, format, content)?;
             check_kind(&request.name, format, content)?;
             if let Some(schema) = &request.schema {
@@ -252,7 +256,8 @@ impl Watch for WatchRequest {
         api: &Arc<Api>,
         call: Call,
     ) -> Result<Updates<WatchResponse>, Refusal> {
-        let (name, prefix) = (&self.name, self.prefix);
+        let name = &self.name;
+        let prefix = self.prefix;
         if !name.is_empty() {
             machine::check_document_name(name)?;
         } else if !prefix {

@@ -143,7 +143,8 @@ impl Watch for ReadRequest {
             }
             None => {}
         }
-        let (task_api, tenant) = (Arc::clone(api), call.tenant);
+        let task_api = Arc::clone(api);
+        let tenant = call.tenant;
         let produce = move |queue| read_all(task_api, tenant, (opened, last), request, queue);
         Ok(updates(api.scope(call), produce))
     }
@@ -201,7 +202,8 @@ impl Watch for SubscribeRequest {
         let cursor = Subscription::cursor(source, read_position, self.from_end);
         let cluster_id = Cell::new(cluster_id);
         let respond = move |update| subscribe_response(update, cluster_id.take());
-        let (items, caught_up) = (Vec::new(), true);
+        let items = Vec::new();
+        let caught_up = true;
         let registered =
             Update { items, read_position, caught_up, fell_behind: false, fragment: false };
         let opening = Vec::from_iter(self.from_end.then(|| respond(registered)));
@@ -356,7 +358,8 @@ async fn read_all(
         let wanted = usize::try_from(left).unwrap_or(usize::MAX);
         // Events with other keys fill a page too.
         let count_max = if key.is_some() { READ_EVENTS_MAX } else { wanted.min(READ_EVENTS_MAX) };
-        let (selection, start) = (Arc::clone(&of), from);
+        let selection = Arc::clone(&of);
+        let start = from;
         let read = move |view: &View| {
             let (stream, filters) = &*selection;
             let page = page(view, &Selection { stream, filters, backwards }, start, count_max)?;

@@ -173,7 +173,8 @@ impl Kafka<'_> {
         writes: usize,
         call: &Call,
     ) -> Result<(), (Refusal, Option<Instant>)> {
-        let (access, partition) = (Access::Write, Some(partition));
+        let access = Access::Write;
+        let partition = Some(partition);
         let wanted = Requirement::Partitions { access, topic, partition, writes };
         let rights = self.api.authorize(call, &wanted).await.map_err(|error| (error, None))?;
         let admit = || self.api.rates.admit_batch(&self.api.node, &rights, &wanted);
@@ -209,7 +210,8 @@ impl Kafka<'_> {
             Ok(()) => self.api.authorize(call, &op).await,
             Err(refused) => Err(refused),
         };
-        let (api, call) = (Arc::clone(self.api), call.clone());
+        let api = Arc::clone(self.api);
+        let call = call.clone();
         let mut proposal = Box::pin(async move {
             let rights = rights?;
             match api.propose_allowed(op, &rights, &call).await? {
@@ -243,7 +245,9 @@ impl Kafka<'_> {
         let now = Instant::now();
         let until = now.checked_add(fetch.wait).unwrap_or(now);
         self.api.learn_deferred_commits().await;
-        let (fetch, mut is_current, mut is_due) = (Arc::new(fetch), None, false);
+        let fetch = Arc::new(fetch);
+        let mut is_current = None;
+        let mut is_due = false;
         let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {
             let (found, (position, is_enough)) =
@@ -377,7 +381,8 @@ impl Kafka<'_> {
     /// As [`Kafka::group`].
     pub async fn committed(self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
         self.api.barrier(call.deadline).await?;
-        let (view, name) = (|| self.view_of_group(group, call), group.to_owned());
+        let view = || self.view_of_group(group, call);
+        let name = group.to_owned();
         let read = move |view: &View| view.committed_offsets(&name).map_err(to_refusal);
         self.api.scan_views(call.tenant, call.deadline, view, read).await
     }
@@ -462,7 +467,8 @@ fn locate(view: &View, fetch: &Fetch) -> Each<(Partition, u64)> {
             confirmed = Some(id);
         }
         let partition = view.partition(&from.topic, from.partition).map_err(to_refusal)?;
-        let (start, end) = (partition.start, partition.end);
+        let start = partition.start;
+        let end = partition.end;
         let reason = match u64::try_from(from.offset) {
             Ok(offset) if (start..=end).contains(&offset) => return Ok((partition, offset)),
             Ok(offset) if offset > end => Reason::FutureRevision,
@@ -479,7 +485,8 @@ fn read_records(
     fetch: &Fetch,
     located: Each<(Partition, u64)>,
 ) -> Result<(Each<Fetched>, (Position, bool)), Refusal> {
-    let (mut bytes, mut is_full) = (0, false);
+    let mut bytes = 0;
+    let mut is_full = false;
     let bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
     let mut read = |(partition, offset): (Partition, u64), from: &FetchFrom| {
         let mut events = Vec::new();
@@ -496,9 +503,10 @@ fn read_records(
                 events = page.events;
             }
         }
-        let codec = match events.is_empty() {
-            true => 0,
-            false => view.fetch_codec(&from.topic, &partition, offset).map_err(to_refusal)?,
+        let codec = if events.is_empty() {
+            0
+        } else {
+            view.fetch_codec(&from.topic, &partition, offset).map_err(to_refusal)?
         };
         Ok(Fetched { partition, events, codec })
     };

@@ -104,7 +104,8 @@ impl Api {
         if !request.stale {
             self.barrier(call.deadline).await?;
         }
-        let (memory, request) = (Memory::of(&call), Arc::new(request));
+        let memory = Memory::of(&call);
+        let request = Arc::new(request);
         let range = Arc::clone(&request);
         let read = move |view: &View| {
             let mut held = None;
@@ -135,7 +136,8 @@ fn registered(revision: Revision) -> WatchResponse {
 }
 
 pub(super) fn check_watch(request: &WatchRequest) -> Result<(), Refusal> {
-    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    let key = request.key.clone();
+    let range_end = request.range_end.clone();
     let range = RangeRequest { key, range_end, ..Default::default() };
     validate_range(&range)
 }

@@ -249,7 +249,8 @@ where
 
     /// Stops reading: the received puts are processed, then the stream ends.
     fn finish(&mut self, end: Result<(), Refusal>) {
-        (self.requests, self.throttled) = (None, None);
+        self.requests = None;
+        self.throttled = None;
         self.end = end;
     }
 
@@ -263,7 +264,8 @@ where
 
     /// Queues the puts of a valid message, if its caller may write them now.
     async fn offer(&mut self, request: PutStreamRequest) {
-        let (api, call) = (&self.api, &mut self.call);
+        let api = &self.api;
+        let call = &mut self.call;
         let limited = async {
             let rights =
                 || api.auth.rights(&api.node.view(), &call.principal, call.rights.as_ref());
@@ -397,7 +399,8 @@ where
 
     /// The number of queued puts for the next entry, and their size.
     fn next_entry(&self) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for put in self.waiting.iter().take(ENTRY_PUTS_MAX) {
             if count > 0 && bytes + size(put) > ENTRY_BYTES_MAX {
                 break;

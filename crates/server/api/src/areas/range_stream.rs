@@ -61,11 +61,13 @@ impl Watch for RangeStream {
             if !request.stale {
                 api.barrier(call.deadline).await?;
             }
-            let (scope, api) = (api.scope(call.clone()), Arc::clone(api));
+            let scope = api.scope(call.clone());
+            let api = Arc::clone(api);
             return Ok(updates(scope, move |queue| send_sorted(api, call, request, queue)));
         }
         let newest = revision(&api.view(request.stale, &call).await?, Keyspace::User)?;
-        let (pages, reader) = (Pages::new(request, newest.value()), Arc::clone(api));
+        let pages = Pages::new(request, newest.value());
+        let reader = Arc::clone(api);
         let tenant = call.tenant;
         Ok(updates(api.scope(call), move |queue| send(reader, tenant, pages, queue)))
     }
@@ -82,9 +84,12 @@ async fn send_sorted(
     if pages.is_empty() {
         return queue.send(summary).await.or(Ok(()));
     }
-    let part = |kvs, is_last| match is_last {
-        true => RangeResponse { kvs, ..summary.clone() },
-        false => RangeResponse { kvs, ..RangeResponse::default() },
+    let part = |kvs, is_last| {
+        if is_last {
+            RangeResponse { kvs, ..summary.clone() }
+        } else {
+            RangeResponse { kvs, ..RangeResponse::default() }
+        }
     };
     pages.send(&queue, |pages, is_last| part(pages.into_iter().flatten().collect(), is_last)).await
 }

@@ -55,7 +55,8 @@ impl Api {
     {
         let scope = self.guarded_scope(call.clone(), Vec::new());
         let permits = (Arc::clone(&self.renewals), call.tenant);
-        let (api, call) = (Arc::clone(self), Arc::new(call));
+        let api = Arc::clone(self);
+        let call = Arc::new(call);
         let renew = move |request| renew(Arc::clone(&api), Arc::clone(&call), request);
         updates(scope, move |queue| keep_alive(requests, renew, permits, queue))
     }
@@ -69,7 +70,8 @@ impl Api {
         request: DescribeRequest,
         call: Call,
     ) -> Result<DescribeResponse, Refusal> {
-        let (with_time_left, deadline) = (request.with_time_left, call.deadline);
+        let with_time_left = request.with_time_left;
+        let deadline = call.deadline;
         let mut response = self.read(request, call).await?;
         if let (true, Some(session)) = (with_time_left, &response.session) {
             let left = self.node.time_left(SessionId::new(session.session_id), deadline).await;

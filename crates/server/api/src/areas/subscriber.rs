@@ -121,7 +121,8 @@ impl Subscriber {
     /// permissions.
     #[must_use]
     pub fn reader(&self, service: &str) -> ServiceReader {
-        let (api, service) = (Arc::clone(&self.api), service.to_owned());
+        let api = Arc::clone(&self.api);
+        let service = service.to_owned();
         ServiceReader { api, service, tenant: Tenant::UNLIMITED, policy: (0, Arc::default()) }
     }
 }
@@ -156,7 +157,8 @@ impl ServiceReader {
     /// If the state cannot be read.
     pub async fn read(&mut self) -> Result<ServiceState, Refusal> {
         self.tenant = self.api.tenants.of_name(&self.service);
-        let (service, known) = (self.service.clone(), self.policy.clone());
+        let service = self.service.clone();
+        let known = self.policy.clone();
         let work =
             move |view: &View| read(view, service.clone(), known.clone()).map_err(to_refusal);
         let (policy_revision, state) = self.api.scan(self.tenant, None, work).await?;
@@ -175,8 +177,8 @@ impl ServiceReader {
         let cursor = |keyspace, range| {
             Changes::new(self.api.node.clone(), keyspace, range).caught_up(Revision::new(after))
         };
-        let (prefix, document) =
-            (format!("{}\0", self.service), traffic::document_of(&self.service));
+        let prefix = format!("{}\0", self.service);
+        let document = traffic::document_of(&self.service);
         let mut instances = cursor(Keyspace::Instances, KeyRange::prefix(prefix.as_bytes()));
         let mut policy = cursor(Keyspace::Configs, KeyRange::single(document.as_bytes()));
         // An error, such as compacted history, is a reason to read again too.
@@ -204,7 +206,8 @@ fn read(
         let slim =
             |instance: Instance| Instance { metadata: Default::default(), probe: None, ..instance };
         state.instances.extend(page.instances.into_iter().map(slim));
-        (state.revision, state.has_more) = (page.revision, !page.next_page_token.is_empty());
+        state.revision = page.revision;
+        state.has_more = !page.next_page_token.is_empty();
         request.page_token = page.next_page_token;
     }
     Ok((document.revision, state))

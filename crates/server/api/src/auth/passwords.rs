@@ -81,7 +81,8 @@ impl Passwords {
     /// Hashes a new password.
     pub(crate) async fn hash(&self, from: Source, text: &str) -> Result<PasswordHash, Refusal> {
         let turn = self.turn(from.map(network_of)).await;
-        let (text, iterations) = (text.to_owned(), self.options.iterations);
+        let text = text.to_owned();
+        let iterations = self.options.iterations;
         self.run(turn, move || password::hash(text.as_bytes(), iterations)).await
     }
 
@@ -103,7 +104,8 @@ impl Passwords {
             return Ok(remembered);
         }
         self.count(counts, |until, cost| until + cost);
-        let (passwords, text) = (Arc::clone(self), text.to_owned());
+        let passwords = Arc::clone(self);
+        let text = text.to_owned();
         let check = move || {
             let key = Some(DerivedKey::of(text.as_bytes(), &stored))
                 .filter(|key| key.matches(&stored))?;
@@ -133,7 +135,8 @@ impl Passwords {
     }
 
     fn admit(&self, counts: Counts) -> Result<(), Refusal> {
-        let (guesses, now) = (lock(&self.guesses), Instant::now());
+        let guesses = lock(&self.guesses);
+        let now = Instant::now();
         for (key, (burst, cost)) in counts.iter().zip(GUESSES) {
             if guesses.get(key).is_some_and(|(until, _)| *until > now + cost * (burst - 1)) {
                 let message = format!("too many wrong passwords from this address: wait {cost:?}");
@@ -144,7 +147,8 @@ impl Passwords {
     }
 
     fn count(&self, counts: Counts, change: fn(Instant, Duration) -> Instant) {
-        let (mut guesses, now) = (lock(&self.guesses), Instant::now());
+        let mut guesses = lock(&self.guesses);
+        let now = Instant::now();
         for (key, (_, cost)) in counts.into_iter().zip(GUESSES) {
             let until = guesses.get(&key).map_or(now, |(until, _)| now.max(*until));
             guesses.insert(key, change(until, cost), 1);

@@ -104,7 +104,8 @@ impl Accounts {
         self.positions.clear();
         for (name, rates) in rates.chain([readers]) {
             let positions = [0, 1].map(|at| {
-                let (key, rate) = ((name.clone(), QUOTAS[at]), rates[at]);
+                let key = (name.clone(), QUOTAS[at]);
+                let rate = rates[at];
                 (rate > 0).then(|| {
                     let kept = old.remove(&key).filter(|old| old.writes_per_second() == rate);
                     self.limited.push((key, kept.unwrap_or_else(|| Buckets::new(rate, now))));
@@ -119,7 +120,8 @@ impl Accounts {
     fn price(&mut self, charge: Charge<'_>) -> Meter {
         let Charge { request, mut meter, counts_locks, adds_events, home } = charge;
         let Self { positions, costs, .. } = self;
-        let (mut is_charged, mut is_change) = (false, false);
+        let mut is_charged = false;
+        let mut is_change = false;
         let is_per_name = matches!(meter, Meter::Write(_) | Meter::Commit);
         costs.clear();
         let mut add = |namespace: Option<&[u8]>, count: f64, is_event: bool| {
@@ -210,7 +212,8 @@ fn rate_limited(
     meter: Meter,
     wait: Duration,
 ) -> Refusal {
-    let (limit, unit) = (buckets.per_second(meter), meter.unit());
+    let limit = buckets.per_second(meter);
+    let unit = meter.unit();
     let futile = if meter == Meter::Freeing { ", and this one would change nothing" } else { "" };
     if name.as_bytes() == READERS {
         let message = format!(
@@ -265,7 +268,8 @@ impl Rates {
         rights: &Rights,
         request: &dyn Requires,
     ) -> Result<Option<RateLimited>, Refusal> {
-        let (meter, home) = (Meter::Write(Source::Waiting), home_of(rights));
+        let meter = Meter::Write(Source::Waiting);
+        let home = home_of(rights);
         let charge = Charge { request, meter, counts_locks: false, adds_events: true, home };
         self.charge(node, rights, charge)
     }
@@ -292,7 +296,8 @@ impl Rates {
             let namespaces =
                 names.iter().filter_map(|name| namespace_of(Kind::Cluster, name.as_bytes()));
             let both = *namespaces.filter_map(|name| accounts.positions.get(name)).next()?;
-            let (mut wait, now) = (Duration::ZERO, Instant::now());
+            let mut wait = Duration::ZERO;
+            let now = Instant::now();
             for account in both.into_iter().flatten() {
                 let buckets = &mut accounts.limited[account].1;
                 wait = wait.max(buckets.wait(Meter::Background, 1.0, now));

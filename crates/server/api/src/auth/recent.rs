@@ -26,7 +26,8 @@ impl<K: Hash + Eq, V> Recent<K, V> {
 
     pub(super) fn insert(&mut self, key: K, value: V, weight: usize) {
         if self.weight >= self.weight_max {
-            (self.older, self.weight) = (core::mem::take(&mut self.newer), 0);
+            self.older = core::mem::take(&mut self.newer);
+            self.weight = 0;
         }
         self.weight += weight;
         self.newer.insert(key, value);

@@ -34,7 +34,8 @@ const FIELDS: [&str; 5] = ["state", "variants", "defaultVariant", "targeting", "
 pub(crate) fn check(document: &Value) -> Result<(), Fault> {
     let none = Map::new();
     let table = |name: &str| document[name].as_object().unwrap_or(&none);
-    let (flags, evaluators) = (table("flags"), table("$evaluators"));
+    let flags = table("flags");
+    let evaluators = table("$evaluators");
     if document.to_string().len() > JSON_BYTES_MAX {
         return Err(fault("", format!("as JSON it exceeds {JSON_BYTES_MAX} bytes; split it")));
     }

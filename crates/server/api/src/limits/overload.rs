@@ -212,7 +212,8 @@ impl Overload {
             never_shed: 1,
         };
         let shed = LoadShedHandle::new(shed.validate().expect("these settings are valid"));
-        let (of, read) = (Arc::clone(&limit), shed.clone());
+        let of = Arc::clone(&limit);
+        let read = shed.clone();
         metrics.read_overload(move || {
             let stats = of.stats();
             OverloadReading {
@@ -234,11 +235,13 @@ impl Overload {
     /// Admits or rejects a call that turned out to be a list.
     pub(crate) fn admit_list(&self, tenant: Tenant) -> Result<(), Refusal> {
         let class = Class::Lists;
-        let admission =
-            self.check_shedding(class, tenant).and_then(|()| match self.limit.fits(class as u8) {
-                true => Ok(()),
-                false => self.reject(class, tenant, OverloadCause::Limit),
-            });
+        let admission = self.check_shedding(class, tenant).and_then(|()| {
+            if self.limit.fits(class as u8) {
+                Ok(())
+            } else {
+                self.reject(class, tenant, OverloadCause::Limit)
+            }
+        });
         admission.map_err(|why| why.refusal(class))
     }
 

@@ -82,7 +82,8 @@ impl SqlMemory {
         let mut tenants = BTreeMap::new();
         for (_, held) in counted() {
             let (bytes, share) = tenants.entry(held.tenant.id()).or_insert((0, usize::MAX));
-            (*bytes, *share) = (*bytes + held.bytes, held.tenant.share(limit).min(*share));
+            *bytes = *bytes + held.bytes;
+            *share = held.tenant.share(limit).min(*share);
         }
         let rank = |&(id, held): &(&u64, &Held)| {
             let (bytes, share) = tenants[&held.tenant.id()];

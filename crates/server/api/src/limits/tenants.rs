@@ -76,7 +76,8 @@ impl Tenants {
 
     /// The number of namespaces at this version of the permissions, or at a later one.
     fn count(&self, version: u64) -> Result<usize, Refusal> {
-        let (counted, stamp) = (self.counted.load(Relaxed), version << COUNT_BITS);
+        let counted = self.counted.load(Relaxed);
+        let stamp = version << COUNT_BITS;
         if counted ^ stamp < 1 << COUNT_BITS {
             return Ok((counted ^ stamp) as usize);
         }

@@ -18,7 +18,8 @@ pub(crate) fn archive_problems(
     for status in archives {
         let Some(archive) = &status.archive else { continue };
         let lag = status.lag.and_then(|lag| Duration::try_from(lag).ok()).unwrap_or_default();
-        let (name, behind_since) = (&archive.name, Some(now.before(lag).to_timestamp()));
+        let name = &archive.name;
+        let behind_since = Some(now.before(lag).to_timestamp());
         let problem = |code, since, text: String| Problem {
             since,
             ..Problem::new(code, name, format!("archive {name:?} {text}"))

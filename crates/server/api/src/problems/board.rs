@@ -67,7 +67,8 @@ impl Board {
     /// Records a finding of the current round. The page learns when one that is delayed is due.
     pub(super) fn add(&mut self, namespace: String, finding: Finding, page: &mut Page) {
         let share = self.shares.entry((finding.problem.code(), namespace)).or_default();
-        let (now, since) = (page.now(), finding.problem.since.map(LogTime::from_timestamp));
+        let now = page.now();
+        let since = finding.problem.since.map(LogTime::from_timestamp);
         let known = share.entries.remove(&finding.problem.object);
         let limit = if self.count < KEPT_PER_SOURCE { KEPT_PER_SHARE } else { KEPT_PER_SHARE_MIN };
         if known.is_none() && share.entries.len() >= limit {

@@ -96,7 +96,8 @@ fn quorum_at_risk(up: &[&NodeStatus], voters: &[u64]) -> Option<Problem> {
         node.problem.is_empty() && node.catch_up_needs_bytes == 0 && !has(node, Alarm::CannotStore)
     };
     let working = up.iter().filter(|node| voters.contains(&node.node_id) && works(node)).count();
-    let (all, needed) = (voters.len(), voters.len() / 2 + 1);
+    let all = voters.len();
+    let needed = voters.len() / 2 + 1;
     (all > 1 && working <= needed).then(|| {
         let summary = format!(
             "one more failure stops the cluster: {working} of {all} voters work, and it needs {needed}"
@@ -130,7 +131,8 @@ fn unfit(node: &NodeStatus, is_led: bool) -> Option<Problem> {
 }
 
 fn of_alarm(node: &NodeStatus, alarm: Alarm) -> Option<Problem> {
-    let (id, free) = (node.node_id, node.disk_free_bytes >> 20);
+    let id = node.node_id;
+    let free = node.disk_free_bytes >> 20;
     Some(match alarm {
         Alarm::NoSpace => {
             let needed = node.disk_min_free_bytes.max(node.catch_up_needs_bytes).div_ceil(1 << 20);
@@ -198,8 +200,10 @@ fn damage(node: &NodeStatus) -> Option<Problem> {
 }
 
 fn filling(node: &NodeStatus) -> Option<Problem> {
-    let (state, largest) = (node.state_bytes, node.replaceable_state_bytes);
-    let (free, reserved) = (node.disk_free_bytes, node.disk_events_min_free_bytes);
+    let state = node.state_bytes;
+    let largest = node.replaceable_state_bytes;
+    let free = node.disk_free_bytes;
+    let reserved = node.disk_events_min_free_bytes;
     let text = if largest > 0 && state >= largest / 100 * STATE_WARNING_PERCENT {
         format!(
             "has {} MiB of state, and a replacement with a disk of its size can receive {} MiB at \
@@ -238,7 +242,8 @@ fn links(up: &[&NodeStatus]) -> Vec<Problem> {
     let mut found = Vec::new();
     for node in up {
         for FailingLink { node_id: to, connected, reason } in &node.failing_links {
-            let (from, peer) = (node.node_id, up.iter().find(|peer| peer.node_id == *to));
+            let from = node.node_id;
+            let peer = up.iter().find(|peer| peer.node_id == *to);
             let mut back = peer.iter().flat_map(|peer| &peer.failing_links);
             let is_mutual = !connected && back.any(|link| link.node_id == from && !link.connected);
             // The answering node gets no status over its own broken link, but a third node has a link.
@@ -279,7 +284,8 @@ fn clocks(up: &[&NodeStatus], now: LogTime) -> Vec<Problem> {
     let wrong = up.iter().filter_map(|node| {
         let clock = clock(node).filter(|clock| apart(*clock, middle) > CLOCK_DEVIATION_MAX)?;
         let side = if clock > middle { "ahead of" } else { "behind" };
-        let (id, span) = (node.node_id, rounded(apart(clock, middle)));
+        let id = node.node_id;
+        let span = rounded(apart(clock, middle));
         let summary = format!("the clock of node {id} is {span} {side} that of node {other}");
         Some(about(node, Code::ClockWrong, summary))
     });

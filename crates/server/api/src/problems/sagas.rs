@@ -168,7 +168,8 @@ pub(super) fn scan(
         memory.queues.range(current.clone()..).next().map(|(name, _)| name.clone())
     {
         if name != current {
-            (current, memory.visit) = (name, Visit::default());
+            current = name;
+            memory.visit = Visit::default();
         }
         if work >= OBJECTS_PER_PAGE {
             return Ok(cursor(&current));
@@ -204,7 +205,8 @@ impl Memory {
                 self.usage.overflows.insert(share, (position, queue));
             }
         }
-        (self.round, self.followed_pages) = (self.round + 1, 0);
+        self.round = self.round + 1;
+        self.followed_pages = 0;
         Ok(())
     }
 
@@ -226,7 +228,9 @@ impl Memory {
         let found = view.event_page(&of, self.next, FOLLOWED_MAX, FOLLOWED_BYTES_MAX)?;
         for event in &found.events {
             let Some((kind, id)) = parse(event) else { continue };
-            let (name, hash, position) = (&event.stream, xxh3_64(id.as_bytes()), event.position);
+            let name = &event.stream;
+            let hash = xxh3_64(id.as_bytes());
+            let position = event.position;
             let time = event.record_time.map_or(LogTime::ZERO, LogTime::from_timestamp);
             let stuck_since = (kind == EventType::SagaStuck).then_some(time);
             let is_open = WAKE_UPS.contains(&kind) || stuck_since.is_some();
@@ -256,7 +260,8 @@ impl Memory {
             ..RangeRequest::default()
         })?;
         let open = &mut self.queues.get_mut(queue.name()).expect("it is visited").open;
-        let (mut work, mut has_group) = (0, None);
+        let mut work = 0;
+        let mut has_group = None;
         for stored in &response.kvs {
             work += 1 + stored.value.len() / 4_096;
             let id = String::from_utf8_lossy(&stored.key[prefix.len()..]);
@@ -358,7 +363,8 @@ impl Memory {
 
     /// Ends the visit of a queue: reports it if no runner serves it, or forgets it. Returns the work.
     fn leave(&mut self, view: &View, queue: &Queue, page: &mut Page) -> Result<usize, Error> {
-        let (name, count) = (queue.name(), self.visit.running_count);
+        let name = queue.name();
+        let count = self.visit.running_count;
         if self.visit.saga_count == 0 && self.queues[name].open.is_empty() {
             self.queues.remove(name);
             self.usage.release(name, QUEUE_WEIGHT);
@@ -406,7 +412,8 @@ pub(super) fn group_of(view: &View, name: &str) -> Result<Option<Progress>, Erro
 
 /// The type and the saga's id, unless it is an application's own event with such a type.
 fn parse(event: &RecordedEvent) -> Option<(EventType, String)> {
-    let (kind, id) = (EventType::named(&event.r#type)?, Queue::id_of(event).ok()?);
+    let kind = EventType::named(&event.r#type)?;
+    let id = Queue::id_of(event).ok()?;
     let queue = Queue::new(&event.stream).ok()?;
     let is_tagged = event.tags.iter().any(|tag| tag.strip_prefix("saga:") == Some(&id));
     let has_own_id = kind != EventType::SagaStarted || event.id == queue.start_event_id(&id);

@@ -41,10 +41,12 @@ impl Scan {
             return pending().await;
         }
         loop {
-            let (index, now) = (self.node.feed().head().index, self.node.time_of_day());
+            let index = self.node.feed().head().index;
+            let now = self.node.time_of_day();
             let mut pause = IDLE_PAUSE;
             if self.scanner.is_due(index, now) {
-                let (scan, began) = (Arc::clone(&self), Instant::now());
+                let scan = Arc::clone(&self);
+                let began = Instant::now();
                 let step = move || scan.scanner.step(&scan.node.view(), index, now);
                 // A step that panics leaves its round unfinished, which lists report.
                 pause = match quorate_runtime::blocking(step).await {
@@ -63,7 +65,8 @@ impl Scan {
         let wanted = Some(index.max(self.node.feed().head().index));
         let _waiting = self.node.feed().begin_wait();
         let left = |end: Instant| end.saturating_duration_since(Instant::now()) / 2;
-        let (limit, mut scanned) = (deadline.map_or(FRESH_WAIT, left), self.scanned.subscribe());
+        let limit = deadline.map_or(FRESH_WAIT, left);
+        let mut scanned = self.scanned.subscribe();
         let _ = timeout(limit.min(FRESH_WAIT), scanned.wait_for(|index| *index >= wanted)).await;
     }
 

@@ -89,7 +89,8 @@ impl Scanner {
                 continue;
             }
             if round.next.is_none() {
-                (round.began, round.expires) = ((index, now), None);
+                round.began = (index, now);
+                round.expires = None;
                 round.board.begin_round();
             }
             let from = round.next.get_or_insert_default().clone();
@@ -128,7 +129,9 @@ impl Scanner {
                     if !round.has_failed {
                         tracing::warn!(what, ?error, "cannot scan for problems");
                     }
-                    (round.next, round.expires, round.has_failed) = (None, Some(now), true);
+                    round.next = None;
+                    round.expires = Some(now);
+                    round.has_failed = true;
                 }
             }
             round.ended = Some(round.began.0);
@@ -138,7 +141,8 @@ impl Scanner {
     /// What a caller sees; `None` sees all.
     pub(super) fn list(&self, rights: Option<&Rights>, now: LogTime) -> Found {
         let rights = rights.filter(|rights| rights.is_restricted());
-        let (mut found, mut unfinished) = (Found::default(), Vec::new());
+        let mut found = Found::default();
+        let mut unfinished = Vec::new();
         for ((what, _), round) in SOURCES.iter().zip(&self.rounds) {
             let round = lock(round);
             round.board.list(rights, &mut found);

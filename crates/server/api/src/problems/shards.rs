@@ -28,7 +28,8 @@ pub(super) fn scan(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Er
             "member {instance_id:?} of shard set {name:?} could not load shard {shard}, while \
              another member can load such shards: {error}"
         );
-        let (object, readers) = (format!("{name}/{instance_id}"), (Kind::Shards, name.clone()));
+        let object = format!("{name}/{instance_id}");
+        let readers = (Kind::Shards, name.clone());
         page.report(
             Finding::new(ProblemCode::ShardLoadFailing, object, readers, summary)
                 .since(first_time.map(LogTime::from_timestamp))
@@ -56,7 +57,8 @@ fn report_unserved(trouble: &ShardTrouble, page: &mut Page) {
     let Some((example, _)) = overdue.iter().min_by_key(|(shard, _)| shard.failure.is_none()) else {
         return;
     };
-    let (set, name) = (&trouble.set, &trouble.set.name);
+    let set = &trouble.set;
+    let name = &trouble.set.name;
     let summary = format!(
         "no member serves {} of the {} shards of {name:?}: {}",
         overdue.len(),

@@ -81,7 +81,8 @@ impl Finding {
         audience: impl Into<Audience>,
         summary: impl Into<String>,
     ) -> Self {
-        let (problem, audience) = (Problem::new(code, object, summary), audience.into());
+        let problem = Problem::new(code, object, summary);
+        let audience = audience.into();
         Self { problem, audience, delay: Delay::Age(Duration::ZERO), quote: None }
     }
 

@@ -76,7 +76,8 @@ fn outage(ServiceOutage { service, instance_id: id, cause, since }: ServiceOutag
 /// A cluster has so few queries that one page has all.
 pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Error> {
     for (query, reason) in view.paused_queries()? {
-        let (name, streams) = (&query.name, &query.streams);
+        let name = &query.name;
+        let streams = &query.streams;
         let kind = if query.is_view() { "materialized view" } else { "query" };
         let summary = match view.replacement(name)? {
             Some(next) if next.id == query.id => {
@@ -100,7 +101,8 @@ pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Er
 pub(super) fn erasures(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Error> {
     let running = view.unfinished_erasures()?;
     for (erasure, user, namespace) in running {
-        let (id, waiting) = (erasure.erasure_id, &erasure.waiting_node_ids);
+        let id = erasure.erasure_id;
+        let waiting = &erasure.waiting_node_ids;
         let nodes = Vec::from_iter(waiting.iter().map(u64::to_string)).join(", ");
         let is_purging = erasure.state() == ErasureState::Purging;
         let summary = match waiting.len() {
@@ -122,7 +124,8 @@ pub(super) fn erasures(view: &View, _: &[u8], page: &mut Page) -> Result<Next, E
 }
 
 pub(super) fn quotas(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Error> {
-    let (page_token, page_size) = (token(from), OBJECTS_PER_PAGE as u32);
+    let page_token = token(from);
+    let page_size = OBJECTS_PER_PAGE as u32;
     let listed =
         view.namespaces(&ListNamespacesRequest { page_token, page_size, ..Default::default() })?;
     for namespace in listed.namespaces {
@@ -157,7 +160,8 @@ pub(super) fn quotas(view: &View, from: &[u8], page: &mut Page) -> Result<Next, 
 }
 
 pub(super) fn resources(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Error> {
-    let (page_token, page_size) = (token(from), OBJECTS_PER_PAGE as u32);
+    let page_token = token(from);
+    let page_size = OBJECTS_PER_PAGE as u32;
     let listed =
         view.resource_list(&ListResourcesRequest { page_token, page_size, ..Default::default() })?;
     for status in listed.resources {
@@ -185,7 +189,8 @@ pub(super) fn resources(view: &View, from: &[u8], page: &mut Page) -> Result<Nex
             Some(_) => {}
         }
         if let Some(oldest) = status.oldest_time.map(LogTime::from_timestamp) {
-            let (unfinished, reported) = (status.unfinished_count, status.reported_count);
+            let unfinished = status.unfinished_count;
+            let reported = status.reported_count;
             let cause = format!(
                 "branches in doubt, which may lock rows: {unfinished} committed but unfinished, \
                  and {reported} reported as prepared"

@@ -75,7 +75,8 @@ impl Surveys {
 
     /// Waits for a new survey. If that takes half the time until the deadline, returns the last one.
     pub(crate) async fn fresh(&self, deadline: Option<Instant>) -> Option<Arc<Survey>> {
-        let (arrival, mut surveys) = (Instant::now(), self.last.subscribe());
+        let arrival = Instant::now();
+        let mut surveys = self.last.subscribe();
         let limit = deadline.map_or(SUSPENDED, |end| end.saturating_duration_since(arrival) / 2);
         self.wanted.notify_one();
         let served =

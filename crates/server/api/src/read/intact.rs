@@ -49,7 +49,8 @@ impl Api {
     ) -> Result<T, Refusal> {
         let read = Arc::new(read);
         let attempt = || async {
-            let (view, read) = (view()?, Arc::clone(&read));
+            let view = view()?;
+            let read = Arc::clone(&read);
             self.reads.run(tenant, view, move |view| read(view)).await
         };
         self.node.run_intact(deadline, attempt).await

@@ -282,7 +282,9 @@ impl Api {
             let view = request.take_view().unwrap_or_else(|| self.node.view());
             let view = self.authorized_view(view, call, &**request)?;
             let expires = Instant::now() + life;
-            let (request, memory, caller) = (Arc::clone(request), Memory::of(call), Arc::new(()));
+            let request = Arc::clone(request);
+            let memory = Memory::of(call);
+            let caller = Arc::new(());
             let waiting = Arc::downgrade(&caller);
             let read = move |view: &View| {
                 let mut held = None;
@@ -319,7 +321,8 @@ fn read_small<R: Ranges>(
     view: &View,
     size: EncodedSize,
 ) -> Result<Option<R::Response>, Refusal> {
-    let (mut used, mut is_large) = (0, false);
+    let mut used = 0;
+    let mut is_large = false;
     let response = request.respond(view, &mut |range, writes| {
         let listing = request.list(view, (range, writes), size, &mut |cost: ListingCost| {
             is_large = used + cost.kept + cost.listed > SMALL_BYTES_MAX;
@@ -342,7 +345,8 @@ fn list<R: Ranges>(
     size: EncodedSize,
     hold: &mut dyn FnMut(usize) -> Result<(), Refusal>,
 ) -> Result<(R::Response, Vec<Arc<Listing>>), Refusal> {
-    let (mut kept, mut listings) = (0, Vec::new());
+    let mut kept = 0;
+    let mut listings = Vec::new();
     let response = request.respond(view, &mut |range, writes| {
         kept += size_of::<Listing>();
         let check = &mut |cost: ListingCost| hold(kept + cost.kept);
@@ -381,12 +385,14 @@ impl Pages<'_> {
         queue: &Queue<T>,
         part: impl Fn(Vec<Vec<KeyValue>>, bool) -> T + Send + Sync,
     ) -> Result<(), Refusal> {
-        let (life, expires) = (self.life, self.expires);
+        let life = self.life;
+        let expires = self.expires;
         let listings = std::mem::take(&mut self.listings);
         let mut pages = Vec::from_iter(listings.iter().flat_map(pages_of)).into_iter().peekable();
         let all = async {
             while let Some(first) = pages.next() {
-                let (mut listed, mut batch) = (first.0.cost.listed, vec![first]);
+                let mut listed = first.0.cost.listed;
+                let mut batch = vec![first];
                 while let Some(next) =
                     pages.next_if(|page| listed + page.0.cost.listed <= BATCH_BYTES)
                 {

@@ -120,7 +120,8 @@ impl Number<'_> {
     }
 
     fn find_in(self, view: &View, shared: &Ancestor) -> Result<bool, Error> {
-        let (name, value) = (String::from_utf8_lossy(self.name), self.value);
+        let name = String::from_utf8_lossy(self.name);
+        let value = self.value;
         Ok(match self.counter {
             Counter::Position => value <= shared.position,
             Counter::Notice => value <= shared.notices,
@@ -148,7 +149,8 @@ impl Number<'_> {
     }
 
     fn refusal(self, shared: &Ancestor, own: &str) -> Refusal {
-        let (name, value) = (String::from_utf8_lossy(self.name), self.value);
+        let name = String::from_utf8_lossy(self.name);
+        let value = self.value;
         let (number, source) = match self.counter {
             Counter::Position => (format!("position {value}"), "the events"),
             Counter::Notice => (format!("deletion {value}"), "the deletions"),

@@ -47,7 +47,8 @@ pub(crate) fn result_time_ms(view: &View, name: &str, state: &ViewState) -> Resu
     if state.position < head.position.value() || state.log_time_ms >= now_ms {
         return Ok(state.log_time_ms);
     }
-    let (mut names, mut bytes) = (vec![name.to_owned()], 0);
+    let mut names = vec![name.to_owned()];
+    let mut bytes = 0;
     for _ in 0..SEARCHED_MAX {
         let Some(name) = names.pop() else { return Ok(now_ms) };
         let Some(found) = view.definition(&name).map_err(to_refusal)? else { break };

@@ -53,7 +53,9 @@ impl Watch for ExecuteRequest {
         lease.set_memory(self.encoded_len())?;
         api.barrier(call.deadline).await?;
         let planned = loop {
-            let (shared, caller, held) = (Arc::clone(api), call.clone(), lease.clone());
+            let shared = Arc::clone(api);
+            let caller = call.clone();
+            let held = lease.clone();
             let request = Arc::clone(&self);
             match lease.run(move || plan(&shared, &caller, &request, &held)).await?? {
                 // The statement is planned again, because a view may be replaced meanwhile.

@@ -165,9 +165,10 @@ impl Input {
             None => self.history().await?,
         };
         // The page may have events after the first head.
-        let time_max = match head.time_offset.is_zero() {
-            true => None,
-            false => i64::try_from(self.head().await?.time_of_day().as_millis()).ok(),
+        let time_max = if head.time_offset.is_zero() {
+            None
+        } else {
+            i64::try_from(self.head().await?.time_of_day().as_millis()).ok()
         };
         let mut read = Vec::new();
         for name in names(&self.selections, false) {
@@ -191,11 +192,15 @@ impl Input {
             ..Batch::default()
         };
         if !self.views.is_empty() {
-            let (node, views, after) = (self.node.clone(), self.views.clone(), self.position);
+            let node = self.node.clone();
+            let views = self.views.clone();
+            let after = self.position;
             let merge = move || Ok(views.read(&node.view(), after, batch, BATCH_BYTES)?);
             batch = catch_up(&self.node, merge).await?;
         }
-        if let Some(gap) = batch.gap.as_ref().filter(|_| self.query.is_none()) {
+        if let Some(gap) = batch.gap.as_ref()
+            && self.query.is_none()
+        {
             return Err(refusal(Reason::QueryFailed, format!("{gap}: start the query again")));
         }
         for (name, events) in read {
@@ -207,7 +212,8 @@ impl Input {
         self.caught_up_at = (!batch.more).then(|| (Instant::now(), head.index));
         self.reads_feed |= !page.more;
         self.scanned = Some(batch.position).filter(|&position| position >= page.through);
-        (self.position, self.views) = (batch.position, batch.views.clone());
+        self.position = batch.position;
+        self.views = batch.views.clone();
         Ok(batch)
     }
 
@@ -237,11 +243,15 @@ impl Input {
 
     /// Waits until a selected stream may have an event that the query has not read.
     async fn wait_for_events(&self) {
-        let range = |of: &Selection| match of.prefix {
-            true => KeyRange::prefix(of.stream.as_bytes()),
-            false => KeyRange::single(of.stream.as_bytes()),
+        let range = |of: &Selection| {
+            if of.prefix {
+                KeyRange::prefix(of.stream.as_bytes())
+            } else {
+                KeyRange::single(of.stream.as_bytes())
+            }
         };
-        let (feed, streams) = (self.node.feed(), Vec::from_iter(self.selections.iter().map(range)));
+        let feed = self.node.feed();
+        let streams = Vec::from_iter(self.selections.iter().map(range));
         if streams.is_empty() {
             return pending().await;
         }
@@ -314,7 +324,8 @@ impl Input {
                 if bytes >= BATCH_BYTES {
                     return Some(EventPage { through: event.position - 1, more: true, ..page });
                 }
-                let (stream, kind) = (event.stream(), event.kind());
+                let stream = event.stream();
+                let kind = event.kind();
                 if self.selections.iter().any(|of| of.stream == stream || of.matches(stream, kind))
                 {
                     bytes += event.size();
@@ -329,8 +340,10 @@ impl Input {
 
     /// The next events of the selected streams from the state, and what is missing there.
     async fn history(&mut self) -> Result<(EventPage, Removed), Refusal> {
-        let (node, selections) = (self.node.clone(), Arc::clone(&self.selections));
-        let (after, mut versions) = (self.position, self.versions.clone());
+        let node = self.node.clone();
+        let selections = Arc::clone(&self.selections);
+        let after = self.position;
+        let mut versions = self.versions.clone();
         let query = self.query;
         let mut ends = self.ends.clone();
         let read = move || -> Result<_, Error> {
@@ -366,14 +379,16 @@ impl Input {
             Ok((page, versions, ends, Removed::default()))
         };
         let (page, versions, ends, removed) = catch_up(&self.node, read).await?;
-        (self.versions, self.ends) = (versions, ends);
+        self.versions = versions;
+        self.ends = ends;
         Ok((page, removed))
     }
 }
 
 /// At least the selected events after a position, and all those of named streams.
 fn read_page(view: &View, selections: &[Selection], after: u64) -> Result<EventPage, StoreError> {
-    let (named, prefixes) = (names(selections, false), names(selections, true));
+    let named = names(selections, false);
+    let prefixes = names(selections, true);
     let mut page = match view.merged_page(&named, &prefixes, after, BATCH_BYTES)? {
         Some(page) => page,
         None => {

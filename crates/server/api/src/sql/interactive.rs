@@ -223,7 +223,8 @@ impl Interactive {
         queue: Queue<ExecuteResponse>,
     ) -> Result<(), Refusal> {
         let ticks = self.header.continuous && self.work().engine.follows_log_time();
-        let (selections, after) = (mem::take(&mut self.selections), self.work().position);
+        let selections = mem::take(&mut self.selections);
+        let after = self.work().position;
         let mut input = Input::new(node.clone(), &self.pool, selections, after, ticks)
             .resume_after(mem::take(&mut self.versions));
         if !self.header.continuous {
@@ -250,10 +251,12 @@ impl Interactive {
                 delivery.is_replaying()
             });
             let batch = &self.work().batch;
-            let (is_split, awaits_view) = (batch.is_split, !batch.more && !batch.views.is_empty());
+            let is_split = batch.is_split;
+            let awaits_view = !batch.more && !batch.views.is_empty();
             if !is_split {
                 // Events of other streams do not make a progress report due.
-                (reported.position, reported.log_time) = (progress.position, progress.log_time);
+                reported.position = progress.position;
+                reported.log_time = progress.log_time;
             }
             let is_old = reported_at.elapsed() >= PROGRESS_INTERVAL;
             let is_due = match progress.caught_up {
@@ -262,7 +265,8 @@ impl Interactive {
                 false => is_old || awaits_view,
             };
             if is_due && !is_replaying && !is_split {
-                (reported, reported_at) = (progress.clone(), Instant::now());
+                reported = progress.clone();
+                reported_at = Instant::now();
                 // A bounded query may still find the column in a later event.
                 let is_live = progress.caught_up && self.work().end.is_none();
                 send(&queue, self.work().report(is_live)).await?;
@@ -319,12 +323,14 @@ impl Interactive {
         // Both queue slots are reserved first, so that a query that fails does not wait for the
         // client.
         let slot = queue.reserve_read().await.map_err(|_| client_gone())?;
-        let late_slot = match self.work().include_late {
-            true => Some(queue.reserve().await.map_err(|_| client_gone())?),
-            false => None,
+        let late_slot = if self.work().include_late {
+            Some(queue.reserve().await.map_err(|_| client_gone())?)
+        } else {
+            None
         };
         let mut work = self.work.take().expect("one job runs at a time");
-        let (before, lease) = (work.engine.counts(), work.lease.clone());
+        let before = work.engine.counts();
+        let lease = work.lease.clone();
         let job = move || {
             let mut output = Output::default();
             let next = work.step(&mut output);
@@ -345,7 +351,9 @@ impl Interactive {
             let response = self.work().respond(Part::Rows(pb::Rows { rows }));
             queue.resize(slot, response.encoded_len()).send(response);
         }
-        if let Some(slot) = late_slot.filter(|_| !late.is_empty()) {
+        if let Some(slot) = late_slot
+            && !late.is_empty()
+        {
             let response = self.work().respond(Part::Late(pb::LateEvents { events: late }));
             queue.resize(slot, response.encoded_len()).send(response);
         }
@@ -365,7 +373,9 @@ impl Drop for Interactive {
 
 impl QueryState {
     fn accept(&mut self, mut batch: Batch) -> Result<(), Refusal> {
-        if let Some(now) = batch.time_max.filter(|_| self.end.is_none()) {
+        if let Some(now) = batch.time_max
+            && self.end.is_none()
+        {
             self.engine.limit_time(now);
         }
         if self.engine.is_future(self.engine.log_time()) {
@@ -376,7 +386,9 @@ impl QueryState {
         let end = self.end.unwrap_or(u64::MAX);
         batch.events.retain(|event| event.position <= end);
         self.log_time = batch.log_time.filter(|_| self.end.is_none());
-        if let Some(time) = self.log_time.filter(|_| self.reads_views) {
+        if let Some(time) = self.log_time
+            && self.reads_views
+        {
             self.result_time = u64::try_from(time).ok();
         }
         self.through = Some(batch.position.min(end));
@@ -400,7 +412,8 @@ impl QueryState {
                 return Ok(JobResult::End);
             } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
                 self.engine.finish().map_err(failure)?;
-                (self.finished, self.pinned) = (true, None);
+                self.finished = true;
+                self.pinned = None;
             } else if self.push_next(output)? {
                 if began.elapsed() >= TIME_SLICE {
                     break;
@@ -454,7 +467,8 @@ impl QueryState {
         let Some(next) = next.map(|event| quorate_persistent_query::event(event, &[])) else {
             return Ok(false);
         };
-        let (position, time) = (next.position, next.record_time);
+        let position = next.position;
+        let time = next.record_time;
         self.has_read(position - 1)?;
         self.engine.slide(time).map_err(failure)
     }
@@ -520,8 +534,8 @@ impl QueryState {
 
     /// Names the likely cause of a lack of memory, or of too much work.
     fn with_cause(&self, mut refusal: Refusal) -> Refusal {
-        if let Some(join) =
-            self.keyless_join.as_ref().filter(|_| refusal.reason() == Reason::QueryLimit)
+        if let Some(join) = self.keyless_join.as_ref()
+            && refusal.reason() == Reason::QueryLimit
         {
             refusal.message += &format!("; {join}");
         }

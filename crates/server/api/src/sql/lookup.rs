@@ -82,7 +82,8 @@ fn read(
     found: Definition,
     request: &GetRowsRequest,
 ) -> Result<GetRowsResponse, Refusal> {
-    let (id, name) = (found.id, &request.view);
+    let id = found.id;
+    let name = &request.view;
     let values: Vec<_> = request.key.iter().map(argument).collect::<Result<_, _>>()?;
     let prefix = stored_view(&found)
         .key_prefix(&values)
@@ -99,7 +100,8 @@ fn read(
         (Vec::from_iter(view.view_row(id, &prefix).map_err(to_refusal)?), None)
     } else {
         let size = Some(request.page_size).filter(|size| (1..PAGE_ROWS_MAX).contains(size));
-        let (size, end) = (size.unwrap_or(PAGE_ROWS_MAX) as usize, KeyRange::prefix(&prefix).end);
+        let size = size.unwrap_or(PAGE_ROWS_MAX) as usize;
+        let end = KeyRange::prefix(&prefix).end;
         let page =
             view.view_rows(id, start, end.as_deref(), size, PAGE_BYTES).map_err(to_refusal)?;
         (page.rows.into_iter().map(|(_, json)| json).collect(), page.next)

@@ -205,7 +205,9 @@ impl Planner<'_> {
                     continue;
                 }
                 let lacks_time = error.message.contains("time attribute");
-                if let Some(name) = self.inferred.first().filter(|_| lacks_time) {
+                if let Some(name) = self.inferred.first()
+                    && lacks_time
+                {
                     error.message += &format!(
                         "; the inferred `{name}` has none: add a WATERMARK to the CREATE SOURCE that \
                          DESCRIBE STREAM `{name}` prints"
@@ -291,9 +293,10 @@ impl Planner<'_> {
         if resume_token.is_empty() {
             notes.extend(pauses.notes(self.view)?);
         }
-        let pinned = match query.is_continuous() {
-            true => None,
-            false => PinnedRows::new(self.view, query.views(), self.call.quotas.view_timeout)?,
+        let pinned = if query.is_continuous() {
+            None
+        } else {
+            PinnedRows::new(self.view, query.views(), self.call.quotas.view_timeout)?
         };
         let mut inspector =
             Inspector::new(query, |name| self.inferred.iter().any(|source| source == name));

@@ -309,7 +309,8 @@ impl Delivery {
         if let Some((update, counts)) = self.pending.take_if(|(_, counts)| counts.rows == rows) {
             let mark = &mut self.sent.mark;
             update.advance(&mut mark.cursors);
-            (mark.events, mark.changes) = (self.start.events + counts.events, self.produced);
+            mark.events = self.start.events + counts.events;
+            mark.changes = self.produced;
         }
     }
 
@@ -348,7 +349,8 @@ impl Delivery {
         let Progress { position, events, skipped, .. } = *progress;
         self.is_at_mark = !self.is_replaying() || self.follows_cursors;
         if self.is_at_mark {
-            let (changes, cursors) = (self.produced, cursors.to_vec());
+            let changes = self.produced;
+            let cursors = cursors.to_vec();
             self.sent.mark = BatchMark { position, versions, events, skipped, changes, cursors };
         }
     }

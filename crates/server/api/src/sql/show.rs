@@ -86,7 +86,8 @@ pub(crate) fn materialized_notes(
     let listed = views(api, view)?;
     let notes = listed.iter().filter(|(query, ..)| query.name == name).map(|(query, status, lag)| {
         let pb::ViewStatus { rows, bytes, position, .. } = status;
-        let (state, reason) = (state(query), &query.reason);
+        let state = state(query);
+let reason = &query.reason;
         let separator = if reason.is_empty() { "" } else { "; " };
         format!(
             "{state}: {rows} rows, {bytes} bytes, position {position}, lag {lag} ms{separator}{reason}"

@@ -53,18 +53,22 @@ impl Streams<'_> {
         let mut first_part_ends = 0;
         for backwards in [false, true] {
             let of = quorate_state_machine::Selection { stream, backwards, ..Default::default() };
-            let (mut from, mut count, mut bytes) = (0, 0, 0);
+            let mut from = 0;
+            let mut count = 0;
+            let mut bytes = 0;
             while count < SAMPLE_EVENTS && bytes < SAMPLE_BYTES && (self.proceed)() {
                 let page = self.view.event_page(&of, from, SAMPLE_EVENTS - count, PAGE_BYTES)?;
                 page.events
                     .iter()
                     .filter(|event| event.version > first_part_ends)
                     .for_each(&mut *visit);
-                (count, bytes) = (count + page.events.len(), bytes + PAGE_BYTES);
+                count = count + page.events.len();
+                bytes = bytes + PAGE_BYTES;
                 if backwards {
                     from = page.through.saturating_sub(1);
                 } else {
-                    (first_part_ends, from) = (page.through, page.through + 1);
+                    first_part_ends = page.through;
+                    from = page.through + 1;
                 }
                 if !page.more || (backwards && from <= first_part_ends) {
                     break;
@@ -188,7 +192,8 @@ impl Streams<'_> {
 
     /// The notes for a persistent query. No client sees it run, so samples represent its events.
     pub(super) fn preview(&self, query: &Query) -> Result<Vec<String>, StoreError> {
-        let (mut inspector, selections) = (Inspector::new(query, |_| false), query.selections());
+        let mut inspector = Inspector::new(query, |_| false);
+        let selections = query.selections();
         let named = selections.iter().filter(|read| !read.prefix && self.may_read(&read.stream));
         for Selection { stream, .. } in named.take(CHECKED_STREAMS_MAX) {
             self.sample(stream, &mut |event| {

@@ -82,6 +82,7 @@ pub(super) fn change(
     statements.retain(|sql| !removes || old.is_none_or(|old| old.sql != *sql));
     statements.extend(adds.then(|| request.sql.trim().to_owned()));
     check_size(&statements)?;
-    let (part, temporaries) = (Some(Part::Message(message)), Some(Temporaries { statements }));
+    let part = Some(Part::Message(message));
+    let temporaries = Some(Temporaries { statements });
     Ok(Some(ExecuteResponse { part, temporaries, ..ExecuteResponse::default() }))
 }

@@ -35,7 +35,8 @@ const PAUSE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What the readers of a paused view should know.
 pub(super) fn pause_note(name: &str, state: &ViewState) -> Option<String> {
-    let (reason, position) = (state.paused.as_ref()?, state.position);
+    let reason = state.paused.as_ref()?;
+    let position = state.position;
     Some(format!(
         "materialized view {name:?} is paused, so its rows lack the events after position \
          {position}; the reason: {reason}"
@@ -62,7 +63,8 @@ impl PinnedRows {
         inputs: Vec<ViewInput>,
         life: Duration,
     ) -> Result<Option<Self>, Refusal> {
-        let (mut ranges, mut reached) = (VecDeque::new(), Vec::new());
+        let mut ranges = VecDeque::new();
+        let mut reached = Vec::new();
         for ViewInput { id, name, ranges: keys } in inputs {
             if let Some(state) = view.view_state(id).map_err(to_refusal)? {
                 reached.push((state.position, result_time_ms(view, &name, &state)?));
@@ -90,7 +92,8 @@ impl PinnedRows {
     pub(super) fn next_page(&mut self) -> Result<Option<VecDeque<(u64, ViewChange)>>, Refusal> {
         let Some((id, start, end)) = self.ranges.pop_front() else { return Ok(None) };
         let page = self.view.view_rows(id, &start, end.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES);
-        let (page, position) = (page.map_err(to_refusal)?, self.position);
+        let page = page.map_err(to_refusal)?;
+        let position = self.position;
         if let Some(next) = page.next {
             self.ranges.push_front((id, next, end));
         }
@@ -101,7 +104,8 @@ impl PinnedRows {
     /// Completes if these rows still exist at the end of their life. Their state keeps replaced rows in
     /// memory and on disk, so a client that stops reading must not hold it indefinitely.
     pub(super) fn expiry(&self) -> impl Future<Output = Refusal> + use<> {
-        let (life, held) = (self.life, Arc::downgrade(&self.held));
+        let life = self.life;
+        let held = Arc::downgrade(&self.held);
         let end = Instant::now() + life;
         async move {
             sleep_until(end).await;

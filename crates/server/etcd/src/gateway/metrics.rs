@@ -51,7 +51,8 @@ impl AsRef<[u8]> for Scraped {
 impl Scrapes {
     pub(crate) fn new(api: Arc<Api>) -> Self {
         let method = |operation: &Operation| {
-            let (rpc, (service, name)) = (describe(operation.name)?, names(operation));
+            let rpc = describe(operation.name)?;
+            let (service, name) = names(operation);
             let grpc_type = match (rpc.is_client_streaming(), rpc.is_server_streaming()) {
                 (true, _) => "bidi_stream",
                 (false, true) => "server_stream",
@@ -68,7 +69,8 @@ impl Scrapes {
         let authorization = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let has_credential = authorization.is_some() || caller.identities().is_some();
         let principal = has_credential.then(|| Principal::of(authorization, caller));
-        let (scrapes, caller) = (self.clone(), caller.clone());
+        let scrapes = self.clone();
+        let caller = caller.clone();
         Box::pin(async move {
             let Ok(permit) = Arc::clone(&scrapes.permits).try_acquire_owned() else {
                 return Ok(unavailable("too many scrapes are in flight"));
@@ -86,7 +88,8 @@ impl Scrapes {
         caller: &Caller,
         permit: OwnedSemaphorePermit,
     ) -> Response<Body> {
-        let (nothing, what) = (Vec::<RequiredAccess<'_>>::new(), ("metrics", caller.address()));
+        let nothing = Vec::<RequiredAccess<'_>>::new();
+        let what = ("metrics", caller.address());
         match principal.map(|principal| self.api.check(principal, &nothing, what)) {
             Some(Err(refusal)) if refusal.reason() == Reason::Unauthenticated => {
                 let mut page = text(StatusCode::UNAUTHORIZED, refusal.message + "\n");

@@ -81,9 +81,10 @@ fn summary(report: &Report, knows_leader: bool) -> Response<Body> {
 fn checks(report: &Report, is_verbose: bool) -> Response<Body> {
     let mut lines = String::new();
     for (name, check) in report.checks.iter().filter(|_| is_verbose || !report.ok) {
-        let written = match check.state.is_up() {
-            true => writeln!(lines, "[+]{name} ok"),
-            false => writeln!(lines, "[-]{name} failed: {}", check.detail),
+        let written = if check.state.is_up() {
+            writeln!(lines, "[+]{name} ok")
+        } else {
+            writeln!(lines, "[-]{name} failed: {}", check.detail)
         };
         written.expect("a string takes any text");
     }

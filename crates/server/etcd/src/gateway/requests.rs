@@ -63,7 +63,8 @@ impl Reader {
         let object = self.object().await?;
         let message = match object {
             Some(object) => {
-                let (request, memory) = (self.request.clone(), self.memory.clone());
+                let request = self.request.clone();
+                let memory = self.memory.clone();
                 let parsed = convert(object.text.len(), move || object.parse(&request, &memory));
                 parsed.await.map_err(body_error)?
             }
@@ -138,9 +139,10 @@ struct Object {
 impl Object {
     /// Takes its part of `data`, and returns whether it is complete.
     fn read(&mut self, data: &mut Bytes, memory: &Memory) -> Result<bool, Refusal> {
-        let last = match self.is_null {
-            true => Some(NULL.len() - self.text.len() - 1).filter(|last| *last < data.len()),
-            false => data.iter().position(|byte| self.ends_with(*byte)),
+        let last = if self.is_null {
+            Some(NULL.len() - self.text.len() - 1).filter(|last| *last < data.len())
+        } else {
+            data.iter().position(|byte| self.ends_with(*byte))
         };
         let part = data.split_to(last.map_or(data.len(), |last| last + 1));
         if self.elements > self.elements_max || self.deepest > DEPTH_MAX {
@@ -192,9 +194,8 @@ impl Object {
         let parse = |text: &[u8]| encode(request, text);
         let message = parse(if self.text == NULL { b"{}" } else { &self.text[..] })
             // A valid request stays as it is, because a password may have line breaks too.
-            .or_else(|error| match remove_line_breaks(&mut self.text) {
-                true => parse(&self.text),
-                false => Err(error),
+            .or_else(|error| {
+                if remove_line_breaks(&mut self.text) { parse(&self.text) } else { Err(error) }
             })
             // An error may quote a whole value.
             .map_err(|error| invalid(format!("invalid JSON: {:.200}", error.to_string())))?;
@@ -204,7 +205,8 @@ impl Object {
 
 /// Removes the escapes `\n` and `\r` from JSON, and returns whether it had any.
 fn remove_line_breaks(text: &mut Vec<u8>) -> bool {
-    let (mut kept, mut is_escaped) = (0, false);
+    let mut kept = 0;
+    let mut is_escaped = false;
     for index in 0..text.len() {
         let byte = text[index];
         if is_escaped && matches!(byte, b'n' | b'r') {

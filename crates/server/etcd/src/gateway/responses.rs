@@ -215,7 +215,8 @@ impl Reader {
 
     /// The JSON of a message with this many bytes. Its size is counted before it is written.
     async fn whole(&mut self, length: usize) -> Result<Bytes, Status> {
-        let (response, memory) = (self.response.clone(), self.memory.clone());
+        let response = self.response.clone();
+        let memory = self.memory.clone();
         let [before, after] = self.around();
         let waiting = hold(&memory, length).map_err(status)?;
         let message = self.content(length, true).await?;

@@ -99,7 +99,8 @@ impl Transcoder {
             OpenMessage { in_list: true, .. } if !continues => "],",
             _ => ",",
         })?;
-        (message.previous, message.in_list) = (key, field.is_list());
+        message.previous = key;
+        message.in_list = field.is_list();
         if !continues {
             write!(out, "\"{}\":{}", field.name(), if field.is_list() { "[" } else { "" })?;
         }

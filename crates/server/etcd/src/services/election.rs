@@ -39,7 +39,8 @@ impl Election for Translator {
         let (call, CampaignRequest { name, lease, value }) = parts(request);
         let turn = Queue::new(&self.api, &name).wait_until_first(lease, value, call).await;
         let (entry, _) = turn.map_err(refused)?.ok_or_else(not_leader)?;
-        let (header, rev) = (self.header(entry.written), entry.created.cast_signed());
+        let header = self.header(entry.written);
+        let rev = entry.created.cast_signed();
         let leader = LeaderKey { name, key: entry.key, rev, lease: entry.lease };
         Ok(Response::new(CampaignResponse { header, leader: Some(leader) }))
     }
@@ -68,7 +69,8 @@ impl Election for Translator {
         let first = Queue::new(&self.api, &name).first();
         let mut first = self.api.range_whole(first, call).await.map_err(status)?;
         let kv = first.kvs.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
-        let (header, kv) = (self.header(first.revision), Some(key_value(kv)));
+        let header = self.header(first.revision);
+        let kv = Some(key_value(kv));
         Ok(Response::new(LeaderResponse { header, kv }))
     }
 
@@ -88,7 +90,8 @@ impl Election for Translator {
         };
         let responses = stream::try_unfold(observer, |mut observer| async move {
             let (kv, revision) = observer.next_value().await.map_err(status)?;
-            let (header, kv) = (observer.translator.header(revision), Some(key_value(kv)));
+            let header = observer.translator.header(revision);
+            let kv = Some(key_value(kv));
             Ok::<_, Status>(Some((LeaderResponse { header, kv }, observer)))
         });
         Ok(streamed(responses))
@@ -131,7 +134,8 @@ impl Observer {
                 }
             };
             let Some(event) = self.events.pop_front() else {
-                (self.events, self.held) = (VecDeque::new(), None);
+                self.events = VecDeque::new();
+                self.held = None;
                 match changes.next().await {
                     Some(Ok(update)) => self.events = update.events.into(),
                     Some(Err(refusal)) if refusal.reason() != Reason::Compacted => {
@@ -141,7 +145,8 @@ impl Observer {
                 }
                 continue;
             };
-            let (kind, kv) = (event.kind(), event.kv.unwrap_or_default());
+            let kind = event.kind();
+            let kv = event.kv.unwrap_or_default();
             // The first key in an empty queue leads.
             if *self.leader.get_or_insert_with(|| kv.key.to_vec()) != kv.key {
                 continue;
@@ -170,10 +175,12 @@ impl Observer {
     }
 
     async fn watch_after(&mut self, revision: u64) -> Result<(), Refusal> {
-        let (key, range_end) = (self.first.key.clone(), self.first.range_end.clone());
+        let key = self.first.key.clone();
+        let range_end = self.first.range_end.clone();
         let request = WatchRequest { key, range_end, start_revision: revision + 1, prev_kv: false };
         self.changes = Some(self.translator.api.watch_locally(request, self.call.clone()).await?);
-        (self.events, self.held) = (VecDeque::new(), None);
+        self.events = VecDeque::new();
+        self.held = None;
         Ok(())
     }
 

@@ -113,7 +113,8 @@ impl Maintenance for Translator {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let (call, _) = parts(request);
         let backup = self.api.watch(SaveSnapshotRequest::default(), call).await.map_err(status)?;
-        let (translator, mut encoder) = (self.clone(), BackupEncoder::default());
+        let translator = self.clone();
+        let mut encoder = BackupEncoder::default();
         Ok(streamed(backup.map(move |response| {
             let part = response.map_err(status)?.part.expect("each response has a part");
             Ok::<_, Status>(pb::SnapshotResponse {

@@ -115,8 +115,8 @@ impl Queue {
             return remove;
         }
         let RangeRequest { key, range_end, .. } = self.first();
-        let (operator, target) =
-            (Operator::Greater.into(), Some(Target::CreateRevision(entry.created - 1)));
+        let operator = Operator::Greater.into();
+        let target = Some(Target::CreateRevision(entry.created - 1));
         TxnRequest {
             compare: vec![Compare { key, range_end, operator, target }],
             failure: vec![RequestOp { request: Some(Request::Txn(remove)) }],
@@ -210,7 +210,8 @@ pub(super) async fn lease_or_new(api: &Api, lease: i64, call: &Call) -> Result<i
 
 /// A transaction that runs one operation if a field of a key has this value.
 pub(super) fn only_if(key: Bytes, target: Target, request: Request) -> TxnRequest {
-    let (operator, target) = (Operator::Equal.into(), Some(target));
+    let operator = Operator::Equal.into();
+    let target = Some(target);
     TxnRequest {
         compare: vec![Compare { key, operator, target, ..Compare::default() }],
         success: vec![RequestOp { request: Some(request) }],

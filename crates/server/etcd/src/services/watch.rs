@@ -56,9 +56,10 @@ impl Watch for Translator {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let leaderless = match requires_leader(request.metadata().as_ref()) {
-            true => Duration::ZERO,
-            false => self.watches.leaderless_timeout,
+        let leaderless = if requires_leader(request.metadata().as_ref()) {
+            Duration::ZERO
+        } else {
+            self.watches.leaderless_timeout
         };
         let (call, requests) = parts(request);
         let watches = Box::new(Watches::new(self.clone(), call, requests, leaderless));
@@ -278,7 +279,8 @@ impl Watches {
             start_revision: start_after(&create, revision).cast_unsigned() + 1,
             prev_kv: create.prev_kv,
         };
-        let (demand, call) = (self.demand.subscribe(), self.call.clone());
+        let demand = self.demand.subscribe();
+        let call = self.call.clone();
         let is_alone = self.multiplexer.is_empty();
         let opened =
             self.translator.api.watch_multiplexed(request.clone(), demand, is_alone, call).await;

@@ -122,7 +122,8 @@ fn wrong_metadata() -> Refusal {
 pub(super) async fn answer(id: u64, response: ResponseFuture, outbox: &Outbox) {
     let Ok(response) = response.await;
     let (head, mut body) = response.into_parts();
-    let (mut data, mut prefix_bytes) = (Bytes::new(), PREFIX_BYTES);
+    let mut data = Bytes::new();
+    let mut prefix_bytes = PREFIX_BYTES;
     let mut failure = Status::from_header_map(&head.headers);
     while failure.is_none() {
         match body.frame().await.map(|frame| frame.map(|frame| frame.into_data())) {

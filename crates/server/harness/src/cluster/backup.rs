@@ -38,7 +38,8 @@ impl Cluster {
         for id in self.ids() {
             let spec = &mut self.member_mut(id).spec;
             fs::remove_dir_all(&spec.dir).expect("the node's directory can be deleted");
-            (spec.restore, spec.bootstrap) = (Some(file.to_owned()), true);
+            spec.restore = Some(file.to_owned());
+            spec.bootstrap = true;
             self.restart(id).await;
         }
         self.wait_until_ready().await;

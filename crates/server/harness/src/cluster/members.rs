@@ -93,8 +93,10 @@ impl Cluster {
     }
 
     async fn wait_for_state(&mut self, id: u64, state: MemberState) {
-        let (admin, what) = (self.admin(), format!("node {id} to be {state:?}"));
-        let (give_up, mut ticks) = (Instant::now() + LIMIT, interval(LOOK_INTERVAL));
+        let admin = self.admin();
+        let what = format!("node {id} to be {state:?}");
+        let give_up = Instant::now() + LIMIT;
+        let mut ticks = interval(LOOK_INTERVAL);
         loop {
             ticks.tick().await;
             let list =

@@ -49,8 +49,8 @@ pub(super) fn describe<'a>(
     check_id(id)?;
     let mut all = Vec::new();
     for setting in cluster.iter().filter(|setting| setting.is_set || !id.is_empty()) {
-        let (name, source) =
-            (&*setting.name, if setting.is_set { SOURCE_CLUSTER } else { SOURCE_DEFAULT });
+        let name = &*setting.name;
+        let source = if setting.is_set { SOURCE_CLUSTER } else { SOURCE_DEFAULT };
         let (kind, documentation) = match SETTINGS.iter().find(|topic| topic.synonym == name) {
             Some(topic) => (topic.kind, topic.documentation),
             None if name == "num.partitions" => (INT, "The partitions of a new topic."),
@@ -109,7 +109,8 @@ pub(super) async fn alter(
         request.settings.insert((*name).to_owned(), value.to_owned());
     }
     let is_empty = request.settings.is_empty();
-    let (op, call) = (Op::SetTopicDefaults(request), context.call()?);
+    let op = Op::SetTopicDefaults(request);
+    let call = context.call()?;
     let result = match context.api.check_call(&call, &op).await {
         Ok(()) if is_empty => Ok(()),
         Ok(()) if validate_only => quorate_api::kafka::validate(&op),

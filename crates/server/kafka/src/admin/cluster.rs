@@ -113,7 +113,8 @@ async fn sizes(
     context: &Context,
     named: Option<Topics<&str>>,
 ) -> Result<Vec<(String, Vec<(u32, u64)>)>, Refusal> {
-    let (kafka, call) = (context.api.kafka(), context.call()?);
+    let kafka = context.api.kafka();
+    let call = context.call()?;
     let topics: Topics<String> = match named {
         Some(named) => {
             let full = |(name, indexes)| Some((context.topic(name).ok()?, indexes));

@@ -118,7 +118,8 @@ impl<'a> Description<'a> {
         if resources.len() > NAMES_MAX {
             return Err(Malformed("the request names more than 10000 resources"));
         }
-        let (has_synonyms, has_documentation) = (request.bool()?, version >= 3 && request.bool()?);
+        let has_synonyms = request.bool()?;
+        let has_documentation = version >= 3 && request.bool()?;
         Ok(Self { resources, has_synonyms, has_documentation, version })
     }
 
@@ -226,7 +227,8 @@ pub(crate) struct Alteration<'a> {
 impl<'a> Alteration<'a> {
     pub(crate) fn decode(replaces: bool, mut request: Reader<'a>) -> Decoded<Self> {
         let edit = |reader: &mut Reader<'a>| {
-            let (name, operation) = (reader.string()?, if replaces { SET } else { reader.i8()? });
+            let name = reader.string()?;
+            let operation = if replaces { SET } else { reader.i8()? };
             let value = reader.nullable_string()?;
             reader.tags().map(|()| (name, operation, value))
         };

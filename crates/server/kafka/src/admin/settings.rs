@@ -50,7 +50,8 @@ pub(super) type Value<'a> = (&'a str, &'a str, i8);
 pub(super) struct Settings(BTreeMap<String, String>);
 
 fn span(millis: u64) -> Option<prost_types::Duration> {
-    let (seconds, nanos) = (millis / 1_000, (millis % 1_000) as i32 * 1_000_000);
+    let seconds = millis / 1_000;
+    let nanos = (millis % 1_000) as i32 * 1_000_000;
     Some(prost_types::Duration { seconds: seconds.cast_signed(), nanos })
 }
 
@@ -243,7 +244,8 @@ impl Settings {
         }
         // Only what differs is sent, so that changes of different settings do not undo each other.
         stored.retain(|name, value| info.topic.configs.get(name) != Some(value));
-        let (all, none) = (new.limits(), StreamLimits::default());
+        let all = new.limits();
+        let none = StreamLimits::default();
         let changed = difference(all, info.limits);
         if changed == none && (info.is_inherited || old.get(AGE) == new.get(AGE)) {
             return Ok((changed, stored));

@@ -105,7 +105,8 @@ impl NewTopic<'_> {
         context: &Context,
         validate_only: bool,
     ) -> Result<([u8; 16], u32, Settings), Failure> {
-        let (name, partitions) = (context.topic(self.name)?, self.partitions()?);
+        let name = context.topic(self.name)?;
+        let partitions = self.partitions()?;
         let (partitions, settings) =
             configs::create(context, name.clone(), partitions, &self.edits, validate_only).await?;
         let has_id = context.version >= 7 && !validate_only;
@@ -120,7 +121,8 @@ pub(crate) async fn create(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (topics, _timeout) = (request.array(new_topic)?, request.i32()?);
+    let topics = request.array(new_topic)?;
+    let _timeout = request.i32()?;
     let validate_only = request.bool()?;
     if topics.len() > NAMES_MAX {
         return Err(Malformed("the request names more than 10000 topics"));
@@ -169,7 +171,8 @@ pub(crate) struct Growth<'a> {
 }
 
 pub(crate) fn growth<'a>(request: &mut Reader<'a>) -> Decoded<Growth<'a>> {
-    let (name, partitions) = (request.string()?, request.i32()?);
+    let name = request.string()?;
+    let partitions = request.i32()?;
     let assignments = request.array(replica_count)?;
     request.tags().map(|()| Growth { name, partitions, assignments })
 }
@@ -206,7 +209,8 @@ pub(crate) async fn grow(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (topics, _timeout) = (request.array(growth)?, request.i32()?);
+    let topics = request.array(growth)?;
+    let _timeout = request.i32()?;
     let validate_only = request.bool()?;
     let once = named_once(topics.iter().map(|topic| topic.name));
     response.throttle();
@@ -312,7 +316,9 @@ pub(crate) fn trimmed_topic<'a>(request: &mut Reader<'a>) -> Decoded<(&'a str, V
 
 /// Deletes the records before an offset, or all for -1, and returns the first retained offset.
 async fn trim_one(context: &Context, topic: &str, at: (i32, i64)) -> Result<u64, Failure> {
-    let (topic, partition, offset) = (context.topic(topic)?, at.0.cast_unsigned(), at.1);
+    let topic = context.topic(topic)?;
+    let partition = at.0.cast_unsigned();
+    let offset = at.1;
     // Any other negative offset becomes one that is out of range.
     let before_offset = (offset != -1).then_some(offset.cast_unsigned());
     let op = Op::DeleteRecords(DeleteRecordsRequest { topic, partition, before_offset });

@@ -97,7 +97,8 @@ async fn load(
     name: &str,
 ) -> Result<(&'static str, Group), Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
-    let (name, call) = (context.group(name)?, context.call().map_err(refused)?);
+    let name = context.group(name)?;
+    let call = context.call().map_err(refused)?;
     let stored = context.api.kafka().group(&name, &call).await.map_err(refused)?;
     Ok(match (stored, groups.is_rebalancing(&name)?) {
         (None, false) => (DEAD, Group::default()),
@@ -115,7 +116,8 @@ pub(crate) async fn describe(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (version, names) = (context.version, request.array(Reader::string)?);
+    let version = context.version;
+    let names = request.array(Reader::string)?;
     if version >= 1 {
         response.throttle();
     }
@@ -186,7 +188,8 @@ pub(crate) async fn list(
         filter.is_empty() || filter.iter().any(|wanted| wanted.eq_ignore_ascii_case(value))
     };
     let listed = listed(context).await;
-    let (mut shown, mut matches_by_state) = (Vec::new(), BTreeMap::new());
+    let mut shown = Vec::new();
+    let mut matches_by_state = BTreeMap::new();
     for group in listed.iter().flatten() {
         let is_rebalancing = groups.is_rebalancing(&group.name).unwrap_or(false);
         let state = state(is_rebalancing, group.has_members, group.assigned);
@@ -219,7 +222,8 @@ async fn delete_one(context: &Context, name: &str) -> Result<(), Failure> {
     let refused = |refusal: Refusal| Failure::new(Code::of_group(&refusal), refusal.message);
     let name = context.group(name).map_err(|code| Failure::new(code, "illegal name of a group"))?;
     let request = DeleteGroupRequest { name, request_id: String::new() };
-    let (op, call) = (Op::DeleteKafkaGroup(request), context.call().map_err(refused)?);
+    let op = Op::DeleteKafkaGroup(request);
+    let call = context.call().map_err(refused)?;
     context.api.execute_retried(op, call).await.map(drop).map_err(refused)
 }
 

@@ -153,7 +153,8 @@ impl Table {
             if self.tasks.len() >= GROUPS_MAX {
                 return Err(Code::GROUP_MAX_SIZE_REACHED);
             }
-            let ((queue, requests), is_rebalancing) = (mpsc::channel(QUEUED_MAX), Arc::default());
+            let (queue, requests) = mpsc::channel(QUEUED_MAX);
+            let is_rebalancing = Arc::default();
             let task = GroupTask {
                 shared: Arc::clone(shared),
                 name: name.to_owned(),
@@ -236,7 +237,8 @@ impl GroupTask {
 
     /// Serves the group until it has no members, or the term ends.
     async fn coordinate(&mut self) -> Result<(), Refusal> {
-        let (api, clock) = (Arc::clone(&self.shared.api), Clock::start());
+        let api = Arc::clone(&self.shared.api);
+        let clock = Clock::start();
         let (group, revision) = api.kafka().load_group(&self.name).await?.unwrap_or_default();
         let mut group = Group { name: self.name.clone(), ..group };
         // Generations leap with the leader epoch, so none from before a restore is used again.

@@ -55,7 +55,8 @@ async fn send_to_coordinator(
 ) -> Option<GroupResponse> {
     let asked = async {
         let refused = |refusal| Code::of_coordinator(&refusal);
-        let (group, mut call) = (context.group(group)?, context.call().map_err(refused)?);
+        let group = context.group(group)?;
+        let mut call = context.call().map_err(refused)?;
         context.api.kafka().admit_member(&group, &call).await.map_err(refused)?;
         if matches!(input, Input::Join(_) | Input::Sync { .. }) {
             call = call.into_waiting().map_err(refused)?;
@@ -95,7 +96,8 @@ async fn send_to_coordinator(
 
 /// The group, and the request without what the connection knows about the client.
 pub(crate) fn decode_join(version: i16, mut request: Reader<'_>) -> Decoded<(&str, Join)> {
-    let (group, session_timeout) = (request.string()?, millis(&mut request)?);
+    let group = request.string()?;
+    let session_timeout = millis(&mut request)?;
     let join = Join {
         session_timeout,
         rebalance_timeout: if version >= 1 { millis(&mut request)? } else { session_timeout },
@@ -119,8 +121,10 @@ pub(crate) async fn join(
 ) -> Decoded<()> {
     let version = context.version;
     let (group, mut join) = decode_join(version, request)?;
-    (join.client_id, join.client_host) = (context.client_id.clone(), context.client_host());
-    let (own_id, kind) = (join.identity.member_id.clone(), join.protocol_type.clone());
+    join.client_id = context.client_id.clone();
+    join.client_host = context.client_host();
+    let own_id = join.identity.member_id.clone();
+    let kind = join.protocol_type.clone();
     let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
     let joined = match send_to_coordinator(
         (groups, context),
@@ -161,7 +165,8 @@ pub(crate) async fn join(
 
 /// The group and the input of SyncGroup.
 pub(crate) fn decode_sync(version: i16, mut request: Reader<'_>) -> Decoded<(&str, Input)> {
-    let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
+    let group = request.string()?;
+    let generation = request.i32()?.cast_unsigned();
     let identity = identity(&mut request, version >= 3)?;
     let mut text = || Ok(request.nullable_string()?.unwrap_or_default().to_owned());
     // As in Kafka, null is inconsistent with any group from version 5 on.
@@ -202,7 +207,8 @@ pub(crate) async fn heartbeat(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
+    let group = request.string()?;
+    let generation = request.i32()?.cast_unsigned();
     let identity = identity(&mut request, context.version >= 3)?;
     let input = Input::Heartbeat { identity, generation };
     send_to_coordinator((groups, context), (group, input), context.version >= 1, response).await;

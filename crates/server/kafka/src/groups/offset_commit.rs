@@ -31,11 +31,14 @@ pub(crate) struct Commit<'a> {
 }
 
 pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commit<'a>> {
-    let (group, generation, member_id) = (request.string()?, request.i32()?, request.string()?);
+    let group = request.string()?;
+    let generation = request.i32()?;
+    let member_id = request.string()?;
     let instance_id = if version >= 7 { request.nullable_string()? } else { None };
     let _retention_time = request.take(if version <= 4 { 8 } else { 0 })?;
     let offset = |request: &mut Reader<'a>| {
-        let (partition, offset) = (request.i32()?.cast_unsigned(), request.i64()?);
+        let partition = request.i32()?.cast_unsigned();
+        let offset = request.i64()?;
         let leader_epoch = if version >= 6 { request.i32()?.try_into().ok() } else { None };
         let metadata = request.nullable_string()?.unwrap_or_default().to_owned();
         request.tags()?;
@@ -80,8 +83,10 @@ async fn store(
     commit: &mut Commit<'_>,
     response: &mut Writer,
 ) -> Result<Vec<Code>, Code> {
-    let (api, refused) = (&context.api, |refusal| Code::of_group(&refusal));
-    let (group, call) = (context.group(commit.group)?, context.call().map_err(refused)?);
+    let api = &context.api;
+    let refused = |refusal| Code::of_group(&refusal);
+    let group = context.group(commit.group)?;
+    let call = context.call().map_err(refused)?;
     api.kafka().admit_member(&group, &call).await.map_err(refused)?;
     if commit.topics.iter().map(|(_, offsets)| offsets.len()).sum::<usize>() > NAMES_MAX {
         return Err(Code::INVALID_COMMIT_OFFSET_SIZE);
@@ -95,7 +100,8 @@ async fn store(
         ..CommitOffsetsRequest::default()
     };
     // For each offset of the command, the index of its code.
-    let (mut codes, mut indexes) = (Vec::new(), Vec::new());
+    let mut codes = Vec::new();
+    let mut indexes = Vec::new();
     for (name, (_, offsets)) in names.iter().zip(&mut commit.topics) {
         for offset in offsets {
             codes.push(match name {
@@ -104,7 +110,8 @@ async fn store(
                     Code::OFFSET_METADATA_TOO_LARGE
                 }
                 Ok(name) => {
-                    let (topic, metadata) = (name.clone(), take(&mut offset.metadata));
+                    let topic = name.clone();
+                    let metadata = take(&mut offset.metadata);
                     request.offsets.push(Offset { topic, metadata, ..*offset });
                     indexes.push(codes.len());
                     Code::NONE
@@ -163,7 +170,8 @@ pub(crate) async fn handle(
     response: &mut Writer,
 ) -> Decoded<()> {
     let mut commit = decode(context.version, request)?;
-    let (stored, mut index) = (store((groups, context), &mut commit, response).await, 0);
+    let stored = store((groups, context), &mut commit, response).await;
+    let mut index = 0;
     if context.version >= 3 {
         response.throttle();
     }

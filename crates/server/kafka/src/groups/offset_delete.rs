@@ -36,8 +36,10 @@ pub(crate) fn subscriptions(group: &Group) -> Decoded<BTreeSet<&str>> {
 
 /// Deletes the offsets in one command, and returns the code of each partition.
 async fn delete(context: &Context, group: &str, topics: &Topics<'_>) -> Result<Vec<Code>, Code> {
-    let (kafka, refused) = (context.api.kafka(), |refusal| Code::of_group(&refusal));
-    let (name, call) = (context.group(group)?, context.call().map_err(refused)?);
+    let kafka = context.api.kafka();
+    let refused = |refusal| Code::of_group(&refusal);
+    let name = context.group(group)?;
+    let call = context.call().map_err(refused)?;
     if topics.iter().map(|(_, partitions)| partitions.len().max(1)).sum::<usize>() > NAMES_MAX {
         return Err(Code::INVALID_REQUEST);
     }
@@ -51,7 +53,8 @@ async fn delete(context: &Context, group: &str, topics: &Topics<'_>) -> Result<V
     // No topic has an empty name.
     let names = topics.iter().map(|(topic, _)| context.topic(topic).unwrap_or_default()).collect();
     let found = kafka.topics(names, &call).await.map_err(refused)?;
-    let (mut codes, mut partitions) = (Vec::new(), Vec::new());
+    let mut codes = Vec::new();
+    let mut partitions = Vec::new();
     for ((topic, indexes), found) in topics.iter().zip(found) {
         let is_subscribed = subscribed.as_ref().is_none_or(|all| all.contains(topic));
         for partition in indexes.iter().map(|index| index.cast_unsigned()) {

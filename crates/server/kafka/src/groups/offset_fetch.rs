@@ -61,7 +61,8 @@ pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Vec<W
 
 async fn committed(context: &Context, group: &str) -> Result<Vec<Offset>, Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
-    let (group, call) = (context.group(group)?, context.call().map_err(refused)?);
+    let group = context.group(group)?;
+    let call = context.call().map_err(refused)?;
     context.api.kafka().committed(&group, &call).await.map_err(refused)
 }
 
@@ -72,7 +73,8 @@ async fn with_starts(
     mut offsets: Vec<Offset>,
 ) -> Result<Vec<Offset>, Code> {
     let refused = |refusal| Code::of_coordinator(&refusal);
-    let (call, mut places) = (context.call().map_err(refused)?, Vec::new());
+    let call = context.call().map_err(refused)?;
+    let mut places = Vec::new();
     for Answered { name, partitions, .. } in named(context, wanted.to_vec()).await? {
         let Ok(name) = name else { continue };
         let missing =
@@ -147,7 +149,8 @@ async fn write_topics(
     read_bytes: &mut usize,
     response: &mut Writer,
 ) -> Code {
-    let (version, offsets) = (context.version, committed.as_deref().unwrap_or_default());
+    let version = context.version;
+    let offsets = committed.as_deref().unwrap_or_default();
     let topics = match (wanted, committed) {
         // Before version 8, the partitions have the group's error too.
         (_, Err(code)) if version >= 8 => Err(*code),
@@ -191,7 +194,8 @@ pub(crate) async fn handle(
     response: &mut Writer,
 ) -> Decoded<()> {
     let version = context.version;
-    let (groups, mut read_bytes) = (decode(version, request)?, 0);
+    let groups = decode(version, request)?;
+    let mut read_bytes = 0;
     if version >= 3 {
         response.throttle();
     }

@@ -87,7 +87,8 @@ async fn read(mut body: Body, memory: &Memory) -> Result<(Bytes, Option<Permit>)
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
-    let (mut whole, mut held) = (Vec::new(), None);
+    let mut whole = Vec::new();
+    let mut held = None;
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         let incomplete =
             || refusal(Reason::InvalidArgument, "the body of the request is incomplete");

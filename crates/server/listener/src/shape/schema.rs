@@ -116,7 +116,8 @@ impl Schema {
 
     fn read(descriptors: &[u8]) -> Self {
         let Files { files } = Files::decode(descriptors).expect("a build made them");
-        let (mut schema, mut messages) = (Self::default(), Messages::new());
+        let mut schema = Self::default();
+        let mut messages = Messages::new();
         for file in &files {
             collect(&format!(".{}", file.package), &file.messages, &mut messages);
         }

@@ -91,7 +91,8 @@ impl Metrics {
         ] {
             registry.register(name, help, ConstGauge::new(value));
         }
-        let (changes, fsync) = (&self.inner.leader_changes, &self.inner.histograms.fsync);
+        let changes = &self.inner.leader_changes;
+        let fsync = &self.inner.histograms.fsync;
         registry.register("etcd_server_leader_changes_seen", "Leader changes", changes.clone());
         let help = "Duration of a write and fsync of the log";
         registry.register("etcd_disk_wal_fsync_duration_seconds", help, fsync.clone());

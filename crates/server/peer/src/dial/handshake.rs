@@ -48,7 +48,8 @@ pub(crate) async fn introduce(
     channel: Channel,
 ) -> Result<(), Failure> {
     let announced_before = *lock(&link.announcements);
-    let (directory, peer) = (&shared.directory, link.peer);
+    let directory = &shared.directory;
+    let peer = link.peer;
     let request = HandshakeRequest {
         identity: Some(directory.identity(peer)),
         client_address: directory.client_address.clone(),

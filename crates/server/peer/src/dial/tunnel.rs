@@ -48,7 +48,8 @@ pub(crate) type Responses<T> = ReceiverStream<Result<T, Status>>;
 
 /// Asks the peer to dial this node, and returns the connection to the peer.
 pub(crate) async fn request(link: &Link) -> Result<Channel, String> {
-    let (token, (sender, opened)) = (quorate_runtime::seed(), oneshot::channel());
+    let token = quorate_runtime::seed();
+    let (sender, opened) = oneshot::channel();
     let callbacks = link.callbacks.borrow().clone();
     let callbacks = callbacks.ok_or_else(|| format!("no connection to node {}", link.peer))?;
     {
@@ -133,7 +134,9 @@ pub(crate) async fn serve_callbacks(
 
 fn spawn_tunnel(shared: &Arc<TransportShared>, link: &Arc<Link>, token: u64) {
     let Ok(permit) = Arc::clone(&link.tunnels).try_acquire_owned() else { return };
-    let (context, link, stop) = (Arc::clone(shared), Arc::clone(link), link.stop.clone());
+    let context = Arc::clone(shared);
+    let stop = link.stop.clone();
+    let link = Arc::clone(link);
     shared.tasks.spawn(boxed(stop.run_until_cancelled_owned(async move {
         if let Err(reason) = run_tunnel(&context, &link, token).await {
             debug!(node = %context.directory.node_id, peer = %link.peer, reason, "tunnel failed");

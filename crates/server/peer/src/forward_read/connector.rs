@@ -48,7 +48,8 @@ struct Opened {
 
 impl Connection for Opened {
     fn call(&self, request: Request<Body>) -> BoxFuture<Result<Response<Body>, CallError>> {
-        let (response, broken) = (self.channel.clone().oneshot(request), self.broken.clone());
+        let response = self.channel.clone().oneshot(request);
+        let broken = self.broken.clone();
         Box::pin(async move {
             response.await.map_err(|error| {
                 broken.cancel();
@@ -58,7 +59,8 @@ impl Connection for Opened {
     }
 
     fn closed(&self) -> BoxFuture<Option<BoxError>> {
-        let (mut control, broken) = (self.control.clone(), self.broken.clone());
+        let mut control = self.control.clone();
+        let broken = self.broken.clone();
         Box::pin(async move {
             broken.run_until_cancelled(control.changed()).await;
             None

@@ -39,7 +39,8 @@ impl Trouble {
         if self.logged_at.is_some_and(|at| now.since(at) < interval) {
             return Report::Status;
         }
-        (self.logged_at, self.logged_reason) = (Some(now), reason.to_owned());
+        self.logged_at = Some(now);
+        self.logged_reason = reason.to_owned();
         Report::StatusAndLog
     }
 

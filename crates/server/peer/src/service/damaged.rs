@@ -70,7 +70,8 @@ pub(crate) async fn replace(
     let roster = node.view().roster().map_err(|error| Status::unavailable(error.to_string()))?;
     let Plan { replace, join } = succession::decide(&roster, request).map_err(refuse)?;
     if let Some(replace) = replace {
-        let (replace, began) = (Op::ReplaceMember(replace), Instant::now());
+        let replace = Op::ReplaceMember(replace);
+        let began = Instant::now();
         validate(&replace)
             .and_then(|()| validate(&Op::Join(join.clone())))
             .map_err(from_refusal)?;
@@ -107,8 +108,8 @@ pub(crate) fn copy_state(
         return Err(Status::unavailable(format!("it has applied only {index} entries")));
     }
     tracing::info!(peer = identity.from_node, %index, "sending the state to a member that has lost its own");
-    let (mut chunks, (sender, receiver)) =
-        (SnapshotWriter::new(Arc::clone(view.reader())), mpsc::channel(2));
+    let mut chunks = SnapshotWriter::new(Arc::clone(view.reader()));
+    let (sender, receiver) = mpsc::channel(2);
     let paced = Arc::clone(shared);
     shared.tasks.spawn(boxed(shared.stop.clone().run_until_cancelled_owned(async move {
         let _permit = permit;

@@ -88,7 +88,9 @@ async fn make_delta(
     full: SnapshotChunks,
     queue: &Queue,
 ) -> Result<(), String> {
-    let (mut summary, mut begun, mut sent_at) = (None, false, Instant::now());
+    let mut summary = None;
+    let mut begun = false;
+    let mut sent_at = Instant::now();
     loop {
         let response = summary.take();
         let stepped = quorate_runtime::blocking(move || {

@@ -124,8 +124,8 @@ impl Responder<'_> {
                 let _ = self.responses.try_send(Ok(response));
             }
             Some(lab) => {
-                let (path, responses) =
-                    (MessagePath::to(self.to, Kind::SnapshotReply), self.responses.clone());
+                let path = MessagePath::to(self.to, Kind::SnapshotReply);
+                let responses = self.responses.clone();
                 lab.transmit(path, move || responses.try_send(Ok(response.clone())).is_ok());
             }
         }
@@ -295,7 +295,8 @@ fn check(chunk: &InstallSnapshotRequest, due: u64) -> Result<(), String> {
 
 /// Deletes the chunks if no other stream continues in time.
 fn delete_if_abandoned(shared: &Arc<TransportShared>, transfer: &Arc<IncomingSnapshot>, turn: u64) {
-    let (context, transfer) = (Arc::clone(shared), Arc::downgrade(transfer));
+    let context = Arc::clone(shared);
+    let transfer = Arc::downgrade(transfer);
     let until = Instant::now() + CHUNKS_TTL;
     let forget = async move {
         if context.stop.run_until_cancelled(sleep_until(until)).await.is_none() {

@@ -37,7 +37,9 @@ pub(super) fn begin(
 ) {
     let Some(replaced) = lock(&transfer.replaced).take() else { return };
     transfer.kept.send_replace(None);
-    let (context, inbox, transfer) = (Arc::clone(shared), Arc::clone(inbox), Arc::clone(transfer));
+    let context = Arc::clone(shared);
+    let inbox = Arc::clone(inbox);
+    let transfer = Arc::clone(transfer);
     shared.tasks.spawn(boxed(async move {
         let node = context.directory.node_id;
         let kept = collect(&context, &*inbox, replaced).await.unwrap_or_else(|reason| {

@@ -58,7 +58,8 @@ pub(crate) fn start(shared: &Arc<TransportShared>, to: NodeId, source: SnapshotS
         info!(%node, peer = %to, index = %source.index, "sending snapshot");
         return;
     };
-    let (inbox, context) = (Arc::clone(&started.inbox), Arc::clone(shared));
+    let inbox = Arc::clone(&started.inbox);
+    let context = Arc::clone(shared);
     let task = async move {
         let index = source.index;
         let outcome = OutgoingSnapshot::new(&context, to, source).run().await;
@@ -167,12 +168,15 @@ impl<'a> OutgoingSnapshot<'a> {
     /// # Errors
     /// Why the snapshot was not installed.
     async fn run(mut self) -> Result<Option<LogIndex>, String> {
-        let (mut backoff, mut rng) = (backoff(), Rng::new(self.head.snapshot_id));
+        let mut backoff = backoff();
+        let mut rng = Rng::new(self.head.snapshot_id);
         loop {
             let reason = match self.attempt().await {
                 Err(AttemptEnd::Finished(outcome)) => return outcome.map(|()| None),
                 Err(AttemptEnd::Busy(index)) => {
-                    let (shared, to, was_awaited) = (self.shared, self.to, self.was_awaited);
+                    let shared = self.shared;
+                    let to = self.to;
+                    let was_awaited = self.was_awaited;
                     drop(self);
                     let retry = Instant::now() + OFFER_RETRY_DELAY;
                     // An offer that the quorum waits for can replace the other snapshot.
@@ -254,7 +258,10 @@ impl<'a> OutgoingSnapshot<'a> {
     /// Starts again at the first chunk.
     fn rewind(&mut self) {
         self.unacknowledged.clear();
-        (self.chunk_queue, self.read_bytes, self.confirmed, self.all_read) = (None, 0, 0, false);
+        self.chunk_queue = None;
+        self.read_bytes = 0;
+        self.confirmed = 0;
+        self.all_read = false;
     }
 
     /// Moves to the chunk that the receiver needs.
@@ -275,7 +282,8 @@ impl<'a> OutgoingSnapshot<'a> {
         if wanted > 0 {
             self.shared.options.metrics.record_snapshot_resumed();
         }
-        let (node, index) = (self.shared.directory.node_id, self.head.last_included_index);
+        let node = self.shared.directory.node_id;
+        let index = self.head.last_included_index;
         info!(%node, peer = %self.to, %index, chunk = wanted, "snapshot stream opened");
         Ok(())
     }
@@ -370,7 +378,8 @@ impl<'a> OutgoingSnapshot<'a> {
 
     /// Lets a lab delay or drop the next chunk.
     fn apply_fault_to_next(&mut self) {
-        (self.lost, self.held_until) = (false, None);
+        self.lost = false;
+        self.held_until = None;
         let Some(lab) = &self.shared.options.lab else { return };
         match lab.decide(MessagePath::to(self.to, Kind::Snapshot)) {
             Action::Deliver => {}
@@ -447,7 +456,8 @@ impl Summaries for Receiver {
         mut request: SummarizeStateRequest,
     ) -> Result<SummarizeStateResponse, String> {
         request.identity = Some(self.shared.directory.identity(self.id));
-        let (mut backoff, mut rng) = (backoff(), Rng::new(request.seed));
+        let mut backoff = backoff();
+        let mut rng = Rng::new(request.seed);
         loop {
             if self.channel.is_none() {
                 self.channel = dial::open(&self.shared, self.id).await.ok();

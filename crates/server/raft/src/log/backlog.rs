@@ -44,7 +44,8 @@ impl Backlog {
             if bytes > max && self.bytes > 0 {
                 break;
             }
-            (self.through, self.bytes) = (entry.index, bytes);
+            self.through = entry.index;
+            self.bytes = bytes;
         }
         self.through
     }

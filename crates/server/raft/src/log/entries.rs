@@ -189,7 +189,8 @@ impl Log {
             self.terms.clear();
             self.memberships.clear();
         }
-        (self.origin, self.start) = (start, start);
+        self.origin = start;
+        self.start = start;
         kept
     }
 

@@ -59,7 +59,9 @@ impl SyncTimes {
 
     /// The disk stalled, so this measurement would not be typical.
     pub(crate) const fn stalled(&mut self) {
-        (self.measured_write, self.committed_after, self.slow) = (None, None, true);
+        self.measured_write = None;
+        self.committed_after = None;
+        self.slow = true;
     }
 
     /// The election in which this member voted has a winner.

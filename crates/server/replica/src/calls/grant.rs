@@ -52,7 +52,8 @@ impl Grant {
                 (granted.session_id, granted.ttl, lock)
             }
             Answer::Register(granted) => {
-                let (service, id) = (service.to_owned(), granted.instance_id.clone());
+                let service = service.to_owned();
+                let id = granted.instance_id.clone();
                 (granted.session_id, granted.ttl, Object::Instance { service, id })
             }
             _ => return None,

@@ -48,8 +48,9 @@ impl<T> Default for Intervals<T> {
 impl<T> Intervals<T> {
     pub(super) fn insert(&mut self, range: &KeyRange, number: u64, value: T) {
         let end = range.end.clone().map_or(End::Open, End::Before);
-        let (start, reach, priority) =
-            (range.start.clone(), end.clone(), Rng::new(number).next_u64());
+        let start = range.start.clone();
+        let reach = end.clone();
+        let priority = Rng::new(number).next_u64();
         let (left, right) = Default::default();
         let node = Node { start, number, end, reach, priority, value, left, right };
         let (before, after) = self.take().split((&range.start, number));
@@ -65,7 +66,8 @@ impl<T> Intervals<T> {
     /// Removes the ranges that contain a key, and adds their values to `found`.
     pub(super) fn take_containing(&mut self, key: &[u8], found: &mut Vec<T>) {
         let Some(node) = self.0.as_mut().filter(|node| node.reach.is_after(key)) else { return };
-        let (count, has_begun) = (found.len(), &node.start[..] <= key);
+        let count = found.len();
+        let has_begun = &node.start[..] <= key;
         node.left.take_containing(key, found);
         if has_begun {
             node.right.take_containing(key, found);

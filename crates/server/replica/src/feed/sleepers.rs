@@ -78,7 +78,8 @@ impl Sleepers {
             return None;
         }
         index.next_number += 1;
-        let (number, wakeup) = (index.next_number, Arc::default());
+        let number = index.next_number;
+        let wakeup = Arc::default();
         index.topics.entry(topic).or_default().insert(range, number, Arc::clone(&wakeup));
         Some(Sleeper { sleepers: self.clone(), topic, start: range.start.clone(), number, wakeup })
     }
@@ -110,7 +111,8 @@ impl Sleepers {
         through: Counters,
         find: impl FnOnce(&mut Index, &mut Vec<Arc<Wakeup>>),
     ) -> bool {
-        let (mut index, mut found) = (lock(&self.0), Vec::new());
+        let mut index = lock(&self.0);
+        let mut found = Vec::new();
         find(&mut index, &mut found);
         let before = core::mem::replace(&mut index.through, through);
         plant!(WokenWatchSkipsBatch => let before = through);

@@ -51,7 +51,8 @@ impl Handle {
     /// # Errors
     /// `LOG_TRUNCATED`.
     pub fn check_log_after(&self, after: LogIndex) -> Result<(), Refusal> {
-        let (first, next) = (lock(&self.shared.status).first, after.next());
+        let first = lock(&self.shared.status).first;
+        let next = after.next();
         let first = first.min(LogIndex::new(self.shared.first_purged.load(Ordering::Relaxed)));
         if next >= first {
             return Ok(());
@@ -78,7 +79,8 @@ impl Handle {
         if self.commit_index() <= after {
             return Ok(Vec::new());
         }
-        let (from, (reply, found)) = (after.next(), oneshot::channel());
+        let from = after.next();
+        let (reply, found) = oneshot::channel();
         // A full queue drops the sender, which ends the wait.
         self.shared.driver.offer(DriverInput::Committed(from, bytes_max, reply), DRIVER_QUEUE_MAX);
         let busy = |_| refusal(Reason::Overloaded, "this node is too busy to read its log: retry");
@@ -117,6 +119,8 @@ fn public_entry(Entry { index, term, time, payload }: Entry) -> LogEntry {
             log_entry::Payload::Membership(LogMembership { voters, outgoing, learners })
         }
     };
-    let (index, term, time_ms) = (index.value(), term.value(), time.as_millis());
+    let index = index.value();
+    let term = term.value();
+    let time_ms = time.as_millis();
     LogEntry { index, term, time_ms, payload: Some(payload) }
 }

@@ -72,8 +72,8 @@ impl Handle {
     ) -> bytes::Bytes {
         let origin = Some(self.origin(sequence));
         let (rights, address) = caller.unzip();
-        let (actor, jwt) =
-            (rights.map(Rights::actor), rights.and_then(Rights::carried_jwt).cloned());
+        let actor = rights.map(Rights::actor);
+        let jwt = rights.and_then(Rights::carried_jwt).cloned();
         let caller_address = encode_caller_address(&op, address.flatten());
         Command { version: 1, actor, jwt, origin, caller_address, op: Some(op) }
             .encode_to_vec()

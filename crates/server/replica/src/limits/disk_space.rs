@@ -265,7 +265,8 @@ impl SpaceGuard {
         free: u64,
         measure_reusable: impl FnOnce() -> u64,
     ) -> Option<Shortage> {
-        let (node, needed) = (self.node, self.needed);
+        let node = self.node;
+        let needed = self.needed;
         self.short = self.spare(now, free, (needed, self.short), measure_reusable).is_none();
         self.short.then(|| Shortage { node, free, reusable: self.known_reusable(), needed })
     }

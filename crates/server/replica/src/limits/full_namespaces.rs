@@ -42,7 +42,8 @@ impl FullNamespaces {
         let all = lock(&self.0);
         for namespace in namespaces {
             let Some((name, needed, at)) = all.get(&namespace.name) else { continue };
-            let (quotas, usage) = (namespace.quotas, namespace.usage);
+            let quotas = namespace.quotas;
+            let usage = namespace.usage;
             let both = ByteQuota::both(quotas.unwrap_or_default(), usage.unwrap_or_default());
             namespace.rejects_events |= now.since(*at) < KEPT_FOR
                 && both.iter().any(|quota| quota.name == name && quota.free_for_events() < *needed);

@@ -251,7 +251,8 @@ impl Directory {
         if !roster.founders().is_empty() {
             self.start_with(roster.founders().clone());
         }
-        let (roster, mut sources) = (Arc::new(roster), lock(&self.sources));
+        let roster = Arc::new(roster);
+        let mut sources = lock(&self.sources);
         self.roster.store(Arc::clone(&roster));
         sources.retain(|&node, _| !self.has_left(node));
         self.peers.rcu(|before| {
@@ -444,7 +445,8 @@ impl Directory {
     /// What this node knows about a node that has not joined a cluster yet.
     #[must_use]
     pub fn check_founder(&self, request: &CheckFounderRequest) -> CheckFounderResponse {
-        let (node, disk) = (NodeId::new(request.node_id), Incarnation::parse(&request.incarnation));
+        let node = NodeId::new(request.node_id);
+        let disk = Incarnation::parse(&request.incarnation);
         let known = self.peers.load().get(&node).and_then(|peer| peer.incarnation);
         let is_other = known.is_some() && known != disk;
         let roster = self.roster();
@@ -472,7 +474,9 @@ impl Directory {
         if ours == theirs {
             return Ok(());
         }
-        let (own_id, ours, theirs) = (self.node_id, names(&ours), names(&theirs));
+        let own_id = self.node_id;
+        let ours = names(&ours);
+        let theirs = names(&theirs);
         Err(format!(
             "node {from} was founded with --initial-cluster of {theirs}, node {own_id} with {ours}: give \
              every founding node the same list; a node that was started with a wrong one and holds \
@@ -483,7 +487,8 @@ impl Directory {
     /// Nodes that started with different states must never exchange messages: their logs have the
     /// same indexes and terms, but different content.
     fn check_initial_state(&self, from: NodeId, theirs: &str) -> Result<(), String> {
-        let (own_id, ours) = (self.node_id, self.restored_from());
+        let own_id = self.node_id;
+        let ours = self.restored_from();
         let advice = "give every founding node an empty directory and the same --restore file";
         match (ours, theirs) {
             _ if ours == theirs => Ok(()),

@@ -103,7 +103,8 @@ impl Levels {
             Some((node.to_string(), reason))
         };
         let (nodes, steps): (Vec<_>, Vec<_>) = members.iter().filter_map(obstacle).unzip();
-        let (current, steps) = (self.current(), steps.join("; "));
+        let current = self.current();
+        let steps = steps.join("; ");
         let message = format!(
             "`{feature}` needs feature level {level}, but the cluster is at level {current}: {steps}"
         );

@@ -173,15 +173,18 @@ impl Episode {
         {
             self.unrepaired = corrected;
         }
-        (self.is_stuck, self.floor) = (is_stuck, context.applied);
+        self.is_stuck = is_stuck;
+        self.floor = context.applied;
         self.rounds = self.rounds.saturating_add(1);
     }
 
     /// Rows of an earlier index are useless after any snapshot.
     pub(super) fn on_installed(&mut self, is_whole: bool, jobs: &mut RepairJobs) {
-        (self.is_stuck, self.is_too_old) = (false, false);
+        self.is_stuck = false;
+        self.is_too_old = false;
         if is_whole {
-            (self.kind, self.verify) = ("snapshot", None);
+            self.kind = "snapshot";
+            self.verify = None;
         }
         if matches!(self.stage, Stage::Holding | Stage::Fetching(_) | Stage::Snapshot { .. }) {
             self.resume(Resume::default(), jobs);
@@ -247,7 +250,8 @@ impl Episode {
     }
 
     fn begin_round(&mut self, needs_rows: bool, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {
-        let (context, now) = (inputs.context, inputs.context.now);
+        let context = inputs.context;
+        let now = inputs.context.now;
         let may_progress = !inputs.reports.servers(now, self.floor).is_empty()
             || inputs.damage.is_empty()
             || context.others().is_empty()
@@ -278,12 +282,15 @@ impl Episode {
         let Stage::Fetching(fetch) = core::mem::replace(&mut self.stage, Stage::Holding) else {
             return;
         };
-        let (now, others) = (inputs.context.now, inputs.context.others());
+        let now = inputs.context.now;
+        let others = inputs.context.others();
         // The same ranges again are no progress: the store could not take them.
         let fetched = Vec::from_iter(fetch.parts.iter().map(|part| part.range.clone()));
         if !fetched.is_empty() && fetched != self.last_fetched {
             self.last_fetched = fetched;
-            let (index, ranges, bytes) = (fetch.index.value(), fetch.parts.len(), fetch.bytes);
+            let index = fetch.index.value();
+            let ranges = fetch.parts.len();
+            let bytes = fetch.bytes;
             tracing::info!(index, ranges, bytes, "fetched damaged rows from other members");
             self.kind = "rows";
             self.rounds = 0;

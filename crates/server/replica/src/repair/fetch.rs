@@ -56,7 +56,9 @@ impl Source {
 
 impl Fetch {
     pub(super) fn new(now: Instant, index: LogIndex, missing: Vec<KeyRange>) -> Self {
-        let (parts, sources, until) = (Vec::new(), BTreeMap::new(), now.after(FETCH_TIMEOUT));
+        let parts = Vec::new();
+        let sources = BTreeMap::new();
+        let until = now.after(FETCH_TIMEOUT);
         Self { index, missing, parts, bytes: 0, sources, awaited: None, until }
     }
 
@@ -94,7 +96,8 @@ impl Fetch {
         match page.outcome() {
             Outcome::Later => source.ask_at = now.after(RETRY_DELAY),
             Outcome::Read if !page.next.is_empty() => {
-                (source.next, source.ask_at) = (page.next.clone().max(source.next.clone()), now);
+                source.next = page.next.clone().max(source.next.clone());
+                source.ask_at = now;
             }
             outcome => source.end = Some(outcome),
         }

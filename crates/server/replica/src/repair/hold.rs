@@ -71,7 +71,8 @@ impl Hold {
             machine.store().replace(&resume.parts)?;
         }
         resume.correct.iter().try_for_each(|range| machine.store().correct(range))?;
-        (self.is_paused, self.is_stuck) = (false, false);
+        self.is_paused = false;
+        self.is_stuck = false;
         Ok(())
     }
 
@@ -93,7 +94,8 @@ impl Hold {
 
     /// A snapshot was installed in this store.
     pub fn installed(&mut self, store: Arc<dyn Store>, is_whole: bool) -> [RepairEvent; 2] {
-        (self.is_stuck, self.needs_reload) = (false, false);
+        self.is_stuck = false;
+        self.needs_reload = false;
         self.bases.open(store);
         [RepairEvent::Installed { is_whole }, self.bases.report()]
     }

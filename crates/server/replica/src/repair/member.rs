@@ -130,7 +130,8 @@ impl Repair {
     }
 
     pub(crate) fn on_persisted(&mut self, index: LogIndex) {
-        (self.retention.durable, self.due) = (self.retention.durable.max(index), Instant::ZERO);
+        self.retention.durable = self.retention.durable.max(index);
+        self.due = Instant::ZERO;
     }
 
     pub(crate) const fn set_disk_short(&mut self, is_short: bool) {
@@ -185,7 +186,8 @@ impl Repair {
                 if !sources.is_empty() {
                     self.begin(context);
                 }
-                (self.is_outvoted, self.majority) = (is_outvoted, sources);
+                self.is_outvoted = is_outvoted;
+                self.majority = sources;
             }
             RepairEvent::Message { from, message } => self.on_message(context, from, message, jobs),
             RepairEvent::Held(index) => {
@@ -199,9 +201,11 @@ impl Repair {
                     .for_each(|episode| episode.on_resumed(context, is_stuck, is_lost));
             }
             RepairEvent::Installed { is_whole } => {
-                (self.replacements, self.patch) = (self.replacements + 1, None);
+                self.replacements = self.replacements + 1;
+                self.patch = None;
                 if is_whole {
-                    (self.is_outvoted, self.majority) = (false, BTreeSet::new());
+                    self.is_outvoted = false;
+                    self.majority = BTreeSet::new();
                 }
                 jobs.work.push(WorkerJob::DropReplays);
                 self.episode.iter_mut().for_each(|episode| episode.on_installed(is_whole, jobs));
@@ -211,7 +215,8 @@ impl Repair {
                 self.retention.on_bases(retained, candidates);
             }
             RepairEvent::AnchorRequested(index) => {
-                (self.retention.requested, self.persist_after) = (index, Some(index));
+                self.retention.requested = index;
+                self.persist_after = Some(index);
             }
             RepairEvent::Verified(next) => {
                 self.episode.iter_mut().for_each(|episode| episode.on_verified(now, next));
@@ -269,9 +274,11 @@ impl Repair {
         message: RepairRequest,
         jobs: &mut RepairJobs,
     ) {
-        let (now, others) = (context.now, context.others());
+        let now = context.now;
+        let others = context.others();
         let Some(condition) = message.condition.filter(|_| others.contains(&from)) else { return };
-        let (is_trusted, their_index) = (!condition.outvoted, condition.applied_index);
+        let is_trusted = !condition.outvoted;
+        let their_index = condition.applied_index;
         self.reports.0.retain(|id, _| others.contains(id));
         self.reports.0.insert(from, (now, condition));
         match message.content {
@@ -360,7 +367,8 @@ impl Repair {
     }
 
     fn patch_base(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
-        let (now, reports) = (context.now, &self.reports);
+        let now = context.now;
+        let reports = &self.reports;
         let has_ended = |(fetch, _): &mut (Fetch, KeyRange)| {
             fetch.bytes >= self.limits.round_bytes
                 || fetch.step(now, &reports.servers(now, fetch.index), jobs)

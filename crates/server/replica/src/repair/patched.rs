@@ -19,7 +19,8 @@ impl Patched {
     fn pieces(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(KeyRange, Option<&[Row]>)> {
         let copy = Bytes::copy_from_slice;
         let whole = [KeyRange { start: copy(start), end: end.map(copy) }];
-        let (mut pieces, mut rest) = (Vec::new(), whole.to_vec());
+        let mut pieces = Vec::new();
+        let mut rest = whole.to_vec();
         for part in &self.parts {
             for range in ranges::intersect(&whole, core::slice::from_ref(&part.range)) {
                 rest = ranges::subtract(&rest, &range);
@@ -37,7 +38,8 @@ impl Patched {
             pieces.reverse();
         }
         let rows = pieces.into_iter().flat_map(move |(range, rows)| -> Rows<'_> {
-            let (start, end) = (&range.start, range.end.as_deref());
+            let start = &range.start;
+            let end = range.end.as_deref();
             let Some(rows) = rows else {
                 return if back {
                     self.base.scan_back(start, end)

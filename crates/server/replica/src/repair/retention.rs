@@ -42,7 +42,8 @@ pub(super) struct Retention {
 impl Retention {
     pub(super) fn on_bases(&mut self, retained: Vec<LogIndex>, candidates: Vec<LogIndex>) {
         self.passed = self.passed.max(retained.last().copied().unwrap_or_default());
-        (self.retained, self.candidates) = (retained, candidates);
+        self.retained = retained;
+        self.candidates = candidates;
     }
 
     /// The bases that the member may still retain.
@@ -70,7 +71,8 @@ impl Retention {
     /// Drops the bases, because no member needs them or the disk is short.
     pub(super) fn release(&mut self, jobs: &mut RepairJobs) {
         if !self.is_busy && self.retained.len() + self.candidates.len() > 0 {
-            (self.is_busy, self.waiting) = (true, None);
+            self.is_busy = true;
+            self.waiting = None;
             jobs.work.push(WorkerJob::DropAll);
         }
     }
@@ -111,7 +113,8 @@ impl Retention {
             let needs_oldest =
                 |peer: &Condition| has(&peer.retained, oldest) && !has(&peer.retained, next);
             if next <= self.passed_by(context, reports, |peer| !needs_oldest(peer)) {
-                (self.is_busy, self.waiting) = (true, None);
+                self.is_busy = true;
+                self.waiting = None;
                 return jobs.work.push(WorkerJob::DropBefore(next));
             }
             // Another member may rely on the next base, so it is replaced only if one has missed it.
@@ -124,7 +127,8 @@ impl Retention {
             }
         }
         if let Some(index) = self.choose_next(context, reports, is_idle) {
-            (self.passed, self.is_busy) = (index.max(self.passed), true);
+            self.passed = index.max(self.passed);
+            self.is_busy = true;
             jobs.work.push(WorkerJob::Retain(index));
         }
     }

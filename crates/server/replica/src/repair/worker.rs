@@ -146,7 +146,8 @@ impl Worker {
         origin: LogIndex,
         log: ReadLog<'_>,
     ) -> RepairEvent {
-        let (index, bytes_max) = (LogIndex::new(fetch.index), self.limits.page_bytes);
+        let index = LogIndex::new(fetch.index);
+        let bytes_max = self.limits.page_bytes;
         let read = match fetch.ranges.first().and_then(|range| entries::index(&range.start)) {
             Some(first) => {
                 let read =
@@ -257,9 +258,11 @@ fn unserved(base: LogIndex, error: &StoreError) -> Unserved {
 
 /// The readable parts of the requested ranges, up to about `bytes_max`.
 fn read_page(state: &dyn Reader, fetch: &Fetch, bytes_max: usize) -> Result<Page, StoreError> {
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let mut page = Page::default();
+    let mut bytes = 0;
     for range in fetch.ranges.iter().map(ranges::from_wire) {
-        let (mut start, mut rows) = (Some(range.start.clone()), Vec::new());
+        let mut start = Some(range.start.clone());
+        let mut rows = Vec::new();
         let mut end_part = |start: Option<Bytes>, end: Option<Bytes>, rows: Vec<Row>| {
             let part = start.map(|start| KeyRange { start, end }).filter(|part| !part.is_empty());
             page.parts.extend(part.map(|part| Part { range: Some(ranges::to_wire(&part)), rows }));

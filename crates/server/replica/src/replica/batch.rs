@@ -35,7 +35,8 @@ impl Replica {
     pub(super) fn propose_batch(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let batch = core::mem::take(&mut self.batch);
         if !batch.commands.is_empty() {
-            let (expected_term, commands) = (Some(batch.term), batch.commands);
+            let expected_term = Some(batch.term);
+            let commands = batch.commands;
             self.step(now, Input::Propose { time, expected_term, commands }, jobs);
         }
     }

@@ -69,7 +69,8 @@ impl Replica {
         }
         let left = self.shortages.reserve_bytes.checked_sub(bytes as u64 * SPACE_FACTOR);
         if let Some(left) = left.filter(|left| *left > 0 && self.votes()) {
-            (self.shortages.reserve_bytes, self.shortages.uses_reserve) = (left, true);
+            self.shortages.reserve_bytes = left;
+            self.shortages.uses_reserve = true;
             return true;
         }
         // A rejection would make the leader send the entries again at once. Without one, its window
@@ -139,7 +140,8 @@ impl Replica {
         if let Some(limit) = self.shortages.events.of(self.config.raft.id)
             && (own.is_none() || !self.is_catching_up())
         {
-            (space.event_needed_bytes, space.event_spare_bytes) = (limit.needed, limit.spare);
+            space.event_needed_bytes = limit.needed;
+            space.event_spare_bytes = limit.spare;
         }
         let request = ForwardRequest { space: Some(space), ..ForwardRequest::default() };
         jobs.forwards.push((leader, request));
@@ -150,7 +152,8 @@ impl Replica {
         // A member does not know that it needs a snapshot, because it receives no appends.
         let counts = self.status.membership.is_voter(node) && !self.raft.needs_snapshot(node);
         let limit = EventLimit { needed: space.event_needed_bytes, spare: space.event_spare_bytes };
-        let (limit, last) = ((counts && limit.needed > 0).then_some(limit), self.raft.last_index());
+        let limit = (counts && limit.needed > 0).then_some(limit);
+        let last = self.raft.last_index();
         let peer = self.raft.peers().into_iter().find(|peer| peer.id == node);
         let stored = peer.map_or(last, |peer| peer.matched);
         self.shortages.events.report((node, now), limit, (stored, last));
@@ -176,7 +179,8 @@ impl Replica {
             needed: space.needed_bytes,
         };
         if self.shortages.reports.insert(node, (shortage, now)).is_none() {
-            let (free, needed) = (shortage.free, shortage.needed);
+            let free = shortage.free;
+            let needed = shortage.needed;
             tracing::warn!(peer = node.value(), free, needed, "node has too little disk space");
         }
     }

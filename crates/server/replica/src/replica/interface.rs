@@ -254,7 +254,8 @@ impl Loaded {
     /// [`Event::Loaded`].
     #[must_use]
     pub fn unknown(directory: &crate::Directory) -> Self {
-        let (roster, founded) = (directory.roster(), directory.cluster_id().is_some());
+        let roster = directory.roster();
+        let founded = directory.cluster_id().is_some();
         Self { roster, sessions: Vec::new(), founded, registered: false, next_timer: None }
     }
 }

@@ -49,7 +49,8 @@ impl Replica {
     }
 
     fn change_members(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
-        let (members, status) = (&mut self.members, &self.status);
+        let members = &mut self.members;
+        let status = &self.status;
         members.reconciler.observe(now, status.commit, self.config.raft.election_timeout_min);
         let (term, index) = members.proposed;
         let waits = term == status.term && self.applied < index;
@@ -84,7 +85,9 @@ impl Replica {
 
     /// The preferred voter asks, not the leader, because only it knows whether it is fit to lead.
     fn claim_leadership(&mut self, now: Instant) {
-        let (own_id, members, status) = (self.config.raft.id, &mut self.members, &self.status);
+        let own_id = self.config.raft.id;
+        let members = &mut self.members;
+        let status = &self.status;
         let (committed_at, commit) = members.to_apply;
         if status.applied >= commit {
             members.to_apply = (now, status.commit);

@@ -89,7 +89,8 @@ impl Replica {
         let limit = self.config.raft.election_timeout_max.saturating_mul(ELECTION_TIMEOUTS);
         let limit = limit.max(self.config.leader_timeout);
         let cannot_commit = self.check_commits(now, limit, jobs);
-        let (raft, service) = (&self.config.raft, &mut self.service);
+        let raft = &self.config.raft;
+        let service = &mut self.service;
         service.leaderless_since =
             self.status.leader.is_none().then(|| service.leaderless_since.unwrap_or(now));
         let is_unheard = self.raft.is_unheard() || self.raft.is_leader_unreachable();
@@ -129,7 +130,8 @@ impl Replica {
     /// Reports the snapshots that the quorum waits for. Returns whether this node leads and has been
     /// unable to commit for too long; an idle leader has nothing to commit.
     fn check_commits(&mut self, now: Instant, limit: Duration, jobs: &mut Jobs) -> bool {
-        let (raft, service) = (&self.raft, &mut self.service);
+        let raft = &self.raft;
+        let service = &mut self.service;
         let commit = raft.hard_state().commit;
         let waits = self.status.role == RoleKind::Leader && commit < raft.last_index();
         let unmoved = service.uncommitted.filter(|&(_, before)| before == commit);

@@ -43,7 +43,8 @@ impl Replica {
             self.service.unrenewed_since.get_or_insert(now);
             let sequence = self.calls.internal_sequence();
             let deadline = now.after(PARKED_RENEWAL_INTERVAL);
-            let (kind, slot) = (CallKind::Renew { session }, SlotId::NONE);
+            let kind = CallKind::Renew { session };
+            let slot = SlotId::NONE;
             self.calls.insert(now, Call { sequence, deadline, slot, kind });
         }
         self.propose_registration(now, time, jobs);

@@ -110,8 +110,8 @@ impl Replica {
     ) {
         if self.purge.stage == PurgeStage::Rolling {
             let through = through.unwrap_or(LogIndex::ZERO);
-            (self.purge.stage, self.purge.next_step) =
-                (PurgeStage::Applying { through }, Some(now));
+            self.purge.stage = PurgeStage::Applying { through };
+            self.purge.next_step = Some(now);
         } else if through.is_some() {
             self.purge.next_step = Some(now.after(STEP_INTERVAL));
         } else {
@@ -153,7 +153,8 @@ impl Replica {
 
     fn report_purge(&mut self, now: Instant) {
         self.purge.next_step = Some(now.after(REPORT_RETRY_INTERVAL));
-        let (node_id, purge) = (self.config.raft.id.value(), self.purge.number);
+        let node_id = self.config.raft.id.value();
+        let purge = self.purge.number;
         self.propose_for_purge(now, Op::ReportPurge(ReportPurge { node_id, purge }));
     }
 

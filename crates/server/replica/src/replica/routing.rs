@@ -67,8 +67,10 @@ impl Replica {
     }
 
     fn handle_as_leader(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
-        let (own_id, term) = (self.config.raft.id, self.status.term);
-        let (mut inputs, mut renewals) = (Vec::new(), Vec::new());
+        let own_id = self.config.raft.id;
+        let term = self.status.term;
+        let mut inputs = Vec::new();
+        let mut renewals = Vec::new();
         for sequence in self.admitted(own_id, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
             let kind = call.kind.clone();
@@ -235,7 +237,8 @@ impl Replica {
                 }
                 None => continue,
                 Some(answer::Result::ReadIndex(index)) => {
-                    let (term, index) = (Term::new(read_term), LogIndex::new(index));
+                    let term = Term::new(read_term);
+                    let index = LogIndex::new(index);
                     if index > self.raft.hard_state().commit {
                         self.step(now, Input::ReadIndex { term, index }, jobs);
                     }
@@ -561,7 +564,8 @@ impl Replica {
     /// Proposes one of the node's own commands through any leader until it is applied.
     pub(super) fn call_own(&mut self, now: Instant, op: command::Op) {
         let sequence = self.calls.internal_sequence();
-        let (node_id, boot) = (self.config.raft.id.value(), self.config.boot);
+        let node_id = self.config.raft.id.value();
+        let boot = self.config.boot;
         let origin = Some(Origin { node_id, boot, sequence });
         let command = Command { version: 1, origin, op: Some(op), ..Default::default() }
             .encode_to_vec()

@@ -50,7 +50,8 @@ impl StoredLog {
     fn add(&mut self, index: LogIndex, bytes: usize) {
         match self.runs.back_mut() {
             Some((last, size)) if *size < RUN_BYTES || index <= *last => {
-                (*last, *size) = (index.max(*last), *size + bytes as u64);
+                *last = index.max(*last);
+                *size = *size + bytes as u64;
             }
             _ => self.runs.push_back((index, bytes as u64)),
         }
@@ -74,7 +75,8 @@ impl StoredLog {
         if let Some(headroom) = headroom {
             self.capacity = self.between(origin, evicted).saturating_add_signed(headroom);
         }
-        let (mut cut, mut is_catching_up) = (evicted, false);
+        let mut cut = evicted;
+        let mut is_catching_up = false;
         for &(after, need) in needs.iter().filter(|&&(after, _)| after < evicted) {
             let bytes = self.between(after, evicted);
             let limit = match need {

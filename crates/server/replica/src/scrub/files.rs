@@ -84,8 +84,9 @@ impl Handle {
     }
 
     async fn check_files(&self) -> FileCheck {
-        let (mut found, mut left, mut check) =
-            (Findings::default(), Findings::default(), FileCheck::default());
+        let mut found = Findings::default();
+        let mut left = Findings::default();
+        let mut check = FileCheck::default();
         if let Err(error) = self.verify_state(STEP_PAUSE, &mut found).await {
             check.unrepaired.push(format!("the state's file ({error})"));
         }
@@ -102,7 +103,8 @@ impl Handle {
             list.push("entries of the log".to_owned());
         }
         if !check.repaired.is_empty() || !check.unrepaired.is_empty() {
-            let (repaired, unrepaired) = (check.repaired.len(), check.unrepaired.len());
+            let repaired = check.repaired.len();
+            let unrepaired = check.unrepaired.len();
             tracing::warn!(repaired, unrepaired, "scrub found damage");
         }
         FileCheck { ended_at: Some(self.shared.clock.now()), ..check }
@@ -130,7 +132,8 @@ impl Handle {
     async fn await_all_repairs(&self, limit: Duration, found: &mut Findings) {
         let until = Instant::now() + limit;
         while Instant::now() < until {
-            let (damaged, lost) = (self.damaged_ranges(), self.lost_ranges());
+            let damaged = self.damaged_ranges();
+            let lost = self.lost_ranges();
             found.add(&damaged);
             let is_verifying = lost.is_empty() && self.shared.repair.borrow().is_active;
             if !is_verifying && damaged.iter().all(|range| covers(&lost, range)) {

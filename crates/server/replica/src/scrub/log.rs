@@ -12,7 +12,8 @@ impl Handle {
     /// Verifies the entries that the log has now, and returns whether they are intact. If not, their
     /// repair has begun.
     pub async fn verify_log(&self) -> bool {
-        let (mut index, last) = (LogIndex::ZERO, LogIndex::new(self.status().last_index));
+        let mut index = LogIndex::ZERO;
+        let last = LogIndex::new(self.status().last_index);
         while index <= last {
             index = index.max(lock(&self.shared.status).first);
             let log = self.shared.log.clone();

@@ -130,14 +130,15 @@ impl Handle {
         let compared = find_differences(&mut scrub).await;
         scrub.release().await;
         drop(running);
-        let ((differences, head), sources) = (compared?, scrub.members);
+        let (differences, head) = compared?;
+        let sources = scrub.members;
         if differences.count == 0 {
             self.record_comparison(String::new());
             return Ok(());
         }
         let header = differences.header(self.directory().node_id, &sources, &head);
-        let (Differences { text, count, omitted, .. }, shared) =
-            (differences, Arc::clone(&self.shared));
+        let Differences { text, count, omitted, .. } = differences;
+        let shared = Arc::clone(&self.shared);
         let save = move || {
             let last_purge = lock(&shared.scrub.last_purge);
             // An erasure that began meanwhile has not seen these rows.
@@ -179,8 +180,10 @@ impl Handle {
 async fn find_differences(
     scrub: &mut Scrub<'_, impl ScrubPeers>,
 ) -> Result<(Differences, Head), String> {
-    let (node, own_id) = (scrub.node, scrub.node.directory().node_id);
-    let (mut start, mut differences) = (Bytes::new(), Differences::new(SAVED_BYTES_MAX));
+    let node = scrub.node;
+    let own_id = scrub.node.directory().node_id;
+    let mut start = Bytes::new();
+    let mut differences = Differences::new(SAVED_BYTES_MAX);
     scrub.members.remove(&own_id);
     loop {
         let (head, view) = scrub.pin().await.map_err(|refusal| refusal.message)?;
@@ -208,7 +211,9 @@ async fn find_differences(
                 if (rows.index, &rows.hash) != (block.index, &block.hash) {
                     return Err(format!("node {source} no longer has its view"));
                 }
-                let (index, view, start) = (head.index, view.clone(), start.clone());
+                let index = head.index;
+                let view = view.clone();
+                let start = start.clone();
                 let compare =
                     move || differences.compare((index, &view), &start, rows).map(|()| differences);
                 differences = blocking(compare).await?.map_err(|error| error.to_string())?;

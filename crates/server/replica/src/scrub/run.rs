@@ -74,9 +74,10 @@ impl Handle {
         from: NodeId,
         step: Option<Step>,
     ) -> Result<ScrubStepResponse, String> {
-        let (state, now) = (&self.shared.scrub, self.shared.clock.now());
-        let (has_values, list) =
-            (matches!(step, Some(Step::Read(_))), !matches!(step, Some(Step::Hash(_))));
+        let state = &self.shared.scrub;
+        let now = self.shared.clock.now();
+        let has_values = matches!(step, Some(Step::Read(_)));
+        let list = !matches!(step, Some(Step::Hash(_)));
         match step {
             None => state.pins.send_modify(|pins| drop(pins.remove(&from))),
             Some(Step::Expect(marker)) => {
@@ -129,7 +130,8 @@ impl Handle {
     }
 
     async fn pinned(&self, from: NodeId) -> Result<(LogIndex, View), &'static str> {
-        let (mut pins, _waiting) = (self.shared.scrub.pins.subscribe(), self.feed().begin_wait());
+        let mut pins = self.shared.scrub.pins.subscribe();
+        let _waiting = self.feed().begin_wait();
         let taken = pins.wait_for(|pins| pins.get(&from).is_none_or(|pin| pin.view.is_some()));
         let taken = timeout(MARKER_TIMEOUT, taken).await.ok();
         taken.and_then(|pins| pins.ok()?.get(&from)?.view.clone()).ok_or("it lags behind the log")
@@ -204,7 +206,8 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
             if self.members.len() < self.members_min {
                 return Ok(());
             }
-            let ((head, _), since) = (self.pin().await?, Instant::now());
+            let (head, _) = self.pin().await?;
+            let since = Instant::now();
             while since.elapsed() < VIEW_LIFETIME
                 && let Some(block) = self.compare(&start, head.index).await
             {
@@ -304,7 +307,8 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
         if found[0].outvoted || self.witnesses.is_empty() {
             return found;
         }
-        let (row, mut blocks) = (&found[0].row, Blocks::new());
+        let row = &found[0].row;
+        let mut blocks = Blocks::new();
         for (id, response) in
             self.send(&self.members | &self.witnesses, Some(Step::List(row.clone()))).await
         {
@@ -363,7 +367,9 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
     ) -> Vec<(NodeId, Result<ScrubStepResponse, String>)> {
         let mut calls = JoinSet::new();
         for id in to {
-            let (node, peers, step) = (self.node.clone(), Arc::clone(self.peers), step.clone());
+            let node = self.node.clone();
+            let peers = Arc::clone(self.peers);
+            let step = step.clone();
             calls.spawn(async move {
                 if id == node.directory().node_id {
                     return (id, node.scrub_step(id, step).await);

@@ -46,7 +46,8 @@ impl Handle {
                     break;
                 }
             }
-            let (state, now) = (&self.shared.scrub, self.shared.clock.now());
+            let state = &self.shared.scrub;
+            let now = self.shared.clock.now();
             let idle = state
                 .read_at
                 .load()

@@ -283,12 +283,15 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         };
         let stepped = Some(crate::threads::stepped::Task::spawn(parts));
         let handle = Handle { shared };
-        let (threads, tasks) = (Vec::new(), Vec::new());
+        let threads = Vec::new();
+        let tasks = Vec::new();
         return Ok(Running { handle, fatal, threads, tasks, guard: None, stepped });
     }
     let id = shared.directory.node_id;
-    let (writer, watched) = (Arc::clone(&shared), Arc::clone(&shared));
-    let ((guard, stop), probed) = (mpsc::channel(), wal.reader());
+    let writer = Arc::clone(&shared);
+    let watched = Arc::clone(&shared);
+    let (guard, stop) = mpsc::channel();
+    let probed = wal.reader();
     let reading = Arc::clone(&shared);
     let read = move |read| log_reader::execute(read, &reading);
     let repairing = Arc::clone(&shared);
@@ -329,8 +332,8 @@ fn recover_replica(applier: &mut Applier, raft: Restored) -> Result<Replica, Err
     applier.notify_purge_due()?;
     let replica::Loaded { roster, sessions, founded, registered, next_timer } =
         loaded.unwrap_or_else(|| replica::Loaded::unknown(&shared.directory));
-    let (feature_level, time_offset) =
-        (applier.machine.feature_level(), applier.machine.head().time_offset);
+    let feature_level = applier.machine.feature_level();
+    let time_offset = applier.machine.head().time_offset;
     let recovered = Recovered {
         raft,
         roster,
@@ -382,7 +385,8 @@ pub fn restore(
         let first = entries.first().filter(|_| founds);
         let (term, index) = first.map_or((start.term, start.index), |e| (e.term, e.index));
         if hard.term < term {
-            (hard.term, hard.vote) = (term, None);
+            hard.term = term;
+            hard.vote = None;
         }
         let begin = Append {
             hard,
@@ -409,7 +413,8 @@ pub fn restore(
 }
 
 fn replica_config(shared: &NodeShared) -> ReplicaConfig {
-    let (directory, tuning) = (&shared.directory, &shared.tuning);
+    let directory = &shared.directory;
+    let tuning = &shared.tuning;
     ReplicaConfig {
         raft: Config {
             id: directory.node_id,

@@ -87,8 +87,11 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     #[must_use]
     pub fn new(core: CursorCore<S>, head: impl Into<HeadReceiver>) -> Self {
         let head = head.into();
-        let (reader, node, confirming) = (None, None, None);
-        let (report_at, demand) = (None, None);
+        let reader = None;
+        let node = None;
+        let confirming = None;
+        let report_at = None;
+        let demand = None;
         Self { core, head, reader, node, confirming, report_at, demand, memory: None, held: None }
     }
 
@@ -96,9 +99,10 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// in the node's metrics.
     #[must_use]
     pub fn of(core: CursorCore<S>, node: &Handle) -> Self {
-        let head = match core.source().is_announced() {
-            true => node.feed().subscribe_passively().into(),
-            false => node.feed().subscribe(),
+        let head = if core.source().is_announced() {
+            node.feed().subscribe_passively().into()
+        } else {
+            node.feed().subscribe()
         };
         let cursor = Self::new(core, head).measured(node.metrics());
         Self { node: Some(node.clone()), ..cursor }

@@ -186,9 +186,10 @@ impl<N: Local> Source for Events<N> {
     }
 
     fn sleep(&self, after: EventPlace) -> Option<Sleeper> {
-        let streams = match self.stream.is_empty() || self.reports_progress() {
-            true => KeyRange::prefix(b""),
-            false => KeyRange::single(self.stream.as_bytes()),
+        let streams = if self.stream.is_empty() || self.reports_progress() {
+            KeyRange::prefix(b"")
+        } else {
+            KeyRange::single(self.stream.as_bytes())
         };
         self.node.feed().sleep(Topic::Events, &streams, after.position.value())
     }
@@ -215,8 +216,10 @@ fn gather(
     bytes_max: usize,
 ) -> Option<(Vec<StoredEvent>, EventPlace, bool)> {
     let mut items = Vec::new();
-    let (mut read_position, mut bytes) = (after, 0);
-    let (is_all, passed) = (of.stream.is_empty(), after.position.value());
+    let mut read_position = after;
+    let mut bytes = 0;
+    let is_all = of.stream.is_empty();
+    let passed = after.position.value();
     let is_wanted = |block: &&Block| {
         *block.positions().end() > passed && (is_all || block.stream() == of.stream)
     };
@@ -238,7 +241,8 @@ fn gather(
                 return Some((items, read_position, true));
             }
             if !is_all {
-                (read_position.version, read_position.is_reached) = (event.version, true);
+                read_position.version = event.version;
+                read_position.is_reached = true;
             }
             if is_selected {
                 items.push(event);

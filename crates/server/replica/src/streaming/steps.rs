@@ -335,7 +335,8 @@ impl<S: Source> CursorCore<S> {
         self.fell_behind |= self.live;
         self.live = false;
         if self.notified {
-            (self.notified, self.confirmed) = (false, None);
+            self.notified = false;
+            self.confirmed = None;
         }
     }
 }

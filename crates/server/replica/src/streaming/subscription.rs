@@ -70,12 +70,15 @@ impl<N: Local> Subscription<N> {
         let Piece { items: mut events, mut read_position, mut more } = piece;
         let of = self.0.selection();
         let mut end = read_position.position.value();
-        if let Some(last) = read.last().filter(|_| read.len() as u64 == NOTICES_MAX) {
+        if let Some(last) = read.last()
+            && read.len() as u64 == NOTICES_MAX
+        {
             // Unread notices may precede the later events.
             more |= last.position <= end;
             end = end.min(last.position);
         }
-        let (mut next_notice, mut notices) = (after.next_notice, Vec::new());
+        let mut next_notice = after.next_notice;
+        let mut notices = Vec::new();
         for notice in read {
             if notice.position > end {
                 break;
@@ -94,7 +97,9 @@ impl<N: Local> Subscription<N> {
         }
         if end < read_position.position.value() {
             let kept = events.partition_point(|event| event.position <= end);
-            if let Some(first) = events.get(kept).filter(|_| !of.stream.is_empty()) {
+            if let Some(first) = events.get(kept)
+                && !of.stream.is_empty()
+            {
                 read_position.version = first.version - 1;
             }
             events.truncate(kept);

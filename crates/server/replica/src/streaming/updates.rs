@@ -240,7 +240,8 @@ impl<R> Stream for Updates<R> {
         if let Some(checked) = ready!(self.poll_checked(cx)) {
             if checked.is_err() {
                 // This response may be newer than the revocation, so it is dropped with all later ones.
-                (self.queue, self.end) = (mpsc::channel(1).1, None);
+                self.queue = mpsc::channel(1).1;
+                self.end = None;
             }
             return Poll::Ready(Some(checked));
         }

@@ -198,7 +198,8 @@ impl Applier {
         let marks = StageTimes { committed, settled, ..StageTimes::default() };
         let members = applied.members_changed || applied.head.membership != before.membership;
         let archives_changed = applied.archives_changed;
-        let (own_id, boot) = (self.shared.directory.node_id, self.shared.boot);
+        let own_id = self.shared.directory.node_id;
+        let boot = self.shared.boot;
         let mut callers = PendingCallers { shared: &self.shared, marks };
         let mut report =
             complete(applied, &before, &self.shared.feed, (own_id, boot), &mut callers);
@@ -335,7 +336,8 @@ impl Applier {
             // The transfer would fail at the damage. The member asks again after the repair.
             return self.shared.send(Event::SnapshotSent { peer: send.to, installed: None });
         }
-        let (reader, head) = (self.machine.store().snapshot(), self.machine.head());
+        let reader = self.machine.store().snapshot();
+        let head = self.machine.head();
         let source = SnapshotSource {
             term: send.term,
             index: head.index,

@@ -55,7 +55,8 @@ impl ClockMonitor {
                     tracing::info!(peer = node.value(), "clock is right again");
                 }
             } else if self.wrong.insert(node) {
-                let (deviation_ms, ahead) = (deviation.as_millis(), clock > quorum);
+                let deviation_ms = deviation.as_millis();
+                let ahead = clock > quorum;
                 tracing::warn!(peer = node.value(), deviation_ms, ahead, "clock is wrong");
             }
         }
@@ -92,7 +93,8 @@ fn publish(now: Instant, report: TimeReport, shared: &NodeShared) {
 impl NodeShared {
     /// The time by this node's clock, or the cluster's if that clock is wrong.
     pub(crate) fn time_of_day(&self) -> LogTime {
-        let (wall, at_start) = (self.faults.wall(), self.time_at_start_ms.load(Ordering::Relaxed));
+        let wall = self.faults.wall();
+        let at_start = self.time_at_start_ms.load(Ordering::Relaxed);
         let agreed = LogTime::from_millis(at_start).after(self.clock.now().since(Instant::ZERO));
         let is_wrong = at_start > 0 && wall.since(agreed).max(agreed.since(wall)) > DEVIATION_MAX;
         if is_wrong { agreed } else { wall }

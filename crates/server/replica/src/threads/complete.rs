@@ -157,7 +157,8 @@ impl Learned {
 pub fn load(machine: &mut Machine, directory: &Directory) -> Result<(Loaded, Learned), StoreError> {
     machine.load()?;
     let view = View::new(machine.store().snapshot());
-    let (sessions, next_timer) = (view.sessions()?, machine.next_timer());
+    let sessions = view.sessions()?;
+    let next_timer = machine.next_timer();
     if let Some(digest) = view.restored_from()? {
         directory.set_restored_from(digest);
     }
@@ -170,7 +171,8 @@ pub fn load(machine: &mut Machine, directory: &Directory) -> Result<(Loaded, Lea
 pub fn learn(view: &View, directory: &Directory) -> Result<Learned, StoreError> {
     let Some(cluster_id) = view.cluster_id()? else { return Ok(Learned::Nothing) };
     // All rows are read first, so that damage leaves the directory as it was.
-    let (members, roster) = (view.members()?, view.roster()?);
+    let members = view.members()?;
+    let roster = view.roster()?;
     let founded_now = match directory.cluster_id() {
         Some(known) if known != cluster_id => {
             return Ok(Learned::Foreign(format!(

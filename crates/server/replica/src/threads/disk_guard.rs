@@ -61,7 +61,8 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
                 let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
                 let reserved = guard.events_need().saturating_add(LOG_MARGIN_BYTES);
                 shared.try_send(Event::LogHeadroom(signed(free) - signed(reserved)));
-                let (now, measure_reusable) = (shared.clock.now(), || reusable(shared));
+                let now = shared.clock.now();
+                let measure_reusable = || reusable(shared);
                 let events = guard.check_events(now, free, measure_reusable);
                 let shortage = guard.check(now, free, measure_reusable);
                 // Events are limited before deletions are. A leader that misses the end of a limit

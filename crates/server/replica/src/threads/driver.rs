@@ -89,7 +89,8 @@ pub(crate) struct Proposed {
 impl Driver {
     /// Runs until it receives the order to stop, and returns the threads that may still run.
     pub(crate) async fn run(mut self) -> Vec<JoinHandle<()>> {
-        let (mut events, mut timer) = (Vec::new(), pin!(sleep_until(Deadline::now())));
+        let mut events = Vec::new();
+        let mut timer = pin!(sleep_until(Deadline::now()));
         self.publish_status();
         loop {
             self.wait(timer.as_mut()).await;
@@ -104,7 +105,8 @@ impl Driver {
 
     /// Passes the events to the replica and executes the resulting jobs.
     pub(crate) fn turn(&mut self, events: &mut Vec<Event>) {
-        let (now, wall) = (self.shared.clock.now(), self.shared.faults.wall());
+        let now = self.shared.clock.now();
+        let wall = self.shared.faults.wall();
         events.extend(self.clocks.suspension());
         if let Some(change) = self.disk.check(now, self.shared.tuning.disk_stall_timeout) {
             events.push(Event::DiskStalled(change));
@@ -133,8 +135,8 @@ impl Driver {
 
     /// Lets the next wait wake this task, or handles one that began during the turn.
     fn publish_deferred_commit(&mut self) {
-        let (waiters, has_deferred) =
-            (&self.shared.feed.waiters, self.replica.raft().has_deferred_commit());
+        let waiters = &self.shared.feed.waiters;
+        let has_deferred = self.replica.raft().has_deferred_commit();
         waiters.set_deferred_commit(has_deferred);
         if has_deferred && !self.replica.is_awaited() && waiters.any() {
             self.again.push(Event::Awaited(true));
@@ -336,7 +338,8 @@ impl Driver {
 
     /// Measures how long the committed entries took, and the backlogs.
     fn count_committed(&mut self, now: Instant) {
-        let (status, metrics) = (self.replica.status(), &self.shared.metrics);
+        let status = self.replica.status();
+        let metrics = &self.shared.metrics;
         if status.role != RoleKind::Leader {
             self.proposed.clear();
         }
@@ -355,7 +358,8 @@ impl Driver {
 
     fn count_sent(&self, now: Instant, sent: Sent) {
         let Some(taken) = self.shared.stamps.stamp(sent, now) else { return };
-        let (metrics, queued) = (&self.shared.metrics, now.since(taken));
+        let metrics = &self.shared.metrics;
+        let queued = now.since(taken);
         match sent.kind {
             SentKind::Write => metrics.observe_stage(Stage::Queue, queued, 1),
             SentKind::Read => metrics.observe_read_stage(ReadStage::Queue, queued),
@@ -380,7 +384,8 @@ impl Driver {
             return persist_at_once(&self.shared);
         }
         self.in_background("persist", |shared| {
-            let (index, store) = (shared.feed.head().index, shared.store.load_full());
+            let index = shared.feed.head().index;
+            let store = shared.store.load_full();
             match store.persist() {
                 Ok(()) => {
                     shared.measure_index();
@@ -433,7 +438,8 @@ impl Driver {
 
 /// The committed entries from an index on. Their payloads are shared, not copied.
 fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
-    let (evicted, commit) = (replica.raft().stored().1, replica.status().commit);
+    let evicted = replica.raft().stored().1;
+    let commit = replica.status().commit;
     let mut bytes = 0;
     let is_wanted = |entry: &&Entry| {
         let fits = bytes < bytes_max;
@@ -445,7 +451,8 @@ fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
         return Committed::InMemory(entries.cloned().collect());
     }
     if from <= evicted {
-        let (term, mut span) = (replica.raft().term_at(from), evicted.since(from));
+        let term = replica.raft().term_at(from);
+        let mut span = evicted.since(from);
         while replica.raft().term_at(from.forward(span)) != term {
             span /= 2;
         }

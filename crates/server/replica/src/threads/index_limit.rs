@@ -19,7 +19,8 @@ use quorate_state_machine::{Precheck, SHORT_KEY_BYTES_MAX, policy};
 impl NodeShared {
     /// Reads the size of the index from the store, and logs if it has crossed the limit.
     pub(crate) fn measure_index(&self) {
-        let (bytes, was_full) = (self.store.load().index_bytes(), self.index.is_reached());
+        let bytes = self.store.load().index_bytes();
+        let was_full = self.index.is_reached();
         self.index.bytes.store(bytes, Relaxed);
         let limit = self.index.max.load(Relaxed);
         self.metrics.set_index(bytes, limit);
@@ -34,7 +35,8 @@ impl NodeShared {
 
     /// Rejects a command that may create a key while the index is full.
     pub(crate) fn admit_keys(&self, op: &Op) -> Result<(), Refusal> {
-        let (bytes, limit) = (self.index.bytes.load(Relaxed), self.index.max.load(Relaxed));
+        let bytes = self.index.bytes.load(Relaxed);
+        let limit = self.index.max.load(Relaxed);
         if limit == 0 || bytes <= limit / 2 {
             return Ok(());
         }

@@ -59,7 +59,8 @@ impl StorageMonitor {
             }
             let is_suspect = self.found.is_some() || shared.storage_problem.load().is_some();
             let syncs = is_suspect || tick % TICKS_PER_SYNC == TICKS_PER_SYNC - TICKS_PER_PROBE;
-            let (mut probe, segment) = (self.probe.clone(), self.log.newest_segment());
+            let mut probe = self.probe.clone();
+            let segment = self.log.newest_segment();
             let check = move || {
                 let result = probe.check(segment, syncs);
                 (probe, result)

@@ -90,7 +90,8 @@ fn write_all(
     jobs: &Receiver<WalJobs>,
     shared: &Arc<NodeShared>,
 ) -> Result<(), quorate_storage::Error> {
-    let (handed, mut handed_last) = (first.handed, first.handed);
+    let handed = first.handed;
+    let mut handed_last = first.handed;
     let mut written = Written::default();
     let mut batches = 0;
     let mut next = Some(first);
@@ -103,7 +104,8 @@ fn write_all(
         batches += 1;
         next = if batches < BATCHES_PER_SYNC_MAX { jobs.try_recv().ok() } else { None };
     }
-    let (full, bytes) = (shared.clock.now(), wal.unsynced_bytes());
+    let full = shared.clock.now();
+    let bytes = wal.unsynced_bytes();
     shared.sync_began_ns.store(full.as_nanos(), Relaxed);
     shared.faults.delay_sync();
     wal.sync()?;

@@ -93,7 +93,8 @@ impl ClusterClock {
         if jump.age(now) >= self.delay {
             return self.accept(now, clocks);
         }
-        (self.jump, self.behind_since) = (Some(jump), None);
+        self.jump = Some(jump);
+        self.behind_since = None;
         if logged > expected {
             self.reading = Some((logged, now));
         }
@@ -140,7 +141,8 @@ impl ClusterClock {
 
     fn follow(&mut self, now: Instant, sample: LogTime) {
         let expected = self.read(now).unwrap_or(sample);
-        let (forward, back) = (sample.since(expected), expected.since(sample));
+        let forward = sample.since(expected);
+        let back = expected.since(sample);
         if back > DEVIATION_MAX {
             if now.since(*self.behind_since.get_or_insert(now)) < SET_BACK_DELAY {
                 return;

@@ -156,7 +156,8 @@ impl Lessor {
         if expiring {
             return None;
         }
-        let (full_ttl, recorded) = (lease.full_ttl, lease.recorded);
+        let full_ttl = lease.full_ttl;
+        let recorded = lease.recorded;
         self.set_deadline(session, now.after(full_ttl));
         if recorded < full_ttl {
             self.renewed.insert(session);

@@ -167,7 +167,8 @@ pub fn heartbeat_to_pb(
 /// A message that states what is wrong.
 pub fn append_request_from_pb(request: &pb::AppendEntriesRequest) -> Result<Message, String> {
     sender(request.identity.as_ref(), request.leader_id)?;
-    let (term, commit) = (Term::new(request.term), LogIndex::new(request.leader_commit));
+    let term = Term::new(request.term);
+    let commit = LogIndex::new(request.leader_commit);
     if request.heartbeat {
         if !request.entries.is_empty() {
             return Err("a heartbeat carries no entries".to_owned());
@@ -261,7 +262,8 @@ pub fn append_response_from_pb(response: &pb::AppendEntriesResponse) -> Result<M
     if !response.reason.is_empty() {
         return Err(response.reason.clone());
     }
-    let (term, round) = (Term::new(response.term), response.round);
+    let term = Term::new(response.term);
+    let round = response.round;
     if response.heartbeat {
         let clock = LogTime::from_millis(response.clock_ms);
         let reach = match (response.reaches_no_quorum, response.reaches_no_other_quorum) {
@@ -340,7 +342,8 @@ pub fn entry_from_pb(index: LogIndex, entry: &pb::Entry) -> Result<Entry, String
             return Err(format!("entry {index} is of unknown kind {}", entry.kind));
         }
     };
-    let (term, time) = (Term::new(entry.term), LogTime::from_millis(entry.time_ms));
+    let term = Term::new(entry.term);
+    let time = LogTime::from_millis(entry.time_ms);
     Ok(Entry { index, term, time, payload })
 }
 

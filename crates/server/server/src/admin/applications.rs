@@ -87,7 +87,8 @@ impl TotalsMeter {
         groups: Vec<(String, GroupCounts)>,
         now: Instant,
     ) -> ApplicationTotals {
-        let (mut totals, before) = (ApplicationTotals::default(), std::mem::take(&mut self.lags));
+        let mut totals = ApplicationTotals::default();
+        let before = std::mem::take(&mut self.lags);
         for (name, GroupCounts { lag, parked, missed }) in groups {
             totals.lag_max = totals.lag_max.max(lag);
             totals.parked += parked;
@@ -115,7 +116,8 @@ fn groups(view: &View) -> Result<Vec<(String, GroupCounts)>, StoreError> {
 
 /// The first of Kafka's groups, and whether some groups or partitions are left out.
 fn kafka_groups(view: &View) -> Result<(Vec<KafkaGroup>, bool), StoreError> {
-    let (mut request, mut groups) = (ListKafkaRequest::default(), Vec::new());
+    let mut request = ListKafkaRequest::default();
+    let mut groups = Vec::new();
     for _ in 0..KAFKA_PAGES_MAX {
         let page = view.list_kafka_groups(&request)?;
         groups.extend(page.groups);
@@ -137,8 +139,8 @@ fn namespaces(node: &Handle, view: &View) -> Result<Vec<Namespace>, StoreError> 
 
 /// Each resource with its usage, if that is reported, and its quota; 0 is none.
 fn resources(namespace: &Namespace) -> [(&'static str, Option<u64>, u64); 6] {
-    let (usage, quotas) =
-        (namespace.usage.unwrap_or_default(), namespace.quotas.unwrap_or_default());
+    let usage = namespace.usage.unwrap_or_default();
+    let quotas = namespace.quotas.unwrap_or_default();
     let other_bytes = usage.bytes.saturating_sub(usage.event_bytes);
     let other_quota = quotas.non_event_bytes();
     [

@@ -44,7 +44,8 @@ pub fn request_recovery(data_dir: &Path, secret: &Secret) -> io::Result<PathBuf>
         ));
     }
     let name = format!("{PREFIX}{:016x}", quorate_runtime::seed());
-    let (path, fresh) = (data_dir.join(&name), data_dir.join(format!("new-{name}")));
+    let path = data_dir.join(&name);
+    let fresh = data_dir.join(format!("new-{name}"));
     let written =
         private::options().write(true).create_new(true).open(&fresh).and_then(|mut file| {
             // The node must be able to read what root has written, also on a volume that root owns.

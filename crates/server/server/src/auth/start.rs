@@ -73,8 +73,8 @@ pub(crate) async fn secure(
     }
     let public =
         |address: SocketAddr| (!address.ip().to_canonical().is_loopback()).then_some(address);
-    let (client, peer) =
-        (public(addresses.client), public(addresses.peer).filter(|_| !has_peer_tls));
+    let client = public(addresses.client);
+    let peer = public(addresses.peer).filter(|_| !has_peer_tls);
     let adapter = addresses.adapters().find_map(|(_, address)| public(address));
     if client.or(adapter).or(peer).is_some() {
         tokio::join!(

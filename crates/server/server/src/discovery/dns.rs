@@ -225,8 +225,10 @@ impl Dns {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         self.node.metrics().record_dns_query();
         let view = self.node.view();
-        let (domain, sends_away) = (self.domain.clone(), self.sends_away());
-        let (listings, api) = (Arc::clone(&self.listings), Arc::clone(&self.api));
+        let domain = self.domain.clone();
+        let sends_away = self.sends_away();
+        let listings = Arc::clone(&self.listings);
+        let api = Arc::clone(&self.api);
         let respond = move || {
             let _permit = permit;
             let open = |name: &str| {

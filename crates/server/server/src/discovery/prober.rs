@@ -134,7 +134,8 @@ impl Shares {
             } else if let Instance { service, instance_id, address, probe: Some(probe), .. } =
                 instance
             {
-                let (create_revision, probe) = (kv.create_revision, strip_probe(probe));
+                let create_revision = kv.create_revision;
+                let probe = strip_probe(probe);
                 let subject =
                     ProbedInstance { service, instance_id, create_revision, address, probe };
                 self.subjects.insert(key.clone(), subject);

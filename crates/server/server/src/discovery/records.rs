@@ -280,7 +280,8 @@ fn soa(domain: &Name) -> RData {
         let labels = labels.iter().map(|label| label.as_bytes()).chain(domain.iter());
         Name::from_labels(labels).expect("the domain leaves space for these labels")
     };
-    let (nodes, mailbox) = (below(&[NODE_SERVICE, "service"]), below(&["hostmaster"]));
+    let nodes = below(&[NODE_SERVICE, "service"]);
+    let mailbox = below(&["hostmaster"]);
     RData::SOA(SOA::new(nodes, mailbox, 1, 3_600, 600, 86_400, TTL_SECONDS))
 }
 

@@ -117,7 +117,8 @@ impl Config {
 
     /// The settings that are above their defaults, if the budgets together exceed the limit.
     pub(crate) fn excessive_settings(&self) -> Vec<&'static str> {
-        let (mut total, mut raised) = (0_u64, Vec::new());
+        let mut total = 0_u64;
+        let mut raised = Vec::new();
         let values = self.sized_values().into_iter().zip(self.sized_defaults().sized_values());
         for ((name, bytes_each), (value, default)) in SIZED.into_iter().zip(values) {
             let value = if value == 0 { u64::MAX } else { value };

@@ -98,7 +98,8 @@ impl Config {
                 "must be between 4 KiB (4096) and 1 MiB (1048576)",
             );
         }
-        let (shortest, longest) = (Duration::from_millis(100), Duration::from_secs(60));
+        let shortest = Duration::from_millis(100);
+        let longest = Duration::from_secs(60);
         if !(shortest..=longest).contains(&self.handshake_timeout) {
             return refuse("--handshake-timeout", "must be between 100ms and 1m");
         }
@@ -106,7 +107,8 @@ impl Config {
             ("--keepalive-interval", self.keepalive_interval),
             ("--keepalive-timeout", self.keepalive_timeout),
         ];
-        let (shortest, longest) = (Duration::from_secs(1), Duration::from_secs(3_600));
+        let shortest = Duration::from_secs(1);
+        let longest = Duration::from_secs(3_600);
         for (setting, span) in keepalives {
             if !(shortest..=longest).contains(&span) {
                 return refuse(setting, "must be between 1s and 1h");

@@ -55,9 +55,10 @@ impl Sources {
             layers = layers.file_as(file, Format::Toml);
         }
         for (name, value) in table(&self.overrides)? {
-            let source = match self.from_variables.contains(&name) {
-                true => Source::Variable(variable(&name)),
-                false => Source::Flag,
+            let source = if self.from_variables.contains(&name) {
+                Source::Variable(variable(&name))
+            } else {
+                Source::Flag
             };
             layers = layers.values(source, json!({ "node": { name: value } }));
         }

@@ -89,7 +89,8 @@ impl Config {
         check_collector(&self.otlp_endpoint, cfg!(feature = "otel"))?;
         let limits = self.limits()?;
         let sql = self.sql_limits()?;
-        let (tls, peer_tls) = (self.tls()?, self.peer_tls()?);
+        let tls = self.tls()?;
+        let peer_tls = self.peer_tls()?;
         let connections = self.connection_limits()?;
         let listen = self.listener("--listen", &self.listen, "--tls-cert", tls.is_some())?;
         let peer_listen = self.listener(
@@ -175,7 +176,8 @@ impl Config {
         founders: &BTreeMap<NodeId, String>,
         own: &str,
     ) -> Result<(NodeId, bool), ConfigError> {
-        let (given, restores) = (NodeId::new(self.id), !self.restore.as_os_str().is_empty());
+        let given = NodeId::new(self.id);
+        let restores = !self.restore.as_os_str().is_empty();
         if !self.bootstrap && !restores {
             return Ok((given, false));
         }
@@ -183,9 +185,8 @@ impl Config {
             let setting = if restores { "--restore" } else { "--bootstrap" };
             return refuse(setting, "also needs --initial-cluster 1=HOST:PORT,...");
         }
-        let is_own = |(id, address): &(&NodeId, &String)| match given.is_zero() {
-            true => *address == own,
-            false => **id == given,
+        let is_own = |(id, address): &(&NodeId, &String)| {
+            if given.is_zero() { *address == own } else { **id == given }
         };
         match founders.iter().find(is_own) {
             Some((id, _)) => Ok((*id, true)),
@@ -217,7 +218,8 @@ impl Config {
     }
 
     fn check_times(&self) -> Result<(), ConfigError> {
-        let (shortest, longest) = (Duration::from_millis(5), Duration::from_secs(10));
+        let shortest = Duration::from_millis(5);
+        let longest = Duration::from_secs(10);
         if !(shortest..=longest).contains(&self.heartbeat_interval) {
             return refuse("--heartbeat-interval", "must be between 5ms and 10s");
         }
@@ -230,7 +232,8 @@ impl Config {
         if !self.scrub_interval.is_zero() && self.scrub_interval < Duration::from_secs(1) {
             return refuse("--scrub-interval", "must be at least 1s, or 0 to disable it");
         }
-        let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(24 * 3_600));
+        let shortest = Duration::from_millis(10);
+        let longest = Duration::from_secs(24 * 3_600);
         if !(shortest..=longest).contains(&self.etcd_progress_interval) {
             return refuse("--etcd-progress-interval", "must be between 10ms and 24h");
         }

@@ -132,7 +132,8 @@ impl Node<'_> {
         members: &BTreeSet<String>,
     ) -> Result<(), Error> {
         let Certificates { peer: tls, admin: admin_tls, .. } = Certificates::read(self.config)?;
-        let (health, node) = (Health::new(), data.identity().node_id);
+        let health = Health::new();
+        let node = data.identity().node_id;
         let thresholds = Thresholds { failures: 1, successes: 1 };
         let options = Options { thresholds, startup: false, ..Options::default() };
         let mut reporter = health.reporter("member", options).expect("it is new");
@@ -154,7 +155,8 @@ impl Node<'_> {
         let clock = Clock::start();
         let log_limit = LogLimit::every(REPORT_INTERVAL);
         'repair: loop {
-            let (began, mut reasons) = (Instant::now(), Vec::new());
+            let began = Instant::now();
+            let mut reasons = Vec::new();
             for address in members {
                 match self.ask(data, need, address, tls.as_ref()).await {
                     Ok(()) => break 'repair,
@@ -213,8 +215,10 @@ impl Node<'_> {
         mut peer: RaftServiceClient<Channel>,
         identity: Option<Identity>,
     ) -> Result<(), Failure> {
-        let (pending, old) = (data.request_successor()?, data.identity().node_id);
-        let (interval, now) = (self.config.given.self_replace_interval, Clock::start().wall());
+        let pending = data.request_successor()?;
+        let old = data.identity().node_id;
+        let interval = self.config.given.self_replace_interval;
+        let now = Clock::start().wall();
         let delay = succession::delay(pending.time, now, interval);
         let (client_address, peer_address) = self.advertised.clone();
         let join = Some(JoinRequest {

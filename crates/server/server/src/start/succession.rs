@@ -24,7 +24,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Starts these tasks for the data directory at `path`. `given` is the id in the settings.
 pub(crate) fn spawn(server: &Server, path: &Path, given: NodeId) {
-    let (scope, node, peers) = (&server.leaving, server.handle(), &server.transport);
+    let scope = &server.leaving;
+    let node = server.handle();
+    let peers = &server.transport;
     scope.spawn("known members", record_members(node.clone(), path.into(), given));
     scope.spawn("unused successor", withdraw_request(node.clone(), path.into()));
     scope.spawn("predecessor", delete_predecessor(node.clone(), Arc::clone(peers), path.into()));
@@ -42,7 +44,8 @@ pub(crate) fn count_repair(metrics: &Metrics, path: &Path, kind: &'static str) {
 
 /// Keeps the file `members` current.
 async fn record_members(node: Handle, path: PathBuf, given: NodeId) {
-    let (directory, own_id) = (node.directory(), node.directory().node_id);
+    let directory = node.directory();
+    let own_id = node.directory().node_id;
     let mut recorded = KnownMembers::read(&path).unwrap_or_default();
     let mut known = KnownMembers { former_ids: DataDir::former_ids(&path), ..recorded.clone() };
     known.former_ids.extend(Some(given).filter(|id| !id.is_zero() && *id != own_id));
@@ -55,7 +58,8 @@ async fn record_members(node: Handle, path: PathBuf, given: NodeId) {
         }
         if known != recorded {
             recorded = known.clone();
-            let (known, path) = (known.clone(), path.clone());
+            let known = known.clone();
+            let path = path.clone();
             if let Ok(Err(error)) = blocking(move || known.write(&path)).await {
                 tracing::warn!(%error, "cannot record the addresses of the members");
             }
@@ -69,7 +73,8 @@ async fn record_members(node: Handle, path: PathBuf, given: NodeId) {
 /// Removes the successor that this node has asked for, if its log was readable again before the answer.
 async fn withdraw_request(node: Handle, path: PathBuf) {
     let Ok(Some(request)) = Succession::read(&path) else { return };
-    let (directory, disk) = (node.directory(), Some(request.disk));
+    let directory = node.directory();
+    let disk = Some(request.disk);
     if !request.node_id.is_zero() || request.disk == directory.incarnation {
         return;
     }

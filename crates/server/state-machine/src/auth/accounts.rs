@@ -84,7 +84,8 @@ impl Command for ChangeAccount {
 
     fn audit(&self, buffer: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
         let mut records = native(self.change.as_ref().expect(CHECKED)).audit(buffer, response);
-        if let Some(Record { detail, .. }) = records.first_mut().filter(|_| self.password.is_some())
+        if let Some(Record { detail, .. }) = records.first_mut()
+            && self.password.is_some()
         {
             let separator = if detail.is_empty() { "" } else { ", " };
             *detail = format!("{detail}{separator}+{PASSWORD}");

@@ -150,7 +150,9 @@ pub(crate) fn quotas_detail(response: &Answer) -> String {
         _ => None,
     };
     let quotas = namespace.and_then(|namespace| namespace.quotas).unwrap_or_default();
-    let (bytes, keys, sessions) = (quotas.bytes(), quotas.keys(), quotas.sessions());
+    let bytes = quotas.bytes();
+    let keys = quotas.keys();
+    let sessions = quotas.sessions();
     let part = |part: Option<u64>| part.map(|part| format!(" (non-event: {part})"));
     format!(
         "{bytes} bytes{}, {keys} keys, {sessions} sessions, {} writes/s{}",

@@ -200,7 +200,8 @@ impl Command for DeleteBindingRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (issuer, kind) = (&self.issuer, self.r#match());
+        let issuer = &self.issuer;
+        let kind = self.r#match();
         let Some(binding) = buffer.load::<Binding>(&binding_key(issuer, kind, &self.name))? else {
             let matched = describe_match(kind, &self.name);
             let message = format!(

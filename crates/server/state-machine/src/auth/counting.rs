@@ -160,7 +160,8 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
     let sessions = recount.rows(Key::of(Table::Session))?.into_iter().map(|(_, row)| decode(row));
     let sessions = sessions.collect::<Result<Vec<crate::session::SessionRow>, _>>()?;
     for (key, row) in recount.rows(namespace_key(b""))? {
-        let (name, mut stored) = (text(&key[1..])?, decode::<NamespaceRow>(row)?);
+        let name = text(&key[1..])?;
+        let mut stored = decode::<NamespaceRow>(row)?;
         let own = sessions.iter().filter(|session| session.namespace == name).count();
         recount.equal(&format!("the sessions of {name:?}"), stored.usage.sessions, own as u64)?;
         let mut new = NamespaceRow::default();

@@ -89,14 +89,16 @@ impl Settings<'_> {
             self.groups_claim.clone_into(&mut issuer.groups_claim);
         }
         if let Some(url) = self.jwks_url {
-            (issuer.jwks_url, issuer.keys_given) = (url.to_owned(), false);
+            issuer.jwks_url = url.to_owned();
+            issuer.keys_given = false;
         }
         if let Some(ca) = self.ca {
             ca.clone_into(&mut issuer.ca);
         }
         issuer.refresh_interval = self.refresh_interval.or(issuer.refresh_interval);
         if !self.keys.is_empty() {
-            (issuer.jwks_url, issuer.keys_given) = (String::new(), true);
+            issuer.jwks_url = String::new();
+            issuer.keys_given = true;
             issuer.refresh_error.clear();
             set_keys(buffer, &mut row, self.keys);
         }
@@ -137,7 +139,8 @@ fn keys_detail(keys: &[PublicKey]) -> String {
 fn set_keys(buffer: &WriteBuffer<'_>, row: &mut IssuerRow, keys: &[PublicKey]) -> bool {
     let differs = row.issuer.keys != keys;
     if differs {
-        (row.issuer.keys, row.keys_ms) = (keys.to_vec(), buffer.now.as_millis());
+        row.issuer.keys = keys.to_vec();
+        row.keys_ms = buffer.now.as_millis();
         row.revision = buffer.entry_number();
     }
     differs
@@ -189,8 +192,10 @@ impl Command for CreateIssuer {
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        let (request, settings) = (self.request.as_ref(), creation(self));
-        let (request, settings) = (request.expect(CHECKED), settings.expect(CHECKED).detail());
+        let request = self.request.as_ref();
+        let settings = creation(self);
+        let request = request.expect(CHECKED);
+        let settings = settings.expect(CHECKED).detail();
         vec![Record::new(
             "CreateIssuer",
             &request.name,
@@ -343,7 +348,8 @@ impl Command for ReportIssuerKeys {
             return done(Done {});
         }
         let has_changed = !self.keys.is_empty() && set_keys(buffer, &mut row, &self.keys);
-        (row.issuer.refreshing, row.issuer.refresh_error) = (false, self.error.clone());
+        row.issuer.refreshing = false;
+        row.issuer.refresh_error = self.error.clone();
         buffer.save(issuer_key(&self.name), &row);
         if has_changed { changed(buffer, Done {}) } else { done(Done {}) }
     }

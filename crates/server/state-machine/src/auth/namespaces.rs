@@ -159,7 +159,8 @@ impl Command for DeleteNamespaceRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, prefix) = (&self.name, format!("{}/", self.name));
+        let name = &self.name;
+        let prefix = format!("{}/", self.name);
         let row = find(buffer, name)?;
         let keys = KeyRange::prefix(prefix.as_bytes());
         // The usage counts deleted keys until their rows are removed.

@@ -75,7 +75,8 @@ impl Counted {
 
     /// The data and the overhead of a row.
     pub(super) fn measure(self, key: &[u8], value: &[u8]) -> Result<(u64, Overhead), StoreError> {
-        let (row, keyed) = ((key.len() + value.len()) as u64, key.len() as u64 + ROW_BYTES);
+        let row = (key.len() + value.len()) as u64;
+        let keyed = key.len() as u64 + ROW_BYTES;
         let own_data = if self.has_data { row } else { 0 };
         let (data, overhead) = match self.size {
             Size::Rows(count) => {
@@ -172,9 +173,11 @@ pub(crate) fn compare_sizes(
                 Table::Current => Keyspace::from_byte(key[1])?.declaration(),
                 _ => table.declaration(),
             };
-            let (mut served, mut last) = (table, own);
+            let mut served = table;
+            let mut last = own;
             while let Quota::With(table) = last.quota {
-                (served, last) = (table, table.declaration());
+                served = table;
+                last = table.declaration();
             }
             if Counted::of(served, last).is_none() {
                 continue;

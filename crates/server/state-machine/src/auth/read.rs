@@ -54,7 +54,8 @@ impl View {
     /// The user of some rights. A JWT does not see the credentials of the user that it is bound to.
     fn user_of(&self, rights: &Rights) -> Result<Option<User>, StoreError> {
         if let Some(subject) = &rights.subject {
-            let (name, roles) = (rights.user().to_owned(), subject.roles.clone());
+            let name = rights.user().to_owned();
+            let roles = subject.roles.clone();
             return Ok(Some(User { name, roles, ..User::default() }));
         }
         let user = UserRow::load(self.reader().as_ref(), rights.actor().user_id)?;
@@ -174,7 +175,8 @@ impl View {
 
     /// `auth.v1.AuthService/ListIssuers`.
     pub fn issuers(&self, request: &ListIssuersRequest) -> Result<ListIssuersResponse, StoreError> {
-        let (offset, range) = (self.head()?.time_offset, issuer_key(&request.prefix).prefix());
+        let offset = self.head()?.time_offset;
+        let range = issuer_key(&request.prefix).prefix();
         let start = page_start(range.start, &issuer_key(&request.page_token));
         let rows = self.reader().scan(&start, range.end.as_deref());
         let describe = |(_, row): Row| Ok(decode::<IssuerRow>(row)?.describe(offset));
@@ -215,7 +217,9 @@ fn page<T: Message>(
     size: u32,
     read: impl Fn(Row) -> Result<T, StoreError>,
 ) -> Result<(Vec<T>, String), StoreError> {
-    let (mut page, mut bytes, mut last) = (Vec::new(), 0, String::new());
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    let mut last = String::new();
     for row in rows {
         let row = row?;
         if page.len() == page_size(size) || bytes >= PAGE_BYTES_MAX {

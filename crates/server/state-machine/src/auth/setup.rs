@@ -117,7 +117,9 @@ fn admit_administrator(
     }
     let tokens = user.credentials.iter().filter(|credential| credential.secret.is_some()).count();
     let oldest = user.credentials.iter().position(|credential| credential.secret.is_some());
-    if let Some(oldest) = oldest.filter(|_| tokens == TOKENS_MAX) {
+    if let Some(oldest) = oldest
+        && tokens == TOKENS_MAX
+    {
         user.credentials.remove(oldest);
     }
     let token = add_token(buffer, &mut user, secret, token_options);

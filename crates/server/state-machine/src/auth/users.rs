@@ -261,7 +261,8 @@ impl Command for CreateUserRequest {
         if UserRow::named(buffer, &self.name)?.is_some() {
             return Err(exists("user", &self.name).into());
         }
-        let (shares, users_max) = (buffer.config.shares, buffer.config.users_max);
+        let shares = buffer.config.shares;
+        let users_max = buffer.config.users_max;
         let is_scarce = buffer.counters.users as usize >= users_max / 2;
         plant!(UsersWithoutShare => let is_scarce = false);
         let limit = ("users", if is_scarce { shares.users_guaranteed } else { shares.users });
@@ -391,7 +392,8 @@ impl Command for CreateTokenRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let old = find(buffer, &self.user)?;
-        let (mut user, ttl) = (old.clone(), read_ttl(self.ttl.as_ref()).expect(CHECKED));
+        let mut user = old.clone();
+        let ttl = read_ttl(self.ttl.as_ref()).expect(CHECKED);
         let token = add_token(buffer, &mut user, self.secret.as_ref(), (ttl, &self.label));
         store(buffer, Some(&old), Some(&user))?;
         // A user can always replace its only token, which is a renewal.
@@ -420,7 +422,8 @@ impl Command for RevokeTokenRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, id) = (&self.user, self.token_id);
+        let name = &self.user;
+        let id = self.token_id;
         let old = find(buffer, name)?;
         let mut user = old.clone();
         user.credentials.retain(|credential| credential.secret.is_none() || credential.id != id);

@@ -218,7 +218,8 @@ impl Command for ReportArchiveRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let archive = self.archive.clone().unwrap_or_default();
-        let (index, now_ms) = (buffer.index.value(), buffer.time_of_day().as_millis());
+        let index = buffer.index.value();
+        let now_ms = buffer.time_of_day().as_millis();
         check_cluster(buffer, &self.cluster_id)?;
         if archive.last_index >= index {
             let message = format!(
@@ -236,7 +237,8 @@ impl Command for ReportArchiveRequest {
         }
         let created = ArchiveRecord { created_ms: now_ms, ..ArchiveRecord::default() };
         let record = all.records.entry(archive.name.clone()).or_insert(created);
-        (record.archive, record.reported_ms) = (newest(&record.archive, archive), now_ms);
+        record.archive = newest(&record.archive, archive);
+        record.reported_ms = now_ms;
         plant!(ArchiveBaseReleasedEarly => record.base_begun = 0);
         if self.begins_base {
             record.base_begun = index;
@@ -301,10 +303,12 @@ impl View {
     /// As [`View::archived_cluster`].
     pub fn report_has_news(&self, report: &ReportArchiveRequest) -> Result<bool, Error> {
         self.archived_cluster(&report.cluster_id)?;
-        let (all, new) = (Archives::load(self.reader().as_ref())?, report.archive.as_ref());
+        let all = Archives::load(self.reader().as_ref())?;
+        let new = report.archive.as_ref();
         let known = new.and_then(|new| Some((new, all.records.get(&new.name)?)));
         let Some((new, record)) = known.filter(|_| !report.begins_base) else { return Ok(true) };
-        let (old, new) = (&record.archive, newest(&record.archive, new.clone()));
+        let old = &record.archive;
+        let new = newest(&record.archive, new.clone());
         let is_behind = record.complete_through() < self.head()?.index || record.base_begun > 0;
         let has_more = new.last_index > old.last_index;
         let rest = Archive { last_index: old.last_index, last_time: old.last_time, ..new };

@@ -69,7 +69,8 @@ pub(crate) fn record_restore(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreEr
     let id_base = buffer.counters.id_base;
     let mut restores = buffer.load::<Restores>(&key())?.unwrap_or_default();
     let previous = restores.all.last().copied().unwrap_or_default();
-    let (term, position) = (buffer.head.term.value(), buffer.head.position.value());
+    let term = buffer.head.term.value();
+    let position = buffer.head.position.value();
     let clock = (buffer.now.as_millis() / 1_000).saturating_sub(ORIGIN_SECONDS);
     let is_usable = (previous.epoch.max(1)..=CLOCK_EPOCH_MAX).contains(&clock);
     let last = epoch_in(&restores.all, term);

@@ -229,7 +229,8 @@ impl View {
 
     /// The header of a backup of this state; `None` before the first entry.
     pub fn backup_header(&self) -> Result<Option<SnapshotHeader>, StoreError> {
-        let (head, cluster) = (self.head()?, self.cluster_id()?);
+        let head = self.head()?;
+        let cluster = self.cluster_id()?;
         Ok((!head.index.is_zero()).then(|| SnapshotHeader {
             cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
             applied_index: head.index.value(),

@@ -146,7 +146,8 @@ impl Roster {
         let address =
             if request.peer_address.is_empty() { &old.peer_address } else { &request.peer_address };
         if let Some(new) = self.successor(NodeId::new(old.node_id)) {
-            let (old, id) = (old.node_id, new.node_id);
+            let old = old.node_id;
+            let id = new.node_id;
             if new.peer_address == *address && [0, id].contains(&request.new_node_id) {
                 return Ok(id);
             }
@@ -423,7 +424,8 @@ impl Command for JoinRequest {
             );
         };
         let cluster_id = write_buffer::text(&cluster_id)?;
-        let (level, supported) = (buffer.counters.format, self.feature_level);
+        let level = buffer.counters.format;
+        let supported = self.feature_level;
         if supported < level {
             let message = format!(
                 "the cluster has feature level {level}, and this program supports {supported}: \

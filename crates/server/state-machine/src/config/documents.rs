@@ -249,7 +249,8 @@ impl Draft {
         }
         let version = current.version.max(deleted_at(buffer, next.name.as_bytes())?) + 1;
         let revision = buffer.next_revision(Keyspace::Configs).value();
-        (next.version, next.revision) = (version, revision);
+        next.version = version;
+        next.revision = revision;
         next.publish_time = Some(buffer.time_of_day().to_timestamp());
         next.schema_revision = match same_schema {
             true => current.schema_revision,
@@ -258,8 +259,8 @@ impl Draft {
         };
         let row = bytes::Bytes::from(next.encode_to_vec());
         buffer.write_row(Keyspace::Configs, next.name.as_bytes(), row.clone(), SessionId::ZERO)?;
-        let (size, bytes) =
-            (key(Table::DocumentBytes, next.name.as_bytes(), version), row.len() as u64);
+        let size = key(Table::DocumentBytes, next.name.as_bytes(), version);
+        let bytes = row.len() as u64;
         buffer.account((Kind::Document, next.name.as_bytes()), &size, None, Some(bytes))?;
         buffer.put_copy(size, &bytes.to_be_bytes());
         buffer.put(key(Table::Document, next.name.as_bytes(), version), row);

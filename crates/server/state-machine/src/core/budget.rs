@@ -49,7 +49,8 @@ enum ResultForm {
 
 impl Budget {
     pub(crate) const fn new(limits: Limits) -> Self {
-        let (result, result_max) = (ResultForm::Whole, RESULT_BYTES_MAX);
+        let result = ResultForm::Whole;
+        let result_max = RESULT_BYTES_MAX;
         Self {
             limits,
             keys: 0,
@@ -84,7 +85,8 @@ impl Budget {
     /// The budget of a wide transaction: its own entry may delete as much as `direct` allows, and each
     /// pending deletion counts as so many keys, because each operation reads them all.
     pub(crate) const fn widen(&mut self, direct: Limits, keys_per_pending: u64) {
-        (self.direct, self.keys_per_pending) = (Some(direct), keys_per_pending);
+        self.direct = Some(direct);
+        self.keys_per_pending = keys_per_pending;
     }
 
     /// Counts pending deletions.
@@ -96,7 +98,8 @@ impl Budget {
     /// more than `result_max` bytes.
     pub(crate) const fn allow_outline(&mut self, result_max: usize) {
         if self.is_large() {
-            (self.result, self.result_max) = (ResultForm::WholeSoFar, result_max);
+            self.result = ResultForm::WholeSoFar;
+            self.result_max = result_max;
         }
     }
 

@@ -118,7 +118,8 @@ struct Limit {
 impl RequiredLevel {
     const fn include(&mut self, level: u32, feature: &'static str) {
         if level > self.level {
-            (self.level, self.feature) = (level, feature);
+            self.level = level;
+            self.feature = feature;
         }
     }
 }
@@ -135,7 +136,8 @@ impl Features {
             else {
                 continue;
             };
-            let (level, number) = (level.parse().expect(VALID), number.parse().expect(VALID));
+            let level = level.parse().expect(VALID);
+            let number = number.parse().expect(VALID);
             let parent = features.index_of(parent);
             if kind == "limit" {
                 let max = last[0].parse().expect(VALID);
@@ -174,7 +176,8 @@ impl Features {
     ) -> Result<(), String> {
         let malformed = || format!("an encoding of {}", of.name);
         // Nodes encode the elements of a field one after the other.
-        let (mut last, mut count) = (0, 0);
+        let mut last = 0;
+        let mut count = 0;
         while !data.is_empty() {
             let (kind, next) = if of.is_enum {
                 ("value", decode_varint(&mut data).ok().map(|value| (value, 0, &[][..])))

@@ -48,7 +48,9 @@ impl RequestId {
                 "request_id is neither a UUID nor of the form SESSION:SEQUENCE:LOW_WATER_MARK",
             ));
         };
-        let (session, sequence, low_water) = (SessionId::new(*session), *sequence, *low_water);
+        let session = SessionId::new(*session);
+        let sequence = *sequence;
+        let low_water = *low_water;
         if session.is_zero() || sequence < low_water {
             return Err(invalid(
                 "request_id needs a session, and a sequence not below its low-water mark",

@@ -58,7 +58,8 @@ impl Window {
     /// The window after `id`, in a circle.
     pub(super) fn after(buffer: &WriteBuffer<'_>, id: u64) -> Result<Self, StoreError> {
         let table = Key::of(Table::RequestWindow);
-        let (start, end) = (table.clone().u64(id.saturating_add(1)), table.prefix().end);
+        let start = table.clone().u64(id.saturating_add(1));
+        let end = table.prefix().end;
         let next = buffer.scan(&start, end.as_deref()).next().transpose()?;
         Self::load(buffer, next.map_or(Ok(0), |(key, _)| last_number(&key))? as u32)
     }
@@ -68,7 +69,8 @@ impl Window {
             return buffer.save(key(self.id), self);
         }
         let counters = &mut buffer.counters;
-        (counters.request_first, counters.request_next) = (self.first, self.next);
+        counters.request_first = self.first;
+        counters.request_next = self.next;
         counters.forgotten_ms = counters.forgotten_ms.max(self.forgotten_ms);
     }
 
@@ -84,7 +86,8 @@ impl Window {
     /// Counts a request that is added (1) or removed (-1), with an outcome of this many bytes.
     pub(super) fn count(&mut self, buffer: &mut WriteBuffer<'_>, change: i64, bytes: u64) {
         let add = |sum: &mut u64, change| *sum = sum.saturating_add_signed(change);
-        let (counters, was_empty) = (&mut buffer.counters, self.count == 0);
+        let counters = &mut buffer.counters;
+        let was_empty = self.count == 0;
         for sum in [&mut self.count, &mut counters.request_count] {
             add(sum, change);
         }
@@ -98,7 +101,8 @@ impl Window {
 
     /// Whether the window must forget a request although that is not old.
     pub(super) fn is_over_share(&self, buffer: &WriteBuffer<'_>) -> bool {
-        let (limit, counters) = (buffer.config.remembered_requests, &buffer.counters);
+        let limit = buffer.config.remembered_requests;
+        let counters = &buffer.counters;
         let sharers = if self.id == 0 { 1 } else { counters.request_windows.max(1) };
         counters.request_count > limit && self.count > limit / 2 / sharers
     }

@@ -61,7 +61,8 @@ impl Command for SetInstanceStateRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (service, id) = (&self.service, &self.instance_id);
+        let service = &self.service;
+        let id = &self.instance_id;
         let is_operator = self.operator || self.registration_id == 0;
         let was_held = maintenance::holds(buffer, service, id)?;
         plant!(OwnStateEndsMaintenance if !is_operator => let was_held = false);

@@ -212,7 +212,8 @@ impl Command for RegisterRequest {
         response: &Outcome,
     ) -> Result<(), Error> {
         let Some(Answer::Register(registered)) = &response.result else { return Ok(()) };
-        let (service, id) = (&self.service, &registered.instance_id);
+        let service = &self.service;
+        let id = &registered.instance_id;
         let session = SessionId::new(registered.session_id);
         let kind = session::load(buffer, session)?.map(|row| row.kind());
         let exists = load(buffer, service, id)?.is_some_and(|stored| {
@@ -359,7 +360,8 @@ impl Command for DeregisterRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (service, id) = (&self.service, &self.instance_id);
+        let service = &self.service;
+        let id = &self.instance_id;
         if self.forget_service {
             lost::forget_loss(buffer, service.as_bytes())?;
         } else {

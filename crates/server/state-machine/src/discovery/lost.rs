@@ -48,12 +48,14 @@ pub(crate) fn record_loss(
     was_critical: bool,
 ) -> Result<(), StoreError> {
     let mut names = row.splitn(2, |byte| *byte == 0);
-    let (service, id) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
+    let service = names.next().unwrap_or_default();
+    let id = names.next().unwrap_or_default();
     if service == NODE_SERVICE.as_bytes() || has_instances(buffer, service)? {
         return Ok(());
     }
     let due = buffer.now.after(KEPT_FOR);
-    let (instance_id, time_ms) = (write_buffer::text(id)?, buffer.time_of_day().as_millis());
+    let instance_id = write_buffer::text(id)?;
+    let time_ms = buffer.time_of_day().as_millis();
     let row = LostRow { instance_id, time_ms, due_ms: due.as_millis(), was_critical };
     buffer.save(key(service), &row);
     buffer.set_timer(due, TimerKind::LostService, service);

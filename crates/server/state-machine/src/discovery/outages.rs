@@ -69,8 +69,10 @@ impl View {
             let range = KeyRange { start: start.into(), end: None };
             keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &range)
         };
-        let (mut rows, mut found) = (rows_from(from.to_vec()), Vec::new());
-        let (mut open, mut examined) = (None::<ServiceOutage>, 0);
+        let mut rows = rows_from(from.to_vec());
+        let mut found = Vec::new();
+        let mut open = None::<ServiceOutage>;
+        let mut examined = 0;
         while let Some(row) = rows.next().transpose()? {
             let instance = decode_instance(row.value)?;
             found.extend(open.take_if(|outage| outage.service != instance.service));

@@ -34,7 +34,8 @@ impl Command for ProclaimRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        let (name, fencing_token) = (election_lock(&self.name), self.fencing_token);
+        let name = election_lock(&self.name);
+        let fencing_token = self.fencing_token;
         require(Requirement::over(
             Access::Write,
             Kind::Lock,
@@ -53,7 +54,8 @@ impl Command for ProclaimRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, token) = (election_lock(&self.name), self.fencing_token);
+        let name = election_lock(&self.name);
+        let token = self.fencing_token;
         let leads = lock::is_held(buffer, &name, token)?;
         plant!(FormerLeaderProclaims => let leads = true);
         let Some(row) = buffer.row(Keyspace::Locks, name.as_bytes())?.filter(|_| leads) else {

@@ -66,11 +66,13 @@ impl Command for RedactEventRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, version) = (&self.stream, self.version);
+        let name = &self.stream;
+        let version = self.version;
         let mut row = load_stream(buffer, name)?;
         if version > row.trimmed && version <= row.version {
             let span = span_at(buffer, &row, version)?;
-            let (block, position) = (span.block(buffer)?, span.position_of(version));
+            let block = span.block(buffer)?;
+            let position = span.position_of(version);
             if let Some(event) = block.at(position) {
                 if !event.is_redacted() {
                     let edit = |event: &StoredEvent| {
@@ -133,7 +135,8 @@ impl Command for EraseStreamRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, stream_hash) = (&self.stream, hash_of(buffer, &self.stream)?);
+        let name = &self.stream;
+        let stream_hash = hash_of(buffer, &self.stream)?;
         let stream = buffer.load::<StreamRow>(&stream_key(name))?;
         let last_id = buffer.get(&erased_key(&stream_hash))?;
         // A name can be erased again, after its remainders were removed.
@@ -182,7 +185,8 @@ impl Command for EraseStreamRequest {
             let record = Record::new("EraseStream", object, format_args!("erasure {id}"));
             buffer.intervention = Some(record);
         }
-        (stream.erasure, stream.is_name_erased) = (id, erases_name);
+        stream.erasure = id;
+        stream.is_name_erased = erases_name;
         if erases_name {
             LimitsRow::default().assign(&mut stream);
         }

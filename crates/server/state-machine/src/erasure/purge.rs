@@ -48,7 +48,8 @@ impl Command for ReportPurge {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (mut all, roster) = (Erasures::load(buffer)?, Roster::of(buffer)?);
+        let mut all = Erasures::load(buffer)?;
+        let roster = Roster::of(buffer)?;
         if self.purge > all.purge {
             let message = format!("`purge` is {}, but the last is {}", self.purge, all.purge);
             return Err(invalid(message).into());
@@ -166,7 +167,8 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn unfinished_erasures(&self) -> Result<Vec<(Erasure, u64, String)>, Error> {
-        let (reader, mut found) = (self.reader().as_ref(), Vec::new());
+        let reader = self.reader().as_ref();
+        let mut found = Vec::new();
         for id in Erasures::load(reader)?.running {
             if let Some(row) = write_buffer::load::<ErasureRow>(reader, &ErasureRow::key(id))? {
                 found.push((self.erasure(id)?, row.user, row.namespace));
@@ -191,8 +193,8 @@ impl View {
     /// # Errors
     /// If the store cannot be read, or the refusal of an unknown id.
     pub fn erasure(&self, id: u64) -> Result<Erasure, Error> {
-        let (reader, viewer) =
-            (self.reader(), self.viewer().filter(|rights| rights.is_restricted()));
+        let reader = self.reader();
+        let viewer = self.viewer().filter(|rights| rights.is_restricted());
         let row = write_buffer::load::<ErasureRow>(reader.as_ref(), &ErasureRow::key(id))?;
         let Some(mut row) = row.filter(|row| viewer.is_none_or(|rights| rights.owns(row.user)))
         else {
@@ -202,7 +204,8 @@ impl View {
             return Err(refusal(Reason::ErasureNotFound, message).with("erasure_id", id).into());
         };
         if row.summary.state() != ErasureState::Done {
-            let (all, roster) = (Erasures::load(reader.as_ref())?, self.roster()?);
+            let all = Erasures::load(reader.as_ref())?;
+            let roster = self.roster()?;
             let waits = |node_id: &u64| !row.is_purging() || all.reported(*node_id) < row.purge;
             let waiting = members(&roster).filter(waits).collect();
             row.summary.waiting_node_ids = waiting;

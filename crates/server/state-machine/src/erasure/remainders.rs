@@ -49,7 +49,8 @@ impl ErasureRow {
 
     /// Another name, with the hash for each erased name in it that is not part of a longer word.
     fn masked(&self, text: &str) -> String {
-        let (mut masked, mut from) = (String::new(), 0);
+        let mut masked = String::new();
+        let mut from = 0;
         for (at, name) in text.match_indices(&self.stream).filter(|_| self.summary.erases_name) {
             let end = at + name.len();
             if !text[..at].ends_with(char::is_alphanumeric)
@@ -91,9 +92,10 @@ pub(super) fn list_objects(
         for query in queries.extract_if(.., |query| input.is_read_by(query)) {
             let outputs =
                 Vec::from_iter(query.outputs().map(|output| format!("{:?}", row.masked(output))));
-            let copies = match query.is_view() {
-                true => "the rows and checkpoints of this materialized view",
-                false => "its checkpoints and its output",
+            let copies = if query.is_view() {
+                "the rows and checkpoints of this materialized view"
+            } else {
+                "its checkpoints and its output"
             };
             let then = if outputs.is_empty() { "erase again" } else { "delete and erase " };
             let detail =
@@ -148,8 +150,9 @@ pub(super) fn mask_remainders(
     row: &mut ErasureRow,
     (key, stored): (Bytes, Bytes),
 ) -> Result<(), StoreError> {
-    let (mut other, name, hash) =
-        (decode::<ErasureRow>(stored)?, &row.stream, &row.summary.stream_hash);
+    let mut other = decode::<ErasureRow>(stored)?;
+    let name = &row.stream;
+    let hash = &row.summary.stream_hash;
     let before = other.summary.remainders.clone();
     for remainder in &mut other.summary.remainders {
         remainder.name = row.masked(&remainder.name);

@@ -45,10 +45,12 @@ pub(crate) fn continue_erasure(
     deadline: LogTime,
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::Erasure, timer);
-    let (key, next) = (ErasureRow::key(Fields::of_value(timer).u64()?), resume_time(buffer));
+    let key = ErasureRow::key(Fields::of_value(timer).u64()?);
+    let next = resume_time(buffer);
     let mut row: ErasureRow = buffer.load(&key)?.ok_or_else(|| miscounted("erasures"))?;
     while !row.is_purging() && !is_spent(buffer) && run_stage(buffer, &mut row)? {
-        (row.next_key, row.next_number) = (Bytes::new(), 0);
+        row.next_key = Bytes::new();
+        row.next_number = 0;
         // The later stages only remove the name.
         let continues = row.summary.erases_name || row.stage() != Stage::Objects;
         match row.stage().next().filter(|_| continues) {
@@ -112,7 +114,8 @@ fn visit(
     table: Table,
 ) -> Result<bool, StoreError> {
     plant!(ErasureKeepsOutcomes if matches!(table, Table::Request | Table::Sequence) => return Ok(true));
-    let (all, until) = (Key::of(table).prefix(), LogTime::from_millis(row.outcomes_until_ms));
+    let all = Key::of(table).prefix();
+    let until = LogTime::from_millis(row.outcomes_until_ms);
     row.next_key = all.start.clone().max(row.next_key.clone());
     while !is_spent(buffer) {
         let rows = buffer.scan(&row.next_key, all.end.as_deref()).take(SCANNED_MAX);
@@ -143,10 +146,12 @@ fn visit(
 
 /// Continues to replace the name in the audit log. Returns whether it has reached the end.
 fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool, StoreError> {
-    let (name, hash) = (&row.stream, &row.summary.stream_hash);
+    let name = &row.stream;
+    let hash = &row.summary.stream_hash;
     // A prefix such as `shop/` or `order-` names a kind of streams, even if a stream has that name.
     let may_be_prefix = name.ends_with(char::is_alphanumeric);
-    let (is_left, is_edited) = (Cell::new(false), Cell::new(false));
+    let is_left = Cell::new(false);
+    let is_edited = Cell::new(false);
     let namespace = row.namespace.as_str();
     plant!(ForeignAuditEventEdited => let namespace = "");
     let edit = |event: &StoredEvent| {
@@ -170,7 +175,8 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
         })
     };
     let before = load_stream(buffer, AUDIT_STREAM)?;
-    let (mut audit, mut is_complete) = (before.clone(), false);
+    let mut audit = before.clone();
+    let mut is_complete = false;
     while !is_complete && !is_spent(buffer) {
         let next = spans(buffer, &audit, row.next_number.max(audit.swept) + 1).take(SCANNED_MAX);
         let next: Vec<Span> = next.collect::<Result<_, _>>()?;

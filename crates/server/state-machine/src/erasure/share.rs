@@ -165,7 +165,8 @@ pub(super) fn end_removal(
 
 /// Counts a purge of a namespace, unless it is waiting for one already.
 fn next_purge_time(buffer: &mut WriteBuffer<'_>, namespace: &str) -> Result<LogTime, StoreError> {
-    let (key, now_ms) = (Shared::Purges.key(namespace), buffer.now.as_millis());
+    let key = Shared::Purges.key(namespace);
+    let now_ms = buffer.now.as_millis();
     let mut purges: Purges = buffer.load(&key)?.unwrap_or_default();
     if purges.last_ms <= now_ms {
         purges.refilled_ms = purges.refilled_ms.max(now_ms).saturating_add(PURGE_INTERVAL_MS);
@@ -187,7 +188,8 @@ pub(super) fn start_purge(buffer: &mut WriteBuffer<'_>, purge: u64) -> Result<()
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     use crate::core::{Key, Table, rows::write_buffer::load, tenant::share};
 
-    let (all, mut running) = (Erasures::load(recount.reader)?, Vec::new());
+    let all = Erasures::load(recount.reader)?;
+    let mut running = Vec::new();
     for id in all.running {
         let row = load::<ErasureRow>(recount.reader, &ErasureRow::key(id))?;
         running.extend(row.map(|row| row.namespace).filter(|namespace| !namespace.is_empty()));

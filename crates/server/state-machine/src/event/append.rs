@@ -238,7 +238,8 @@ pub(crate) fn append_own(
     write::append(buffer, name, &mut row, core::slice::from_ref(event), "")?;
     let bytes = row.bytes_end - before;
     if is_exempt {
-        (row.exempt_count, row.exempt_bytes) = (row.exempt_count + 1, row.exempt_bytes + bytes);
+        row.exempt_count = row.exempt_count + 1;
+        row.exempt_bytes = row.exempt_bytes + bytes;
     }
     retention::appended(buffer, name, &mut row, 1, STREAMS_MAX)?;
     Ok(bytes)
@@ -383,7 +384,8 @@ fn deduplicate(
     if request.events.iter().all(|event| event.id.is_empty()) {
         return Ok(None);
     }
-    let (mut runs, mut known) = (Vec::new(), None);
+    let mut runs = Vec::new();
+    let mut known = None;
     for Target { name, row, .. } in targets {
         let mut versions = Vec::with_capacity(request.events.len());
         for event in request.events.iter().filter(|event| stream_of(request, event) == *name) {
@@ -402,7 +404,8 @@ fn deduplicate(
     if runs.len() < targets.len() {
         return Err(id_exists(stream, id, version, "but not as part of these events").into());
     }
-    let (mut first_position, mut last_position) = (u64::MAX, 0);
+    let mut first_position = u64::MAX;
+    let mut last_position = 0;
     let mut lookup = Lookup::default();
     for (&(name, first, _), Target { row, .. }) in runs.iter().zip(targets) {
         let events = request.events.iter().filter(|event| stream_of(request, event) == name);

@@ -103,7 +103,8 @@ pub(crate) fn hold<'a>(
     }
     let Some(event) = found else { return Ok(()) };
     let StoredEvent { version, position, .. } = event;
-    let (stream, r#type) = (event.stream(), event.kind());
+    let stream = event.stream();
+    let r#type = event.kind();
     let message = format!(
         "event {version} of stream \"{stream}\", of type \"{type}\", matches the condition: read \
          the events after position {} and decide again",
@@ -127,7 +128,8 @@ fn first_match(
     let mut trims = Trims::of(buffer)?;
     let mut from = condition.after.saturating_add(1);
     plant!(ConditionSeesLastEvent => from = from.max(buffer.head.position.value()));
-    let (first, mut search) = (from, Search::new(buffer, filters, false));
+    let first = from;
+    let mut search = Search::new(buffer, filters, false);
     loop {
         let steps = search.steps();
         let found = search.next(from)?;

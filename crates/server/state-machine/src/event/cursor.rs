@@ -82,8 +82,10 @@ impl<'a> Cursor<'a> {
         } else if of.backwards {
             let around = spans(reader, stream, from).next().transpose()?;
             let last = around.map_or(stream.version, |span| span.last);
-            let (first, end) = (stream.first_version()?, last.saturating_add(1));
-            let (start, end) = (span_key(stream, first.min(end)), span_key(stream, end));
+            let first = stream.first_version()?;
+            let end = last.saturating_add(1);
+            let start = span_key(stream, first.min(end));
+            let end = span_key(stream, end);
             Source::Spans(reader.scan_back(&start, Some(&end)))
         } else {
             Source::Spans(span_rows(reader, stream, from))

@@ -57,10 +57,12 @@ impl LimitsRow {
 
     /// Stores these limits as a stream's own.
     pub(crate) const fn assign(self, row: &mut StreamRow) {
-        (row.max_age_ms, row.max_count, row.max_bytes) =
-            (self.max_age_ms, self.max_count, self.max_bytes);
-        (row.compact, row.compaction_lag_ms, row.tombstone_age_ms) =
-            (self.compact, self.compaction_lag_ms, self.tombstone_age_ms);
+        row.max_age_ms = self.max_age_ms;
+        row.max_count = self.max_count;
+        row.max_bytes = self.max_bytes;
+        row.compact = self.compact;
+        row.compaction_lag_ms = self.compaction_lag_ms;
+        row.tombstone_age_ms = self.tombstone_age_ms;
     }
 
     /// The limits that a stream follows.
@@ -195,7 +197,8 @@ pub(super) fn rule_for(
     }
     let mut name = name.as_bytes();
     loop {
-        let (start, end) = (rule_key(b""), rule_key(name).u8(0));
+        let start = rule_key(b"");
+        let end = rule_key(name).u8(0);
         let Some((key, row)) = reader.scan_back(&start, Some(&end)).next().transpose()? else {
             return Ok(None);
         };

@@ -72,7 +72,8 @@ impl View {
                 if bytes >= bytes_max {
                     return Ok(Some(EventPage { more: true, ..page }));
                 }
-                (page.through, page.position) = (event.position, Position::new(event.position));
+                page.through = event.position;
+                page.position = Position::new(event.position);
                 bytes += event.size();
                 page.events.push(event.decode()?);
             }

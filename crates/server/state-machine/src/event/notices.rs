@@ -80,8 +80,10 @@ pub(crate) fn note(
     redacted: bool,
 ) -> Result<(), StoreError> {
     buffer.head.notices += 1;
-    let (number, position) = (buffer.head.notices, buffer.head.position.value());
-    let (stream, stream_hash) = (stream.to_owned(), String::new());
+    let number = buffer.head.notices;
+    let position = buffer.head.position.value();
+    let stream = stream.to_owned();
+    let stream_hash = String::new();
     let notice = Deletion { number, stream, version, redacted, position, stream_hash };
     buffer.save(key(number), &notice);
     buffer.applied.noticed.push(notice.stream);
@@ -92,7 +94,8 @@ pub(crate) fn note(
 /// Moves a notice that is no longer among the latest into the share of its namespace, or drops it.
 fn retire(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<(), StoreError> {
     let (notice, erased) = load(buffer, number, 1)?.pop().ok_or_else(|| miscounted("notices"))?;
-    let (of_any, position) = (Shared::DroppedNotice.key(""), notice.position);
+    let of_any = Shared::DroppedNotice.key("");
+    let position = notice.position;
     if buffer.get(&of_any)?.is_none() {
         buffer.save(&of_any, &Dropped { number: number - 1, position });
     }
@@ -146,7 +149,8 @@ pub(crate) fn erase_name(
     for (mut notice, _) in load(&*buffer, from, STEP_MAX)? {
         next = Some(notice.number + 1);
         if notice.stream == stream {
-            (notice.stream, notice.stream_hash) = (String::new(), hash.to_owned());
+            notice.stream = String::new();
+            notice.stream_hash = hash.to_owned();
             buffer.put(key(notice.number), [&notice.encode_to_vec()[..], &erased[..]].concat());
         }
     }
@@ -231,7 +235,8 @@ impl View {
         if dropped.number > 0 && dropped.position >= position {
             return Err(missed(dropped.number + 1).into());
         }
-        let (mut low, mut high) = (dropped.number + 1, last + 1);
+        let mut low = dropped.number + 1;
+        let mut high = last + 1;
         while low < high {
             let middle = low.midpoint(high);
             let notice = load(&**self.reader(), middle, 1)?.pop();

@@ -220,7 +220,8 @@ impl PageBuilder<'_> {
         events: &mut dyn Iterator<Item = StoredEvent>,
     ) -> Result<ControlFlow<()>, StoreError> {
         for event in events {
-            let (place, bytes) = (self.of.place(&event), event.size());
+            let place = self.of.place(&event);
+            let bytes = event.size();
             if !event.is_selected(self.of.filters) {
                 if self.skip(place, event.position, bytes).is_break() {
                     return Ok(ControlFlow::Break(()));
@@ -232,7 +233,8 @@ impl PageBuilder<'_> {
                 return Ok(ControlFlow::Break(()));
             }
             self.count += 1;
-            (self.page.through, self.page.position) = (place, Position::new(event.position));
+            self.page.through = place;
+            self.page.position = Position::new(event.position);
             if self.trims.as_mut().map(|trims| trims.hide(&event)).transpose()? != Some(true) {
                 // The size of a page does not count what its filters have skipped.
                 let is_sparse = !self.of.filters.is_empty();
@@ -248,7 +250,8 @@ impl PageBuilder<'_> {
 
     /// Skips an event or a block that is not selected. Breaks after too many.
     fn skip(&mut self, place: u64, position: u64, bytes: usize) -> ControlFlow<()> {
-        (self.page.through, self.page.position) = (place, Position::new(position));
+        self.page.through = place;
+        self.page.position = Position::new(position);
         self.skipped_rows += 1;
         self.skipped_bytes += bytes;
         if self.skipped_rows < SKIPPED_ROWS_MAX && self.skipped_bytes < SKIPPED_BYTES_MAX {

@@ -83,7 +83,8 @@ impl Command for SetPrefixLimitsRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (prefix, key) = (&self.prefix, rule_key(self.prefix.as_bytes()));
+        let prefix = &self.prefix;
+        let key = rule_key(self.prefix.as_bytes());
         let before = buffer.load::<LimitsRow>(&key)?;
         let limits = before.unwrap_or_default().changed(self.limits);
         limits.check(prefix)?;

@@ -36,7 +36,8 @@ fn kinds(name: &str) -> impl Iterator<Item = &str> {
 }
 
 fn key(kind: &str) -> Key {
-    let (table, hash) = (Key::of(Table::Removals), digest(&SHA256, kind.as_bytes()));
+    let table = Key::of(Table::Removals);
+    let hash = digest(&SHA256, kind.as_bytes());
     let Some(namespace) = namespace_of(Kind::Stream, kind.as_bytes()) else {
         return table.raw(&hash.as_ref()[..16]);
     };

@@ -238,7 +238,8 @@ impl Command for DeleteStreamRequest {
         let name = &self.stream;
         let Some(mut row) = existing(buffer, name)? else { return Err(not_found(name).into()) };
         check_expected(name, expected(self), &row)?;
-        let (was_unswept, deleted_count) = (row.has_unswept_rows(), row.count());
+        let was_unswept = row.has_unswept_rows();
+        let deleted_count = row.count();
         let last = row.version;
         trim_to(buffer, name, &mut row, last)?;
         clear_age_timer(buffer, name, &mut row);
@@ -474,7 +475,9 @@ fn sweep_blocks(
     row: &mut StreamRow,
     events_max: u64,
 ) -> Result<u64, StoreError> {
-    let (first, mut count, mut report) = (row.swept + 1, 0, RemovalReport::default());
+    let first = row.swept + 1;
+    let mut count = 0;
+    let mut report = RemovalReport::default();
     let has_time = |buffer: &WriteBuffer<'_>, count| count < events_max && !is_spent(buffer);
     while row.has_unswept_rows() && has_time(buffer, count) {
         let next = spans(buffer, row, row.swept + 1).next().transpose()?;

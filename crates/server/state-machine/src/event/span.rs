@@ -137,7 +137,9 @@ pub(crate) fn last_version_where(
     low: u64,
     holds: &dyn Fn(&Span, u64) -> Result<bool, StoreError>,
 ) -> Result<u64, StoreError> {
-    let (mut low, mut high, mut step) = (low, stream.version, 1);
+    let mut low = low;
+    let mut high = stream.version;
+    let mut step = 1;
     let mut known: Option<Span> = None;
     while low < high {
         let probe =

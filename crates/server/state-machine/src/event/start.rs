@@ -89,7 +89,8 @@ fn prefix_where(
         Some(row) => (row.first_version()?, row.version),
         None => (1, head.value()),
     };
-    let (mut low, mut high) = (first, last + 1);
+    let mut low = first;
+    let mut high = last + 1;
     while low < high {
         let middle = low.midpoint(high);
         // Removed events leave gaps. A block that ends at `high` or later is not passed.

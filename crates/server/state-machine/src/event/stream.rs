@@ -316,7 +316,8 @@ pub(crate) fn check_not_beside_topic(
     let (name, digits) = split_partition(stream);
     let key = Key::of(Table::KafkaTopic).raw(name.as_bytes());
     let Some(topic) = buffer.load::<Topic>(&key)? else { return Ok(()) };
-    let (first, last) = (usize::from(topic.grown), topic.bases.len().saturating_sub(1));
+    let first = usize::from(topic.grown);
+    let last = topic.bases.len().saturating_sub(1);
     let is_partition = digits.map_or(topic.grown, |digits| {
         digits
             .parse()
@@ -436,7 +437,8 @@ pub(super) fn account(
     if buffer.counters.namespaces == 0 {
         return Ok(());
     }
-    let (key, name) = (stream_key(name), name.as_bytes());
+    let key = stream_key(name);
+    let name = name.as_bytes();
     let before = buffer.load::<StreamRow>(&key)?;
     let overhead = before.as_ref().map_or(Overhead::NONE, |row| row.overhead(name));
     buffer.account_overhead(

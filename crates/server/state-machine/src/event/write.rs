@@ -51,7 +51,8 @@ pub(super) fn append(
             id_salt: salt.filter(|_| is_derived),
             time_offset_ms: buffer.now.as_millis() - buffer.time_of_day().as_millis(),
         };
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for event in events.iter().take(BLOCK_EVENTS_MAX) {
             let kind = Some(kind(event, default_type)).filter(|kind| *kind != head.kind);
             let size =
@@ -59,7 +60,8 @@ pub(super) fn append(
             if count > 0 && (event.id.is_empty() != is_derived || bytes + size > BLOCK_BYTES_MAX) {
                 break;
             }
-            (count, bytes) = (count + 1, bytes + size);
+            count = count + 1;
+            bytes = bytes + size;
         }
         let block_events = events.split_off(..count).expect("they were counted");
         append_block(buffer, stream, head, (block_events, bytes), default_type);
@@ -80,13 +82,15 @@ fn append_block(
 ) {
     let now = buffer.time_of_day();
     if !stream.exists() {
-        (stream.create_time_ms, stream.deleted) = (now.as_millis(), false);
+        stream.create_time_ms = now.as_millis();
+        stream.deleted = false;
         stream.event_time_max = i64::MIN;
     }
     if stream.id == 0 {
         stream.id = head.position;
     }
-    let (mut row, mut labels) = (head.start_row(bytes), Labels::default());
+    let mut row = head.start_row(bytes);
+    let mut labels = Labels::default();
     let mut number = Vec::new();
     for (offset, event) in (0..=u8::MAX).zip(events) {
         stream.version += 1;
@@ -102,7 +106,9 @@ fn append_block(
         head.put_event(&mut row, (offset, id, kind), event);
         labels.insert(kind, event.tags.iter().map(String::as_bytes));
     }
-    let (count, id_salt, row) = (events.len() as u64, head.id_salt, Bytes::from(row));
+    let count = events.len() as u64;
+    let id_salt = head.id_salt;
+    let row = Bytes::from(row);
     stream.last_position = head.position + count - 1;
     buffer.head.position = Position::new(stream.last_position);
     let block = Block::new(Arc::new(head), stream.last_position, &row);
@@ -154,7 +160,8 @@ pub(crate) fn rewrite(
 ) -> Result<(), StoreError> {
     let before: Vec<StoredEvent> = block.events().collect();
     let mut row = block.head().start_row(0);
-    let (head_bytes, mut is_changed) = (row.len(), false);
+    let head_bytes = row.len();
+    let mut is_changed = false;
     for event in &before {
         let edit = edit(event);
         is_changed |= !matches!(edit, Edit::Keep);

@@ -93,7 +93,8 @@ impl BacklogScan {
         let of = Selection { stream, filters, backwards: false };
         let row =
             if stream.is_empty() { StreamRow::default() } else { load_stream(reader, stream)? };
-        let (mut cursor, mut steps) = (Cursor::new(reader, of, &row, self.after + 1)?, 0);
+        let mut cursor = Cursor::new(reader, of, &row, self.after + 1)?;
+        let mut steps = 0;
         while let Some(step) = cursor.next()? {
             let block = match step {
                 CursorItem::Block(block) => block,
@@ -149,7 +150,9 @@ impl GroupRow {
         let scan = BacklogScan { after: self.counted, count_max: u64::MAX, work_max };
         let BacklogScanResult { found, through, last, work } =
             scan.over(reader, &self.settings, head)?;
-        if let Some((first, _)) = found.first().filter(|_| self.backlog == 0) {
+        if let Some((first, _)) = found.first()
+            && self.backlog == 0
+        {
             self.through = first - 1;
         }
         self.backlog += found.len() as u64;
@@ -234,7 +237,10 @@ pub(crate) fn count(
         buffer.counters.counted_position = head.value();
     }
     let work_max = (buffer.config.limits.keys / STEP_SHARE).max(1);
-    let (mut changed, mut next, mut is_complete, mut work) = (Vec::new(), None, true, 0);
+    let mut changed = Vec::new();
+    let mut next = None;
+    let mut is_complete = true;
+    let mut work = 0;
     for row in buffer.scan(&group_key(from), group_key("").prefix().end.as_deref()) {
         let mut row: GroupRow = write_buffer::decode(row?.1)?;
         if work >= work_max {

@@ -47,8 +47,10 @@ impl Group {
         if count == 0 {
             return Ok(0);
         }
-        let (names, order) = (self.row.list(List::Consumers), self.row.list(List::ConsumerOrder));
-        let (key, entry) = (names.clone().raw(name.as_bytes()), buffer.entry_number());
+        let names = self.row.list(List::Consumers);
+        let order = self.row.list(List::ConsumerOrder);
+        let key = names.clone().raw(name.as_bytes());
+        let entry = buffer.entry_number();
         let mut row = if let Some(row) = buffer.load::<ConsumerRow>(&key)? {
             buffer.delete(order.clone().u64(row.last_entry));
             row

@@ -114,7 +114,9 @@ impl Group {
         buffer: &mut WriteBuffer<'_>,
         max: usize,
     ) -> Result<Vec<(u64, EntryRow)>, StoreError> {
-        let (mut chosen, mut bytes, mut lookup) = (Vec::new(), 0, Lookup::default());
+        let mut chosen = Vec::new();
+        let mut bytes = 0;
+        let mut lookup = Lookup::default();
         for position in self.row.first(buffer, List::Ready, max)? {
             let entry = self.row.entry(buffer, position)?.expect("a ready event has a row");
             if lookup.read_bytes > READ_BYTES_MAX {

@@ -49,13 +49,15 @@ pub(crate) fn drop_swept(
     stream: &str,
     (next_key, position): (&mut Bytes, &mut u64),
 ) -> Result<bool, StoreError> {
-    let (all, hash) = (group_key("").prefix(), xxh3_64(stream.as_bytes()));
+    let all = group_key("").prefix();
+    let hash = xxh3_64(stream.as_bytes());
     while !is_spent(buffer) {
         let start = all.start.clone().max(next_key.clone());
         let next = buffer.scan(&start, all.end.as_deref()).next().transpose()?;
         let Some((key, row)) = next else { return Ok(true) };
         if key != *next_key {
-            (*next_key, *position) = (key, 0);
+            *next_key = key;
+            *position = 0;
         }
         spend(buffer, row.len());
         let mut group = Group { row: decode(row)? };
@@ -63,7 +65,8 @@ pub(crate) fn drop_swept(
         let mut entries: Vec<(Bytes, Bytes)> = Vec::new();
         if group.row.swept_count > 0 && (input.is_empty() || input == stream) {
             let list = group.row.list(List::Entries);
-            let (start, end) = (list.clone().u64(*position), list.prefix().end);
+            let start = list.clone().u64(*position);
+            let end = list.prefix().end;
             entries =
                 buffer.scan(&start, end.as_deref()).take(SCANNED_MAX).collect::<Result<_, _>>()?;
         }
@@ -73,7 +76,8 @@ pub(crate) fn drop_swept(
         }
         for (key, entry) in entries {
             spend(buffer, entry.len());
-            let (at, entry) = (last_number(&key)?, decode::<EntryRow>(entry)?);
+            let at = last_number(&key)?;
+            let entry = decode::<EntryRow>(entry)?;
             if entry.swept_from == Some(hash) && (entry.key.is_some() || !entry.reason.is_empty()) {
                 group.miss(buffer, at, &entry)?;
             }

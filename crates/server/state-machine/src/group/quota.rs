@@ -96,7 +96,8 @@ impl GroupRow {
 
     fn overdraft_left(&self, reader: &dyn Reader) -> Result<u64, StoreError> {
         let Some(after) = self.overdraft_after else { return Ok(OVERDRAFT_BYTES) };
-        let (entries, mut left) = (self.list(List::Entries), OVERDRAFT_BYTES);
+        let entries = self.list(List::Entries);
+        let mut left = OVERDRAFT_BYTES;
         let end = entries.clone().prefix().end;
         for row in reader.scan(&entries.u64(after.saturating_add(1)), end.as_deref()) {
             let (key, value) = row?;

@@ -69,8 +69,10 @@ impl View {
         let range = group_key(&request.prefix).prefix();
         let start = page_start(range.start, &group_key(&request.page_token));
         let size = page_size(request.page_size);
-        let (reader, head) = (self.reader().as_ref(), self.head()?.position);
-        let (is_sweeping, mut work_left) = (first_unswept(reader)?.is_some(), LIST_WORK_MAX);
+        let reader = self.reader().as_ref();
+        let head = self.head()?.position;
+        let is_sweeping = first_unswept(reader)?.is_some();
+        let mut work_left = LIST_WORK_MAX;
         let mut response = ListResponse::default();
         for row in self.scan_visible(
             Kind::Group,
@@ -99,7 +101,8 @@ impl View {
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(&request.group))? else {
             return Err(not_found(&request.group).into());
         };
-        let (is_sweeping, consumers) = (first_unswept(reader)?.is_some(), row.consumers(reader)?);
+        let is_sweeping = first_unswept(reader)?.is_some();
+        let consumers = row.consumers(reader)?;
         let (progress, _) =
             row.progress(reader, self.head()?.position, is_sweeping, LIST_WORK_MAX)?;
         Ok(DescribeResponse { progress: Some(progress), consumers })
@@ -182,9 +185,11 @@ impl View {
         };
         let parked = row.list(List::Parked);
         let start = parked.clone().u64(request.after.saturating_add(1));
-        let (size, mut bytes) = (page_size(request.page_size), 0);
+        let size = page_size(request.page_size);
+        let mut bytes = 0;
         let mut response = ListParkedResponse::default();
-        let (mut after, mut lookup) = (request.after, Lookup::default());
+        let mut after = request.after;
+        let mut lookup = Lookup::default();
         // Removed events count too: they stay on the list until they are swept.
         for (count, key) in reader.scan(&start, parked.prefix().end.as_deref()).enumerate() {
             let position = last_number(&key?.0)?;

@@ -75,7 +75,8 @@ fn removed_at(reader: &dyn Reader, stream: &str, version: u64) -> Result<u64, St
     let row = reader.scan(&removals_key(stream).u64(version), end.as_deref()).next().transpose()?;
     let Some((_, row)) = row else { return Ok(0) };
     let mut fields = Fields::of_value(&row);
-    let (first, entry) = (fields.u64()?, fields.u64()?);
+    let first = fields.u64()?;
+    let entry = fields.u64()?;
     Ok(if first <= version { entry } else { 0 })
 }
 

@@ -398,7 +398,8 @@ impl Group {
         self.row.missed_count += 1;
         // A stream with a limit may lose an event with each append.
         if self.row.missed_count.is_power_of_two() {
-            let (group, missed) = (&self.row.settings.name, self.row.missed_count);
+            let group = &self.row.settings.name;
+            let missed = self.row.missed_count;
             tracing::warn!(?group, missed, "consumer group missed removed events");
         }
     }

@@ -93,7 +93,8 @@ impl Command for CreateRequest {
         let mut settings = effective(self.group.as_ref().expect("it was checked"))?;
         if let Some(group) = Group::load(buffer, &settings.name)? {
             // A worker that creates its group at each start must survive an operator's update.
-            let (given, old) = (self.group.as_ref().expect("it was checked"), &group.row.settings);
+            let given = self.group.as_ref().expect("it was checked");
+            let old = &group.row.settings;
             if given.ack_timeout.is_none() {
                 settings.ack_timeout = old.ack_timeout;
             }
@@ -165,7 +166,8 @@ pub(super) fn start(
     from_end: bool,
     from_time: Option<Timestamp>,
 ) -> Result<u64, Error> {
-    let (stream, head) = (&settings.stream, buffer.head.position);
+    let stream = &settings.stream;
+    let head = buffer.head.position;
     if let Some(time) = from_time {
         check_past(time, buffer.time_of_day())?;
         return Ok(first_since(buffer, stream, head, time)?);

@@ -56,8 +56,10 @@ impl View {
         from: &[u8],
         count_max: usize,
     ) -> Result<(Vec<GroupBacklog>, Option<Vec<u8>>), StoreError> {
-        let (reader, all) = (self.reader().as_ref(), group_key("").prefix());
-        let (mut found, mut work) = (Vec::new(), 0);
+        let reader = self.reader().as_ref();
+        let all = group_key("").prefix();
+        let mut found = Vec::new();
+        let mut work = 0;
         for (count, row) in reader.scan(&group_key("").raw(from), all.end.as_deref()).enumerate() {
             let (key, value) = row?;
             if count == count_max || work >= PAGE_WORK_MAX {

@@ -101,7 +101,8 @@ impl Command for SaveGroupRequest {
             );
             return Err(refusal(Reason::WrongGeneration, message).into());
         }
-        let (is_new, revision) = (old.revision == 0, buffer.entry_number());
+        let is_new = old.revision == 0;
+        let revision = buffer.entry_number();
         save_used(buffer, GroupRow { group: group.clone(), revision, ..old })?;
         if is_new || group.encoded_len() > GROUP_BYTES_FREE {
             usage::enforce(buffer)?;
@@ -203,13 +204,15 @@ impl Command for CommitOffsetsRequest {
                 _ => unknown.push(index),
             }
         }
-        let (is_new, mut has_grown) = (row.revision == 0, false);
+        let is_new = row.revision == 0;
+        let mut has_grown = false;
         for (topic, (_, known)) in by_topic.iter().filter(|(_, (_, known))| !known.is_empty()) {
             has_grown |= offsets::commit(buffer, (&self.group, topic), known)?;
         }
         if row.group.members.is_empty() && unknown.len() < self.offsets.len() {
             if row.revision == 0 {
-                (row.group.name, row.revision) = (self.group.clone(), buffer.entry_number());
+                row.group.name = self.group.clone();
+                row.revision = buffer.entry_number();
             }
             save_used(buffer, row)?;
         }
@@ -281,7 +284,8 @@ pub(super) fn group_not_found(name: &str) -> Refusal {
 
 /// Checks that the committer still has its partitions.
 fn fence(request: &CommitOffsetsRequest, group: &Group) -> Result<(), Refusal> {
-    let (name, stored) = (&request.group, group.generation);
+    let name = &request.group;
+    let stored = group.generation;
     let (reason, fault) = match request.generation {
         None if group.members.is_empty() => return Ok(()),
         None => (Reason::UnknownMember, "has members: stop them, or commit as one".to_owned()),

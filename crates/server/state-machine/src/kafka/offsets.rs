@@ -97,7 +97,8 @@ fn subscription_key(group: &str, topic: &str) -> Key {
 
 /// The names that follow a prefix in the keys of rows.
 fn names(reader: &dyn Reader, prefix: Key) -> Result<Vec<String>, StoreError> {
-    let (length, range) = (prefix.len(), prefix.prefix());
+    let length = prefix.len();
+    let range = prefix.prefix();
     reader.scan(&range.start, range.end.as_deref()).map(|row| text(&row?.0[length..])).collect()
 }
 
@@ -197,7 +198,8 @@ pub(super) fn commit(
 
 /// Checks that a group leaves others their share of a topic outside its namespace.
 fn check_guest(buffer: &WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), Error> {
-    let (length, mut counts) = (totals_key(topic).len(), Vec::new());
+    let length = totals_key(topic).len();
+    let mut counts = Vec::new();
     for row in buffer.scan_prefix(totals_key(topic)).skip(1) {
         let (key, totals) = row?;
         counts.push((text(&key[length..])?, decode::<Totals>(totals)?.groups as usize));
@@ -257,11 +259,13 @@ pub(super) fn drop_of_topic(
 pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Result<(), StoreError> {
     let mut counted = BTreeMap::<_, Totals>::new();
     for (key, value) in recount.rows(Key::of(Table::KafkaGroupTopic))? {
-        let (mut fields, own) = (Fields::of_key(&key), Subscription::decode(&value)?.totals());
+        let mut fields = Fields::of_key(&key);
+        let own = Subscription::decode(&value)?.totals();
         let keys = totals_keys(&text(&fields.name()?)?, &text(fields.rest())?);
         for key in keys {
             let sum = counted.entry(key.bytes()).or_default();
-            (sum.groups, sum.bytes) = (sum.groups + own.groups, sum.bytes + own.bytes);
+            sum.groups = sum.groups + own.groups;
+            sum.bytes = sum.bytes + own.bytes;
         }
     }
     for (key, sum) in &counted {

@@ -94,7 +94,8 @@ impl Command for ProduceRequest {
         let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
         let mut producer = None;
         if let Some(batch) = &self.sequence {
-            let (place, sent) = ((row.id, partition.base), (count, self.follows_pending));
+            let place = (row.id, partition.base);
+            let sent = (count, self.follows_pending);
             match producers::check_sequence(buffer, &partition.stream, place, batch, sent)? {
                 SequenceCheck::Append(state) => producer = Some((batch, state)),
                 SequenceCheck::Duplicate { base_offset } => {

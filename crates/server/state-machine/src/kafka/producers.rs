@@ -190,7 +190,8 @@ pub(super) fn check_sequence(
         return Err(refusal(Reason::ProducerFenced, message).into());
     }
     if epoch > row.epoch {
-        (row.epoch, row.batches) = (epoch, Vec::new());
+        row.epoch = epoch;
+        row.batches = Vec::new();
     }
     let is_same = |batch: &&BatchRow| (batch.first_sequence, batch.count) == (first, count);
     if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
@@ -256,7 +257,8 @@ fn former_row(
         if base == 0 {
             break;
         }
-        let (start, end) = (producer_key((stream, 0), 0), producer_key((stream, base), 0));
+        let start = producer_key((stream, 0), 0);
+        let end = producer_key((stream, base), 0);
         let Some((key, _)) = buffer.scan_back(&start, Some(&end)).next().transpose()? else {
             break;
         };
@@ -282,7 +284,8 @@ pub(super) fn record(
     }
     row.batches.push(BatchRow { first_sequence: batch.first_sequence, count, base_offset });
     row.id_base = buffer.counters.id_base;
-    let (key, now) = (producer_key(place, batch.producer_id), buffer.now);
+    let key = producer_key(place, batch.producer_id);
+    let now = buffer.now;
     match row.queued_ms {
         Some(queued) if LogTime::from_millis(queued).after(REQUEUE_INTERVAL) > now => {
             buffer.save(key, &row);
@@ -328,8 +331,8 @@ fn oldest(
     namespace: &str,
     totals: &mut Totals,
 ) -> Result<Option<Bytes>, StoreError> {
-    let (start, end) =
-        (queue_key(namespace, totals.oldest_ms, &[]), queue_of(namespace).prefix().end);
+    let start = queue_key(namespace, totals.oldest_ms, &[]);
+    let end = queue_of(namespace).prefix().end;
     let Some((key, _)) = buffer.scan(&start, end.as_deref()).next().transpose()? else {
         return Ok(None);
     };
@@ -383,7 +386,8 @@ pub(crate) fn expire_producers(
     deadline: LogTime,
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::KafkaProducers, namespace.as_bytes());
-    let (mut totals, mut left) = (totals(buffer, namespace)?, FORGOTTEN_PER_TIMER);
+    let mut totals = totals(buffer, namespace)?;
+    let mut left = FORGOTTEN_PER_TIMER;
     totals.has_timer = false;
     while let Some(oldest) = oldest(buffer, namespace, &mut totals)? {
         let due = due(totals.oldest_ms);

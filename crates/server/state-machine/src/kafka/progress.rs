@@ -56,9 +56,12 @@ impl View {
         &self,
         request: &ListTopicsRequest,
     ) -> Result<ListTopicsResponse, StoreError> {
-        let (reader, range) = (self.reader().as_ref(), topic_key(&request.prefix).prefix());
+        let reader = self.reader().as_ref();
+        let range = topic_key(&request.prefix).prefix();
         let start = page_start(range.start, &topic_key(&request.page_token));
-        let (mut response, mut work, mut last) = (ListTopicsResponse::default(), 0, String::new());
+        let mut response = ListTopicsResponse::default();
+        let mut work = 0;
+        let mut last = String::new();
         // The viewer's names select the rows, so that neither the work nor a token depends on others.
         for row in self.scan_visible(Kind::Stream, topic_key(""), KeyRange { start, ..range }) {
             if response.topics.len() == page_size(request.page_size) || work >= PARTITIONS_SHOWN {
@@ -71,7 +74,8 @@ impl View {
             let topic = decode::<Topic>(value)?;
             let all = Vec::from_iter(streams_of(&topic));
             work += all.len();
-            let (mut bytes, mut partitions) = (None, Vec::new());
+            let mut bytes = None;
+            let mut partitions = Vec::new();
             for (partition, (stream, &base)) in (0..).zip(all.iter().zip(&topic.bases)) {
                 if !self.may_read_stream(stream) {
                     continue;
@@ -108,7 +112,8 @@ impl View {
     ) -> Result<ListKafkaResponse, StoreError> {
         let range = group_key(&request.prefix).prefix();
         let start = page_start(range.start, &group_key(&request.page_token));
-        let (mut response, mut work) = (ListKafkaResponse::default(), 0);
+        let mut response = ListKafkaResponse::default();
+        let mut work = 0;
         for row in self.scan_visible(Kind::Group, group_key(""), KeyRange { start, ..range }) {
             if response.groups.len() == page_size(request.page_size) || work >= PARTITIONS_SHOWN {
                 let last = response.groups.last().map(|group| group.name.clone());
@@ -149,8 +154,10 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn kafka_backlogs(&self, from: &[u8], count_max: usize) -> Result<Backlogs, Error> {
-        let (reader, all) = (self.reader().as_ref(), group_key("").prefix());
-        let (mut found, mut work) = (Vec::new(), 0);
+        let reader = self.reader().as_ref();
+        let all = group_key("").prefix();
+        let mut found = Vec::new();
+        let mut work = 0;
         for (count, row) in reader.scan(&group_key("").raw(from), all.end.as_deref()).enumerate() {
             let (key, value) = row?;
             if count == count_max || work >= 4 * count_max {
@@ -226,7 +233,8 @@ impl View {
 
     /// The partitions with a member, and all of each topic with an offset. It stops soon after [`PARTITIONS_SHOWN`].
     fn partitions_of(&self, group: &Group, work: &mut usize) -> Result<Partitions, StoreError> {
-        let (reader, mut all) = (self.reader().as_ref(), Partitions::new());
+        let reader = self.reader().as_ref();
+        let mut all = Partitions::new();
         for topic in offsets::topics_of(reader, &group.name)? {
             if all.len() > PARTITIONS_SHOWN {
                 break;
@@ -272,7 +280,8 @@ impl View {
 /// versions of Kafka's `ConsumerProtocolAssignment` begin with them. Topics without partitions
 /// are omitted, and so are more topics than can be shown.
 fn assigned(mut bytes: Bytes) -> Option<Vec<(String, Vec<u32>)>> {
-    let (_version, count) = (bytes.try_get_i16().ok()?, bytes.try_get_i32().ok()?);
+    let _version = bytes.try_get_i16().ok()?;
+    let count = bytes.try_get_i32().ok()?;
     let mut topics = Vec::new();
     for _ in 0..count {
         let length = usize::from(bytes.try_get_u16().ok()?);

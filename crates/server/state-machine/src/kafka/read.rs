@@ -74,7 +74,8 @@ impl View {
     /// # Errors
     /// If the store cannot be read. The request is refused if the answer would be too large.
     pub fn topics(&self, names: &[String]) -> Result<Vec<Result<TopicInfo, Refusal>>, Error> {
-        let (mut found, mut size) = (Vec::with_capacity(names.len()), 0);
+        let mut found = Vec::with_capacity(names.len());
+        let mut size = 0;
         for name in names {
             let topic = catch_refusal(self.topic(name))?;
             // A setting counts like a partition.
@@ -96,7 +97,9 @@ impl View {
             Some(topic) => self.may_see(streams_of(topic)),
             None => self.may_see(streams(name, 1).chain(streams(name, 2))),
         };
-        if let Some(rights) = self.restricted().filter(|_| !is_visible) {
+        if let Some(rights) = self.restricted()
+            && !is_visible
+        {
             return Err(denial(rights, Access::Read, name).into());
         }
         let topic = found.ok_or_else(|| not_found(name))?;
@@ -116,7 +119,9 @@ impl View {
     /// settings. Also returns whether the list is truncated; created topics then come before other
     /// streams.
     pub fn all_topics(&self, prefix: &str) -> Result<(Vec<TopicInfo>, bool), StoreError> {
-        let (mut found, mut partitions, mut is_cut) = (BTreeMap::new(), 0, false);
+        let mut found = BTreeMap::new();
+        let mut partitions = 0;
+        let mut is_cut = false;
         for (is_created, key) in [(true, topic_key(prefix)), (false, stream_key(prefix))] {
             let range = key.prefix();
             let limit = if is_created { LONG_LIST_MAX } else { partitions + LISTED_MAX };
@@ -170,7 +175,8 @@ impl View {
     ) -> Result<Option<(u64, i64)>, StoreError> {
         let reader = self.reader().as_ref();
         let row = load_stream(reader, &partition.stream)?;
-        let (mut from, mut high) = (partition.base + partition.start + 1, row.version + 1);
+        let mut from = partition.base + partition.start + 1;
+        let mut high = row.version + 1;
         while from < high {
             let middle = from.midpoint(high);
             let span = spans(reader, &row, middle).next().transpose()?;
@@ -222,7 +228,8 @@ impl View {
 
     /// The names of the first `limit` groups that have members, whatever the viewer may read.
     pub fn occupied_kafka_groups(&self, limit: usize) -> Result<Vec<String>, StoreError> {
-        let (range, mut found) = (group_key("").prefix(), Vec::new());
+        let range = group_key("").prefix();
+        let mut found = Vec::new();
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
             let group = decode::<GroupRow>(row?.1)?.group;
             if found.len() == limit {
@@ -236,7 +243,8 @@ impl View {
 
     /// The offsets of a group in the partitions that the viewer may read, ordered by topic and partition.
     pub fn committed_offsets(&self, group: &str) -> Result<Vec<Offset>, StoreError> {
-        let (reader, mut found) = (self.reader().as_ref(), Vec::new());
+        let reader = self.reader().as_ref();
+        let mut found = Vec::new();
         for topic in offsets::topics_of(reader, group)? {
             for offset in offsets::committed(reader, group, &topic)? {
                 let at = (&*topic, Some(offset.partition));

@@ -158,7 +158,8 @@ pub(super) fn load_partition(
         let message = format!("topic {topic:?} has no partition {index}: use 0 to {last}");
         return Err(refusal(Reason::TopicNotFound, message).with("topic", topic).into());
     };
-    let (start, end) = (row.trimmed.saturating_sub(base), row.version.saturating_sub(base));
+    let start = row.trimmed.saturating_sub(base);
+    let end = row.version.saturating_sub(base);
     let timestamps = created.as_ref().and_then(|row| row.configs.get("message.timestamp.type"));
     let has_append_time = timestamps.is_some_and(|kind| kind == "LogAppendTime");
     Ok((Partition { stream, base, start, end, has_append_time }, row))
@@ -219,7 +220,8 @@ pub(crate) fn store(
 ) -> Result<(), StoreError> {
     if buffer.counters.namespaces > 0 {
         let size = |value: &[u8]| (key.len() + value.len()) as u64;
-        let (before, after) = (buffer.get(&key)?.as_deref().map(size), row.as_deref().map(size));
+        let before = buffer.get(&key)?.as_deref().map(size);
+        let after = row.as_deref().map(size);
         buffer.account((Kind::Stream, name.as_bytes()), &key, before, after)?;
     }
     match row {

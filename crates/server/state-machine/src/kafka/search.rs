@@ -43,7 +43,8 @@ impl View {
         prefix: &str,
         mut wanted: BTreeSet<[u8; 16]>,
     ) -> Result<BTreeMap<[u8; 16], String>, StoreError> {
-        let (reader, mut found) = (self.reader().as_ref(), BTreeMap::new());
+        let reader = self.reader().as_ref();
+        let mut found = BTreeMap::new();
         let is_own = |name: &str| name.strip_prefix(prefix).is_some_and(is_legal_topic);
         // A namespace may have millions of streams. One with events is found through its first block.
         let of_streams = wanted.iter().filter(|id| ids::stream_in(**id) != 0);
@@ -86,7 +87,8 @@ impl View {
         offset: u64,
         epochs: &Epochs,
     ) -> Result<i32, StoreError> {
-        let (reader, version) = (self.reader().as_ref(), partition.base + offset + 1);
+        let reader = self.reader().as_ref();
+        let version = partition.base + offset + 1;
         let row = load_stream(reader, &partition.stream)?;
         let span = spans(reader, &row, version).next().transpose()?;
         Ok(epochs.of_position(span.map_or(u64::MAX, |span| span.position)))
@@ -138,7 +140,8 @@ impl View {
         let average = (row.bytes() / row.count().max(1)).max(1);
         let in_page = (PAGE_BYTES as u64 / average).clamp(1, PAGE_EVENTS as u64);
         let last = partition.end.saturating_sub(in_page * SEARCHED_PAGES_MAX as u64 / 2);
-        let (mut from, mut latest) = (partition.base + last.max(partition.start) + 1, None);
+        let mut from = partition.base + last.max(partition.start) + 1;
+        let mut latest = None;
         let of = Selection { stream: &partition.stream, ..Selection::default() };
         for _ in 0..SEARCHED_PAGES_MAX {
             let page = self.stored_page(&of, from, PAGE_EVENTS, PAGE_BYTES)?;

@@ -87,13 +87,15 @@ pub(super) fn check_batch(
     if request.sent_bytes == 0 {
         return Ok(());
     }
-    let (defaults, topic) = (Defaults::load(buffer)?, &request.topic);
+    let defaults = Defaults::load(buffer)?;
+    let topic = &request.topic;
     let configs = load_topic(buffer, topic)?.configs;
     let limit = |name: &str, cluster_name: &str| -> i64 {
         let own = configs.get(name).and_then(|value| value.parse().ok());
         own.or_else(|| defaults.get(cluster_name).parse().ok()).unwrap_or(i64::MAX)
     };
-    let (bytes, bytes_max) = (request.sent_bytes, limit("max.message.bytes", "message.max.bytes"));
+    let bytes = request.sent_bytes;
+    let bytes_max = limit("max.message.bytes", "message.max.bytes");
     plant!(BatchSizeNotChecked => let bytes_max = i64::MAX);
     if i64::from(bytes) > bytes_max {
         let message = format!(

@@ -138,7 +138,8 @@ impl Command for CreatePartitionsRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, wanted) = (&self.name, self.partitions as usize);
+        let name = &self.name;
+        let wanted = self.partitions as usize;
         let mut topic = load_topic(buffer, name)?;
         let count = topic.bases.len();
         if wanted <= count {
@@ -284,7 +285,8 @@ impl Command for DeleteRecordsRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
         let (partition, _) = load_partition(buffer, &self.topic, self.partition)?;
-        let (before, end) = (self.before_offset.unwrap_or(partition.end), partition.end);
+        let before = self.before_offset.unwrap_or(partition.end);
+        let end = partition.end;
         if before > end {
             let message = format!("offset {before} is after the end of the partition: use {end}");
             return Err(refusal(Reason::FutureRevision, message).with("end_offset", end).into());

@@ -115,8 +115,8 @@ pub(crate) fn has_unswept_changes(buffer: &WriteBuffer<'_>, keyspace: Keyspace) 
 
 /// The last revision to sweep. The changes of a pending deletion are not all written yet.
 fn sweepable(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Revision {
-    let (compact, deleting) =
-        (buffer.head.compact_revision_of(keyspace), buffer.head.kv.deleting_from);
+    let compact = buffer.head.compact_revision_of(keyspace);
+    let deleting = buffer.head.kv.deleting_from;
     if keyspace != Keyspace::User || deleting.is_zero() {
         compact
     } else {
@@ -145,7 +145,9 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
     }
     let from = (Revision::new(revision).next(), changes);
     let mut swept = Swept { revision: through.value(), changes: 0 };
-    let (mut dead, mut pointers, mut bytes) = (Vec::with_capacity(steps), Vec::new(), 0);
+    let mut dead = Vec::with_capacity(steps);
+    let mut pointers = Vec::new();
+    let mut bytes = 0;
     let mut freed = 0;
     for (step, row) in (1..).zip(keyspace::changes(buffer, keyspace, from, through)) {
         let row = row?;
@@ -173,7 +175,8 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
         buffer.delete(key);
     }
     if of_keys {
-        (buffer.counters.kv_swept, buffer.counters.left_revision) = (swept, left);
+        buffer.counters.kv_swept = swept;
+        buffer.counters.left_revision = left;
         buffer.counters.deletion_bytes = buffer.counters.deletion_bytes.saturating_sub(freed);
     } else {
         buffer.counters.swept = swept;
@@ -185,7 +188,9 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
 fn sweep_retained_deletions(buffer: &mut WriteBuffer<'_>, steps: usize) -> Result<(), StoreError> {
     let revision = Revision::new(buffer.counters.left_revision);
     let from = (revision, buffer.counters.left_changes);
-    let (mut dead, mut bytes, mut next) = (Vec::new(), 0, (0, 0));
+    let mut dead = Vec::new();
+    let mut bytes = 0;
+    let mut next = (0, 0);
     for (step, row) in (1..).zip(keyspace::changes(buffer, Keyspace::User, from, revision)) {
         let row = row?;
         dead.extend((row.kind == ChangeKind::Delete).then(|| row.id.key()));

@@ -72,7 +72,8 @@ impl Command for LimitedDeletion {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
-        let (before, revision) = (buffer.counters.deletion_bytes, buffer.head.kv.revision);
+        let before = buffer.counters.deletion_bytes;
+        let revision = buffer.head.kv.revision;
         let outcome = inner(self).expect(CHECKED).apply(buffer, call)?;
         let after = buffer.counters.deletion_bytes;
         let fits = after == before || after <= self.bytes_max;

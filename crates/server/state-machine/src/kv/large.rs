@@ -117,8 +117,8 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 fn scan_below<'a>(buffer: &'a WriteBuffer<'_>, prefix: &Key, range: &KeyRange) -> Rows<'a> {
     let end = range.end.as_ref().map(|end| prefix.clone().raw(end).bytes());
     let end = end.or_else(|| prefix.clone().prefix().end);
-    let (rows, length) =
-        (buffer.scan(&prefix.clone().raw(&range.start), end.as_deref()), prefix.len());
+    let rows = buffer.scan(&prefix.clone().raw(&range.start), end.as_deref());
+    let length = prefix.len();
     Box::new(rows.map(move |row| row.map(|(key, value)| (key.slice(length..), value))))
 }
 
@@ -194,7 +194,8 @@ struct Scan {
 }
 
 fn scan_of(key: &Bytes, end: &Bytes, reads_values: bool) -> Option<Scan> {
-    let (is_past, limit) = (false, u64::MAX);
+    let is_past = false;
+    let limit = u64::MAX;
     let scan = || Scan { range: KeyRange::from_wire(key, end), reads_values, is_past, limit };
     (reads_values || !end.is_empty()).then(scan)
 }
@@ -253,11 +254,15 @@ impl Scans {
     /// # Errors
     /// If the store cannot be read.
     pub fn work(&self, view: &View, max: u64) -> Result<u64, StoreError> {
-        let (reader, mut work) = (view.reader().as_ref(), self.own_work);
+        let reader = view.reader().as_ref();
+        let mut work = self.own_work;
         for scan in self.all.iter().filter(|scan| !scan.range.is_empty()) {
-            let weight = |(_, current): (Bytes, Current)| match scan.reads_values {
-                true => VERSION_WORK + u64::from(current.bytes) / BYTES_PER_WORK,
-                false => 1,
+            let weight = |(_, current): (Bytes, Current)| {
+                if scan.reads_values {
+                    VERSION_WORK + u64::from(current.bytes) / BYTES_PER_WORK
+                } else {
+                    1
+                }
             };
             let keys = keyspace::currents(reader, Keyspace::User, &scan.range);
             let keys = keys.take(usize::try_from(scan.limit).unwrap_or(usize::MAX));

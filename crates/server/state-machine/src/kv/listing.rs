@@ -107,9 +107,11 @@ impl EarlierWrites {
         };
         let mut continues = true;
         scan(view, request, |reader, found| {
-            let (key, mut is_replaced) = (found.key(), false);
+            let key = found.key();
+            let mut is_replaced = false;
             while continues && let Some(put) = puts.next_if(|put| *put <= key) {
-                (continues, is_replaced) = (add(reader, written(put)?)?, put == key);
+                continues = add(reader, written(put)?)?;
+                is_replaced = put == key;
             }
             while deletions.next_if(|range| range.start <= key && !range.contains(key)).is_some() {}
             let is_deleted = deletions.peek().is_some_and(|range| range.contains(key));
@@ -190,7 +192,8 @@ impl View {
         let revision = if request.revision == 0 { newest } else { request.revision };
         let request = RangeRequest { revision, ..request.clone() };
         let mut builder = Builder::new(self, &request, size, check);
-        (builder.listing.writes, builder.listing.summary.revision) = (writes.cloned(), newest);
+        builder.listing.writes = writes.cloned();
+        builder.listing.summary.revision = newest;
         if request.count_only || builder.options.sort_by() == SortBy::Unspecified {
             builder.list_by_key(&request)?;
         } else {
@@ -233,7 +236,8 @@ impl Listing {
     /// # Panics
     /// If there is no such page.
     pub fn page(&self, view: &View, number: usize) -> Result<Vec<KeyValue>, Error> {
-        let (options, keys_only) = (self.request.whole.unwrap_or_default(), self.request.keys_only);
+        let options = self.request.whole.unwrap_or_default();
+        let keys_only = self.request.keys_only;
         let is_reversed = options.descending && self.records.is_empty();
         let page = &self.pages[if is_reversed { self.pages.len() - 1 - number } else { number }];
         let mut kvs = Vec::with_capacity(page.keys);
@@ -289,7 +293,8 @@ impl<'a> Builder<'a> {
     ) -> Self {
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
         let listing = Listing { request: request.clone(), ..Listing::default() };
-        let (options, limit) = (request.whole.unwrap_or_default(), limit.unwrap_or(usize::MAX));
+        let options = request.whole.unwrap_or_default();
+        let limit = limit.unwrap_or(usize::MAX);
         Self { view, options, limit, size, check, filled: 0, listing }
     }
 
@@ -328,7 +333,9 @@ impl<'a> Builder<'a> {
     }
 
     fn list_by_key(&mut self, request: &RangeRequest) -> Result<(), Error> {
-        let (view, mut skipped, mut taken) = (self.view, 0_usize, 0);
+        let view = self.view;
+        let mut skipped = 0_usize;
+        let mut taken = 0;
         let writes = self.listing.writes.clone();
         // A scan only ascends, so the limit of a descending range omits its first keys.
         if self.options.descending && request.limit > 0 && !request.count_only {
@@ -358,7 +365,9 @@ impl<'a> Builder<'a> {
     }
 
     fn list_by_field(&mut self, request: &RangeRequest) -> Result<(), Error> {
-        let (view, writes, mut records) = (self.view, self.listing.writes.clone(), Vec::new());
+        let view = self.view;
+        let writes = self.listing.writes.clone();
+        let mut records = Vec::new();
         visit(view, (request, writes.as_ref()), |reader, found| {
             let position = u32::try_from(self.listing.summary.count).unwrap_or(u32::MAX);
             self.listing.summary.count += 1;
@@ -413,12 +422,16 @@ impl<'a> Builder<'a> {
     /// Sorts with two values in memory: it ranks the records by [`rank_value`] against one of them,
     /// and then does the same for those of each rank.
     fn sort_by_value(&mut self, records: &mut [Record]) -> Result<(), Error> {
-        let (reader, equal) = (self.view.reader().as_ref(), self.rank(EQUAL_VALUE));
+        let reader = self.view.reader().as_ref();
+        let equal = self.rank(EQUAL_VALUE);
         // All ranks are equal, and none is that of a pivot.
         records.iter_mut().for_each(|record| record.rank = 1);
         // The ends of the groups around `start`, innermost last. Ranks are valid only inside a group.
-        let (mut start, mut ends) = (0, vec![records.len()]);
-        while let Some(&end) = ends.last().filter(|_| start < self.limit) {
+        let mut start = 0;
+        let mut ends = vec![records.len()];
+        while let Some(&end) = ends.last()
+            && start < self.limit
+        {
             let Some(group) = records[start..end].chunk_by_mut(|a, b| a.rank == b.rank).next()
             else {
                 ends.pop();

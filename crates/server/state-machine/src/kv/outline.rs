@@ -214,7 +214,9 @@ impl Reader<'_> {
 
     /// The versions that the next operation has replaced or deleted.
     fn replaced(&mut self, key: &Bytes, end: &Bytes, asked: bool) -> Result<Vec<KeyValue>, Error> {
-        let (key, range_end, whole) = (key.clone(), end.clone(), Some(WholeRange::default()));
+        let key = key.clone();
+        let range_end = end.clone();
+        let whole = Some(WholeRange::default());
         Ok(self.read(RangeRequest { key, range_end, whole, ..Default::default() }, asked)?.kvs)
     }
 

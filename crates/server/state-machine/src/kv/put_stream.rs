@@ -196,7 +196,8 @@ fn remember(
         } else {
             order.count += 1;
         }
-        (row.number, row.long) = (order.next, known);
+        row.number = order.next;
+        row.long = known;
         order.next += 1;
         buffer.put(order_key(window, row.long, row.number), id.clone());
         forget_oldest(buffer, &mut order, (window, row.long))?;

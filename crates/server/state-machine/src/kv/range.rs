@@ -146,14 +146,15 @@ impl WholeRangeBuilder<'_> {
     fn sort_and_truncate(&mut self) {
         self.kept.sort_unstable_by(|(a, _), (b, _)| order(&self.options, a, b));
         for (kv, _) in self.kept.drain(self.limit.min(self.kept.len())..) {
-            (self.more, self.bytes) = (true, self.bytes - memory(&kv));
+            self.more = true;
+            self.bytes = self.bytes - memory(&kv);
         }
     }
 
     fn finish(&mut self, reader: &dyn Reader) -> Result<Vec<KeyValue>, StoreError> {
         self.sort_and_truncate();
-        let (keys_only, has_values) =
-            (self.request.keys_only, self.options.sort_by() == SortBy::Value);
+        let keys_only = self.request.keys_only;
+        let has_values = self.options.sort_by() == SortBy::Value;
         let mut kvs = Vec::with_capacity(self.kept.len());
         for (mut kv, found) in core::mem::take(&mut self.kept) {
             // Without a value, the key must not be a slice of the row either.
@@ -186,7 +187,8 @@ impl Collector for WholeRangeBuilder<'_> {
         let only_counts = self.request.count_only || self.more && self.is_in_order();
         if continues && !only_counts {
             let (kv, read_bytes) = found.load(reader, self.options.sort_by() != SortBy::Value)?;
-            let (read_bytes, mut kept_bytes) = (read_bytes - kv.key.len(), 0);
+            let read_bytes = read_bytes - kv.key.len();
+            let mut kept_bytes = 0;
             if !selects(&self.options, &kv) {
             } else if self.is_in_order() && self.kept.len() == self.limit {
                 self.more = true;

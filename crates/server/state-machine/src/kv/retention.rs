@@ -79,8 +79,8 @@ impl Command for SetRetentionRequest {
                     &[],
                 );
             }
-            let (set_by, scheduled) =
-                (buffer.entry_number(), buffer.head.kv.compact_revision.value());
+            let set_by = buffer.entry_number();
+            let scheduled = buffer.head.kv.compact_revision.value();
             buffer.counters.retained =
                 Some(Retained { set_by, revisions, age_ms, scheduled, due_ms: 0 });
         }
@@ -111,7 +111,8 @@ impl Command for SkipRevisionsRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (kv, revision) = (&mut buffer.head.kv, Revision::new(self.revision));
+        let kv = &mut buffer.head.kv;
+        let revision = Revision::new(self.revision);
         if revision > kv.revision {
             kv.revision = revision;
             plant!(SkipKeepsHistory => let revision = kv.compact_revision);
@@ -146,7 +147,8 @@ pub(crate) fn on_timer(
         return Ok(());
     };
     if key.is_empty() {
-        (retained.scheduled, retained.due_ms) = (kv.revision.value(), 0);
+        retained.scheduled = kv.revision.value();
+        retained.due_ms = 0;
         let key = [retained.set_by, retained.scheduled].map(u64::to_be_bytes).concat();
         let due = buffer.now.after(Duration::from_millis(retained.age_ms));
         buffer.set_timer(due, TimerKind::KeyRetention, &key);

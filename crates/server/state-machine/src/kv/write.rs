@@ -225,7 +225,8 @@ fn deletable(
     range: &KeyRange,
     is_returned: bool,
 ) -> Result<Deletable, Error> {
-    let (mut found, mut budget) = (Deletable::default(), buffer.budget);
+    let mut found = Deletable::default();
+    let mut budget = buffer.budget;
     for row in read::existing_in(buffer, &buffer.head, range)? {
         let key = row?.map(|(key, _)| key);
         if !budget.spend(1, key.as_ref().map_or(0, Bytes::len)) {
@@ -233,7 +234,8 @@ fn deletable(
             break;
         }
         let Some(key) = key else { continue };
-        (found.count, found.bytes) = (found.count + 1, found.bytes + key.len() as u64);
+        found.count = found.count + 1;
+        found.bytes = found.bytes + key.len() as u64;
         if is_returned {
             budget.expect_result(found.bytes as usize + found.keys.len() * size_of::<Bytes>())?;
         }

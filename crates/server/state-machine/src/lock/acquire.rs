@@ -95,7 +95,8 @@ impl Command for AcquireRequest {
         response: &Outcome,
     ) -> Result<(), Error> {
         let Some(Answer::Acquire(granted)) = &response.result else { return Ok(()) };
-        let (name, token) = (&granted.name, granted.fencing_token);
+        let name = &granted.name;
+        let token = granted.fencing_token;
         match holds::if_valid(buffer, holds::find(buffer, name, token)?)? {
             Some(hold) => {
                 confirm_hold(buffer, name, hold, call)?;

@@ -70,7 +70,8 @@ pub(crate) fn admit_from(
     buffer: &mut WriteBuffer<'_>,
     from: &str,
 ) -> Result<Option<String>, StoreError> {
-    let (mut start, end) = (queue::queue_key(from), queue::queue_key("").prefix().end);
+    let mut start = queue::queue_key(from);
+    let end = queue::queue_key("").prefix().end;
     loop {
         let next = buffer.scan(&start, end.as_deref()).next().transpose()?;
         let Some((row, _)) = next else { return Ok(None) };

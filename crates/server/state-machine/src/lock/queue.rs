@@ -176,7 +176,8 @@ fn call_key(call: &Origin) -> Key {
 /// The call's number in its key.
 pub(super) fn call_sequence(key: &[u8]) -> Result<u64, StoreError> {
     let mut fields = Fields::of_key(key);
-    let (_node_id, _boot) = (fields.u64()?, fields.u64()?);
+    let _node_id = fields.u64()?;
+    let _boot = fields.u64()?;
     fields.u64()
 }
 

@@ -126,7 +126,8 @@ fn received_by(
 
 /// The grants that a break ends.
 fn broken_by(buffer: &WriteBuffer<'_>, request: &BreakRequest) -> Result<Vec<Hold>, StoreError> {
-    let (name, token) = (&request.name, request.fencing_token);
+    let name = &request.name;
+    let token = request.fencing_token;
     plant!(BreakIgnoresToken => let token = 0);
     let mut broken: Vec<Hold> = match token {
         0 => holds::all(buffer, name)?.collect::<Result<_, _>>()?,

@@ -130,7 +130,8 @@ impl Machine {
             let timer = first_timer(self.store.as_ref(), LogTime::ZERO)?;
             self.next_timer = timer.map(|timer| timer.deadline);
             self.requests = dedup::load(self.store.as_ref())?;
-            (self.callers, self.is_loaded) = (Callers::new(self.config.rights_cache_bytes), true);
+            self.callers = Callers::new(self.config.rights_cache_bytes);
+            self.is_loaded = true;
         }
         Ok(())
     }
@@ -186,7 +187,8 @@ impl Machine {
             entries = &entries[..entries.partition_point(|entry| entry.index < failed.index)];
         }
         if entries.is_empty() {
-            let (head, next_timer) = (self.head.clone(), self.next_timer());
+            let head = self.head.clone();
+            let next_timer = self.next_timer();
             return Ok(Applied {
                 head,
                 next_timer,
@@ -232,8 +234,8 @@ impl Machine {
     /// changes only the caches, which are loaded again unless the caller stores the result.
     fn run(&mut self, entries: &[Entry]) -> (usize, Result<Result<Finished, ApplyError>, Panic>) {
         self.is_loaded = false;
-        let (rows, requests) =
-            (Watched::new(self.store.as_ref()), core::mem::take(&mut self.requests));
+        let rows = Watched::new(self.store.as_ref());
+        let requests = core::mem::take(&mut self.requests);
         let state = (self.head.clone(), self.counters);
         let mut buffer = WriteBuffer::new(&rows, &self.config, &Areas, state, requests);
         buffer.expect_timers_from(self.next_timer);
@@ -370,7 +372,8 @@ fn apply_command(
             buffer.rights = rights.transpose()?;
             buffer.caller_address = command::decode_caller_address(&command.caller_address);
             let decision = catch_refusal(decide(buffer, callers, &origin, &op))?;
-            (buffer.rights, buffer.caller_address) = (None, None);
+            buffer.rights = None;
+            buffer.caller_address = None;
             decision
         }
     };

@@ -50,15 +50,16 @@ pub(crate) fn authorize(
         Requirement::UnlessOpen => is_open = rights.head.version == 0,
         Requirement::AnyMode if rights.head.version == 0 => {
             let message = "this cluster has no users: run `quorate auth init` first";
-            (mode, found) =
-                (Mode::Enforce, Err(refusal(Reason::AuthNotInitialized, message).into()));
+            mode = Mode::Enforce;
+            found = Err(refusal(Reason::AuthNotInitialized, message).into());
         }
         Requirement::AnyMode => {
             (mode, found) = (Mode::Enforce, rights.authenticate(now).map_err(Error::from))
         }
         Requirement::Node => {
             let message = "only a node may propose this command";
-            (mode, found) = (Mode::Enforce, Err(refusal(Reason::PermissionDenied, message).into()));
+            mode = Mode::Enforce;
+            found = Err(refusal(Reason::PermissionDenied, message).into());
         }
         _ if !applies(mode) || rights.is_administrator() || found.is_err() => {}
         requirement => found = Authorizer { reader, rights }.check(&requirement),

@@ -132,7 +132,8 @@ impl Panic {
                 describe_command(&Command::decode(data.clone()).unwrap_or_default(), state)
             }
         };
-        let (location, panic_message) = (self.location.clone(), self.message.clone());
+        let location = self.location.clone();
+        let panic_message = self.message.clone();
         ApplyFailure { index: entry.index, work, location, panic_message }
     }
 }

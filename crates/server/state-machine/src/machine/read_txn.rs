@@ -37,7 +37,8 @@ impl View {
         request: &TxnRequest,
         range: RangeReader<'_>,
     ) -> Result<TxnResponse, Error> {
-        let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
+        let config = MachineConfig::default();
+        let reader = self.reader().as_ref();
         let state = head::load(reader)?;
         let mut buffer = WriteBuffer::new(reader, &config, &Areas, state, Requests::default());
         buffer.budget = Budget::new(Limits::NONE);
@@ -74,7 +75,8 @@ impl View {
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         assert!(only_reads(request), "a view does not change");
         request.check()?;
-        let (config, reader) = (MachineConfig::default(), self.reader().as_ref());
+        let config = MachineConfig::default();
+        let reader = self.reader().as_ref();
         let (head, counters) = head::load(reader)?;
         let mut buffer =
             WriteBuffer::new(reader, &config, &Areas, (head, counters), Requests::default());

@@ -98,7 +98,8 @@ pub fn restore_with(
     let mut buffer = WriteBuffer::new(store, &config, &Areas, (head, counters), requests);
     buffer.begin();
     // No call waits for this, so all work is done at once.
-    (buffer.release_budget, buffer.timed) = (ReleaseBudget::unlimited(), true);
+    buffer.release_budget = ReleaseBudget::unlimited();
+    buffer.timed = true;
     let row = describe(&buffer, digest, options)?;
     // Queues come first: a lock of an ended session must not go to a caller of the old cluster.
     restore_sessions(&mut buffer)?;

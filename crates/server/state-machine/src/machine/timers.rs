@@ -80,7 +80,8 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             }
             TimerKind::LeftoverWork => {
                 buffer.clear_timer(deadline, TimerKind::LeftoverWork, &[]);
-                (buffer.counters.work_due_ms, buffer.timed) = (0, true);
+                buffer.counters.work_due_ms = 0;
+                buffer.timed = true;
             }
         }
         if let Some(PlantedPanic::Timer(name)) = &buffer.config.planted_panic {

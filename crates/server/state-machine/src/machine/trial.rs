@@ -37,7 +37,8 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn recall(&self, op: &Op, rights: Arc<Rights>) -> Result<Option<Outcome>, StoreError> {
-        let (config, command) = (MachineConfig::default(), command::of(op));
+        let config = MachineConfig::default();
+        let command = command::of(op);
         let request_id = command.policy().request_id();
         if request_id.is_empty() {
             return Ok(None);
@@ -48,7 +49,8 @@ impl View {
     }
 
     fn try_command(&self, op: &Op, rights: Arc<Rights>, now: LogTime) -> Result<bool, Error> {
-        let (config, command) = (MachineConfig::default(), command::of(op));
+        let config = MachineConfig::default();
+        let command = command::of(op);
         let mut buffer = self.trial_buffer(&config, rights, now)?;
         if let Some(frees) = command.frees(&buffer)? {
             return Ok(frees);
@@ -71,7 +73,8 @@ impl View {
         let mut buffer = WriteBuffer::new(reader, config, &Areas, state, Requests::default());
         // A renewal must move its deadline, also if this node's clock is behind.
         let time = now.max(before.time).after(Duration::from_millis(1));
-        let (index, term) = (before.index.next(), before.term);
+        let index = before.index.next();
+        let term = before.term;
         buffer.enter(&Entry { index, term, time, payload: Payload::Noop });
         buffer.begin();
         buffer.rights = Some(rights);

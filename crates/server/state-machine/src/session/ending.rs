@@ -236,7 +236,8 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         let first = buffer.scan_prefix(Key::of(Table::EndedSession)).next();
         let (key, row) = first.ok_or_else(|| miscounted("ended sessions"))??;
         let mut fields = Fields::of_key(&key);
-        let (stage, session) = (usize::from(fields.u8()?), SessionId::new(fields.u64()?));
+        let stage = usize::from(fields.u8()?);
+        let session = SessionId::new(fields.u64()?);
         let mut row: EndedRow = write_buffer::decode(row)?;
         let before = row.clone();
         if !release_stage(buffer, session, stage, &mut row)? {
@@ -353,7 +354,8 @@ fn release_large_lease(
         return Ok(false);
     }
     // Earlier deletions may have left it no key, and it then takes no revision.
-    let (mut hidden, mut first) = (pending.through(buffer.head.kv_revision()), None);
+    let mut hidden = pending.through(buffer.head.kv_revision());
+    let mut first = None;
     for row in buffer.scan(&bound.start, bound.end.as_deref()) {
         let key = row?.0.slice(bound.start.len()..);
         let current = keyspace::current(buffer, Keyspace::User, &key)?;

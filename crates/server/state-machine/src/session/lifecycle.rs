@@ -158,7 +158,8 @@ impl Command for OpenSessionRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (ttl, lease_id) = (requested_ttl(self).expect(CHECKED), self.lease_id);
+        let ttl = requested_ttl(self).expect(CHECKED);
+        let lease_id = self.lease_id;
         if lease_id != 0 && lease::find(buffer, buffer.rights.as_deref(), lease_id)?.is_some() {
             return Err(lease::exists(lease_id).into());
         }
@@ -534,7 +535,8 @@ impl View {
         prefix: Key,
         read: impl Fn(Bytes) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
-        let (start, range) = (prefix.len(), prefix.prefix());
+        let start = prefix.len();
+        let range = prefix.prefix();
         let rows = self.reader().scan(&range.start, range.end.as_deref());
         listed(rows.map(|row| Ok(row?.0.slice(start..))), read)
     }
@@ -555,7 +557,8 @@ fn listed<T>(
     all: impl Iterator<Item = Result<Bytes, StoreError>>,
     read: impl Fn(Bytes) -> Result<T, StoreError>,
 ) -> Result<Vec<T>, StoreError> {
-    let (mut names, mut bytes) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut bytes = 0;
     for name in all.take(LISTED_MAX) {
         let name = name?;
         bytes += name.len();

@@ -46,11 +46,13 @@ impl View {
             .viewer()
             .filter(|rights| rights.is_restricted())
             .map(|rights| rights.actor().user_id);
-        let (range, mut ids) = (Key::of(Table::Lease).prefix(), Vec::new());
+        let range = Key::of(Table::Lease).prefix();
+        let mut ids = Vec::new();
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
             let (key, session) = row?;
             let mut fields = Fields::of_key(&key);
-            let (id, owner) = (fields.u64()?.cast_signed(), fields.u64()?);
+            let id = fields.u64()?.cast_signed();
+            let owner = fields.u64()?;
             if user.is_none_or(|user| user == owner)
                 && ids.last().is_none_or(|(_, last)| *last != id)
             {

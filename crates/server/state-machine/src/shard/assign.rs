@@ -152,9 +152,11 @@ impl<'a> Balance<'a> {
         };
         let weights: Vec<i64> = self.members.iter().enumerate().map(weight).collect();
         let sum = weights.iter().sum::<i64>().max(1);
-        let (mut left, mut fractional) = (total, Vec::new());
+        let mut left = total;
+        let mut fractional = Vec::new();
         for (at, weight) in weights.into_iter().enumerate() {
-            let (floor, remainder) = (total * weight / sum, total * weight % sum);
+            let floor = total * weight / sum;
+            let remainder = total * weight % sum;
             self.excess[at] -= floor;
             left -= floor;
             if remainder > 0 {
@@ -213,7 +215,8 @@ impl<'a> Balance<'a> {
     }
 
     fn moves(&mut self, slots: &[Slot], limit: usize) -> Vec<(usize, usize)> {
-        let (mut forced, mut optional) = (Vec::new(), Vec::new());
+        let mut forced = Vec::new();
+        let mut optional = Vec::new();
         for (shard, slot) in slots.iter().enumerate() {
             let Placement::Owned { owner, is_replaced } = slot.place else { continue };
             let Candidate { role, is_in_grace, .. } = self.members[owner];

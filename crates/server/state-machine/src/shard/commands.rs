@@ -232,7 +232,8 @@ impl Command for JoinRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, id) = (&self.name, &self.instance_id);
+        let name = &self.name;
+        let id = &self.instance_id;
         let set = load_set(buffer, name)?;
         own_session(buffer, self.session_id)?;
         check_instance(buffer, &set.service, id, self.session_id)?;

@@ -107,7 +107,8 @@ impl ShardRow {
     /// Records that the owner's load has failed.
     fn fail(&mut self, buffer: &WriteBuffer<'_>, error: String) {
         let earlier = self.shard.failure.take().unwrap_or_else(|| {
-            (self.failed_ms, self.failed_sessions) = (buffer.now.as_millis(), Vec::new());
+            self.failed_ms = buffer.now.as_millis();
+            self.failed_sessions = Vec::new();
             let first_time = Some(buffer.time_of_day().to_timestamp());
             LoadFailure { shard: self.shard.number, first_time, ..LoadFailure::default() }
         });
@@ -118,7 +119,8 @@ impl ShardRow {
         }
         self.failed_sessions.push(session_id);
         self.set_load(buffer, Load::Failed);
-        let (instance_id, count) = (self.shard.owner.clone(), earlier.count.saturating_add(1));
+        let instance_id = self.shard.owner.clone();
+        let count = earlier.count.saturating_add(1);
         self.shard.failure = Some(LoadFailure { instance_id, error, count, ..earlier });
     }
 
@@ -143,9 +145,11 @@ impl MemberRow {
             self.member.reports_loads |= reports_loads;
             return;
         }
-        (self.member.session_id, self.member.reports_loads) = (session_id, reports_loads);
+        self.member.session_id = session_id;
+        self.member.reports_loads = reports_loads;
         if !reports_loads {
-            (self.member.failure, self.member.excluded_until) = (None, None);
+            self.member.failure = None;
+            self.member.excluded_until = None;
         } else if self.member.excluded_until.is_some() {
             let wait = match self.excluded_sessions {
                 0 | 1 => 0,
@@ -170,14 +174,18 @@ impl MemberRow {
     }
 
     fn exclude(&mut self, buffer: &WriteBuffer<'_>, set: &ShardSet) {
-        let (now_ms, backoff) = (buffer.now.as_millis(), load_backoff(set));
+        let now_ms = buffer.now.as_millis();
+        let backoff = load_backoff(set);
         if self.excluded_until_ms.saturating_add(backoff * EXCLUSIONS_KEPT_BACKOFFS) <= now_ms {
-            (self.exclusions, self.excluded_sessions, self.excluded_session_id) = (0, 0, 0);
+            self.exclusions = 0;
+            self.excluded_sessions = 0;
+            self.excluded_session_id = 0;
         }
         self.exclusions = self.exclusions.saturating_add(1);
         let is_new = self.excluded_session_id != self.member.session_id;
         self.excluded_sessions = self.excluded_sessions.saturating_add(is_new.into());
-        (self.excluded_session_id, self.excluded_ms) = (self.member.session_id, now_ms);
+        self.excluded_session_id = self.member.session_id;
+        self.excluded_ms = now_ms;
         let last = self.last_failure.clone().unwrap_or_default();
         let first_time = self.member.failure.as_ref().map_or(last.first_time, |old| old.first_time);
         self.member.failure = Some(LoadFailure { count: self.exclusions, first_time, ..last });
@@ -237,15 +245,16 @@ impl Loads<'_> {
     }
 
     fn tallies(&self) -> Vec<Tally> {
-        let (mut tallies, sessions) =
-            (vec![Tally::default(); self.members.len()], self.by_session());
+        let mut tallies = vec![Tally::default(); self.members.len()];
+        let sessions = self.by_session();
         for row in self.shards.iter() {
             let shard = &row.shard;
             if row.is_loaded()
                 && let Some(owner) = find(self.members, &shard.owner)
             {
                 let Tally { loaded, loaded_ms, serves_since_ms: since, .. } = &mut tallies[owner];
-                (*loaded, *loaded_ms) = (*loaded + 1, row.load_ms.max(*loaded_ms));
+                *loaded = *loaded + 1;
+                *loaded_ms = row.load_ms.max(*loaded_ms);
                 *since = Some(row.load_ms.min(since.unwrap_or(u64::MAX)));
             }
             let receiver = if row.is_moving() { &shard.next } else { &shard.owner };
@@ -285,8 +294,9 @@ impl Loads<'_> {
         buffer: &mut WriteBuffer<'_>,
         changes_left: &mut usize,
     ) -> Result<bool, StoreError> {
-        let (tallies, sessions, stored) =
-            (self.tallies(), self.by_session(), self.members.to_vec());
+        let tallies = self.tallies();
+        let sessions = self.by_session();
+        let stored = self.members.to_vec();
         for row in self.members.iter_mut().filter(|row| row.excluded_until_ms <= self.now_ms) {
             row.member.excluded_until = None;
         }
@@ -343,16 +353,19 @@ impl Loads<'_> {
         changes_left: &mut usize,
     ) -> Result<(u64, u64), StoreError> {
         plant!(ShardFailedLoadStays => return Ok((0, u64::MAX)));
-        let (mut tallies, members) = (self.tallies(), &*self.members);
+        let mut tallies = self.tallies();
+        let members = &*self.members;
         let healthy: Vec<_> = (0..members.len()).filter(|at| members[*at].is_healthy()).collect();
         let open: Vec<_> =
             healthy.iter().copied().filter(|at| !members[*at].is_excluded()).collect();
         let newest_ms = open.iter().map(|at| members[*at].since_ms).max().unwrap_or(0);
         let is_moving = |row: &&ShardRow| row.is_moving() && row.shard.failure.is_some();
         let mut moving = self.shards.iter().filter(is_moving).count();
-        let (mut moves, mut next_ms) = (0, u64::MAX);
+        let mut moves = 0;
+        let mut next_ms = u64::MAX;
         for row in self.shards.iter_mut() {
-            let (shard, failed) = (&row.shard, &row.failed_sessions);
+            let shard = &row.shard;
+            let failed = &row.failed_sessions;
             if (shard.state(), shard.load()) != (State::Owned, Load::Failed) {
                 continue;
             }
@@ -374,7 +387,8 @@ impl Loads<'_> {
                 continue;
             }
             let preference = |at: &usize| {
-                let (member, tally) = (&members[*at].member, &tallies[*at]);
+                let member = &members[*at].member;
+                let tally = &tallies[*at];
                 let count = (tally.loaded + tally.arriving + tally.retried) as u64;
                 let is_standby = member.state() != member::State::Active;
                 let doubts = (member.failure.is_some(), is_standby, tally.loaded == 0);
@@ -395,7 +409,9 @@ impl Loads<'_> {
             row.shard.next.clone_from(&members[next].member.instance_id);
             row.shard.next_session_id = members[next].member.session_id;
             row.enter(buffer, &self.set.name, State::Releasing)?;
-            (moving, moves, *changes_left) = (moving + 1, moves + 1, *changes_left - 1);
+            moving = moving + 1;
+            moves = moves + 1;
+            *changes_left = *changes_left - 1;
         }
         Ok((moves, next_ms))
     }

@@ -45,14 +45,16 @@ impl MemberRow {
         set: &ShardSet,
     ) -> Result<bool, StoreError> {
         let Some(Current { id, .. }) = presence(buffer, set, &self.member)? else {
-            (self.health, self.revision) = (Health::Unspecified.into(), 0);
+            self.health = Health::Unspecified.into();
+            self.revision = 0;
             return Ok(false);
         };
         if id.revision.value() == self.revision {
             return Ok(false);
         }
         let instance = decode_instance(keyspace::load(buffer, id)?.value)?;
-        (self.health, self.revision) = (instance.health, id.revision.value());
+        self.health = instance.health;
+        self.revision = id.revision.value();
         self.member.address = instance.address;
         self.member.zone = instance.zone;
         self.member.weight = instance.weight;
@@ -134,7 +136,8 @@ pub(super) fn refresh(
     plant!(ShardsFollowFailingFleet => let is_failing = false);
     let mut control = Control::load(buffer, &set.name)?;
     if control.is_failing != is_failing {
-        (control.is_failing, control.recovered_ms) = (is_failing, buffer.now.as_millis());
+        control.is_failing = is_failing;
+        control.recovered_ms = buffer.now.as_millis();
         control.save(buffer, &set.name);
     }
     let is_reliable =

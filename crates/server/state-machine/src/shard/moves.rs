@@ -28,13 +28,15 @@ impl ShardRow {
         set: &ShardSet,
         member: &Member,
     ) -> Result<(), StoreError> {
-        let (id, session_id) = (member.instance_id.clone(), member.session_id);
+        let id = member.instance_id.clone();
+        let session_id = member.session_id;
         let name = shard_lock(&set.name, self.shard.number);
         let session = SessionId::new(session_id);
         let token = lock::grant_to(buffer, &name, session, &id, millis(set.lock_delay))?;
         assert!(token > self.shard.fencing_token, "the token of \"{name}\" must grow");
-        (self.shard.owner, self.shard.session_id, self.shard.fencing_token) =
-            (id, session_id, token);
+        self.shard.owner = id;
+        self.shard.session_id = session_id;
+        self.shard.fencing_token = token;
         self.set_load(buffer, if member.reports_loads { Load::Loading } else { Load::Unspecified });
         self.cancel_move(buffer, set)
     }
@@ -45,7 +47,8 @@ impl ShardRow {
         buffer: &mut WriteBuffer<'_>,
         set: &ShardSet,
     ) -> Result<(), StoreError> {
-        (self.shard.next, self.shard.next_session_id) = (String::new(), 0);
+        self.shard.next = String::new();
+        self.shard.next_session_id = 0;
         self.enter(buffer, &set.name, State::Owned)
     }
 

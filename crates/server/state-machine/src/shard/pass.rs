@@ -103,7 +103,9 @@ impl Pass {
     /// many locks it broke.
     fn end_steps(&mut self, buffer: &mut WriteBuffer<'_>) -> Result<u64, StoreError> {
         let can_exclude = self.can_exclude();
-        let (set, members, mut broken) = (&self.set, &self.members, 0);
+        let set = &self.set;
+        let members = &self.members;
+        let mut broken = 0;
         for row in self.shards.iter_mut().filter(|row| row.is_moving()) {
             let is_overdue =
                 row.since_ms.saturating_add(millis(set.hand_over_timeout)) <= self.now_ms;
@@ -139,7 +141,8 @@ impl Pass {
     }
 
     fn plan(&self, buffer: &WriteBuffer<'_>, intakes: &[usize]) -> Result<Plan, StoreError> {
-        let (members, can_exclude) = (&self.members, self.can_exclude());
+        let members = &self.members;
+        let can_exclude = self.can_exclude();
         let is_excluded = |row: &MemberRow| can_exclude && row.is_excluded() && row.is_healthy();
         let known = |id: &str| find(members, id).ok_or_else(|| miscounted("members of shard sets"));
         let mut slots = Vec::with_capacity(self.shards.len());
@@ -191,10 +194,11 @@ impl Pass {
         let mut moves = 0;
         for &(shard, member) in plan.grants.iter().chain(&plan.moves).take(*changes_left) {
             *changes_left -= 1;
-            let (row, member) = (&mut self.shards[shard], &self.members[member].member);
+            let row = &mut self.shards[shard];
+            let member = &self.members[member].member;
             if row.shard.state() == State::Owned {
-                (row.shard.next, row.shard.next_session_id) =
-                    (member.instance_id.clone(), member.session_id);
+                row.shard.next = member.instance_id.clone();
+                row.shard.next_session_id = member.session_id;
                 row.enter(buffer, &self.set.name, State::Preparing)?;
                 moves += 1;
             } else {

@@ -119,7 +119,8 @@ impl View {
     /// The first set from the name `from` on that is not at rest. It reads one row of each set
     /// before that, and all rows of that set.
     pub fn shard_trouble(&self, from: &str) -> Result<Option<ShardTrouble>, StoreError> {
-        let (reader, mut range) = (self.reader().as_ref(), Control::key("").prefix());
+        let reader = self.reader().as_ref();
+        let mut range = Control::key("").prefix();
         range.start = Control::key(from).prefix().start;
         for row in self.scan_visible(Kind::Shards, Control::key(""), range) {
             let (key, value) = row?;
@@ -129,8 +130,8 @@ impl View {
             }
             let name = text(Fields::of_key(&key).rest())?;
             let set = rows::find_set(reader, &name)?.ok_or_else(|| miscounted("shard sets"))?;
-            let (members, mut shards) =
-                (rows::members(reader, &name)?, rows::shards(reader, &set)?);
+            let members = rows::members(reader, &name)?;
+            let mut shards = rows::shards(reader, &set)?;
             shards.retain(|row| !row.is_loaded() || row.shard.state() == State::Releasing);
             let unserved = shards.into_iter().map(|row| {
                 let since = row.loading_since.or(row.shard.state_time);

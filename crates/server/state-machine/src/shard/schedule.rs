@@ -146,7 +146,8 @@ pub(crate) fn grant_ended(buffer: &mut WriteBuffer<'_>, lock: &str) -> Result<()
         if !next.is_some_and(|next| next.accepts(shard.next_session_id)) {
             shard.next = owner;
         }
-        (shard.session_id, shard.next_session_id) = (0, 0);
+        shard.session_id = 0;
+        shard.next_session_id = 0;
         shard.set_load(Load::Unspecified);
         row.enter(buffer, set, State::Unowned)?;
     }

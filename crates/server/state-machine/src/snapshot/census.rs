@@ -44,7 +44,8 @@ impl View {
     /// Counts the content of the state. Reads every row.
     pub fn census(&self) -> Result<Census, StoreError> {
         let current = |keyspace: Keyspace| Key::of(Table::Current).u8(keyspace.byte());
-        let (mut streams, mut events) = (0, 0_u64);
+        let mut streams = 0;
+        let mut events = 0_u64;
         let rows = Key::of(Table::Stream).prefix();
         // Deleted streams keep their rows, and removed events keep theirs until they are swept.
         for row in self.reader().scan(&rows.start, rows.end.as_deref()) {
@@ -52,7 +53,8 @@ impl View {
             streams += u64::from(stream.exists());
             events = events.saturating_add(stream.count());
         }
-        let (mut keys, mut live_keys) = (0, 0);
+        let mut keys = 0;
+        let mut live_keys = 0;
         for key in read::existing_in(self.reader().as_ref(), &self.head()?, &KeyRange::prefix(b""))?
         {
             keys += 1;

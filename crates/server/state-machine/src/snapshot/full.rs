@@ -266,7 +266,8 @@ impl<'a> SnapshotLoader<'a> {
         if self.buffer.len() < 9 {
             return Ok(false);
         }
-        let (key, value) = (u32_at(&self.buffer, 1) as usize, u32_at(&self.buffer, 5) as usize);
+        let key = u32_at(&self.buffer, 1) as usize;
+        let value = u32_at(&self.buffer, 5) as usize;
         if key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX {
             return Err(self.corrupt(format!("a row claims {key} and {value} bytes")));
         }
@@ -337,7 +338,8 @@ impl<'a> SnapshotLoader<'a> {
 pub(super) fn complete_rows(
     mut chunks: impl Iterator<Item = Result<Bytes, StoreError>>,
 ) -> impl Iterator<Item = Result<Row, StoreError>> {
-    let (mut buffer, opening) = (BytesMut::new(), [&MAGIC[..], &VERSION.to_be_bytes()].concat());
+    let mut buffer = BytesMut::new();
+    let opening = [&MAGIC[..], &VERSION.to_be_bytes()].concat();
     let mut is_opened = false;
     core::iter::from_fn(move || {
         loop {
@@ -345,7 +347,8 @@ pub(super) fn complete_rows(
                 is_opened = (buffer.split_to(opening.len()) == opening).then_some(true)?;
             }
             if is_opened && buffer.len() >= 9 {
-                let (key, value) = (u32_at(&buffer, 1) as usize, u32_at(&buffer, 5) as usize);
+                let key = u32_at(&buffer, 1) as usize;
+                let value = u32_at(&buffer, 5) as usize;
                 if buffer[0] != ROW || key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX {
                     return None;
                 }

@@ -122,7 +122,8 @@ impl<E: From<StoreError>> Salvage<'_, E> {
     /// Finds keys in the history. Compaction removes a deletion only after the versions before it, so
     /// the last change of a key is its current state, unless a later change is unreadable.
     fn unindexed_keys(&mut self, ranges: &[Damage]) -> Result<(), E> {
-        let (mut newest, mut is_complete) = (BTreeMap::new(), true);
+        let mut newest = BTreeMap::new();
+        let mut is_complete = true;
         for found in scan_readable(self.reader, &Key::of(Table::KvChange).prefix()) {
             let change = match found? {
                 Found::Row(row) => ChangeRow::decode(row).ok(),
@@ -130,7 +131,8 @@ impl<E: From<StoreError>> Salvage<'_, E> {
             };
             let Some((kv, change)) = change.and_then(|change| Some((change.kv().ok()?, change)))
             else {
-                (newest, is_complete) = (BTreeMap::new(), false);
+                newest = BTreeMap::new();
+                is_complete = false;
                 continue;
             };
             let row = keyspace::current_key(Keyspace::User, &kv.key);
@@ -218,9 +220,10 @@ impl<E: From<StoreError>> Salvage<'_, E> {
 }
 
 fn versions(stream: &str, first: u64, last: u64) -> String {
-    match first == last {
-        true => format!("version {first} of the stream {stream:?}"),
-        false => format!("versions {first} to {last} of the stream {stream:?}"),
+    if first == last {
+        format!("version {first} of the stream {stream:?}")
+    } else {
+        format!("versions {first} to {last} of the stream {stream:?}")
     }
 }
 

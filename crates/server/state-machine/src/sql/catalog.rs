@@ -289,7 +289,8 @@ fn replace_view(
     member: &CreateDefinition,
     old: &Definition,
 ) -> Result<Option<Outcome>, Error> {
-    let (new, mut roster) = (stamp(buffer, member, 0), Roster::load(buffer)?);
+    let new = stamp(buffer, member, 0);
+    let mut roster = Roster::load(buffer)?;
     let waiting: Option<Definition> = buffer.load(&replacement_key(&old.name))?;
     // The same statement builds a paused view again, such as one that has missed input.
     let runs = |id| roster.queries.iter().any(|query| query.id == id && !query.paused);
@@ -328,7 +329,8 @@ fn add_query(
     member: &CreateDefinition,
     id: u64,
 ) -> Result<(), Error> {
-    let (name, streams) = (definition_of(member).name.clone(), member.streams.clone());
+    let name = definition_of(member).name.clone();
+    let streams = member.streams.clone();
     let mut query = Assignment { id, name, streams: streams.expect(CHECKED), ..Default::default() };
     query.adopt(buffer);
     admit_query(buffer, &roster.queries, &query)?;
@@ -343,7 +345,8 @@ fn is_query(definition: &Definition) -> bool {
 }
 
 fn name_exists(old: &Definition) -> Refusal {
-    let (kind, name) = (kind_name(old.kind()), &old.name);
+    let kind = kind_name(old.kind());
+    let name = &old.name;
     let replace = match old.kind() {
         ObjectKind::Query => String::new(),
         _ => format!("use CREATE OR REPLACE {}, ", kind.to_uppercase()),
@@ -422,7 +425,8 @@ fn in_use(buffer: &WriteBuffer<'_>, name: &str, user: &Definition) -> Refusal {
         }
         _ => "",
     };
-    let (kind, user) = (kind_name(user.kind()), &user.name);
+    let kind = kind_name(user.kind());
+    let user = &user.name;
     let message =
         format!("{kind} \"{user}\" reads \"{name}\": drop that {kind} first{alternative}");
     refusal(Reason::DefinitionInUse, message).with("name", name).with("used_by", user)
@@ -467,7 +471,8 @@ fn admit_query(
     queries: &[Assignment],
     new: &Assignment,
 ) -> Result<(), Refusal> {
-    let (mut reached, mut others) = (vec![new], Vec::from_iter(queries));
+    let mut reached = vec![new];
+    let mut others = Vec::from_iter(queries);
     while let Some(writer) = reached.pop() {
         if new.streams.input_views.contains(&writer.id) {
             return Err(invalid("the query would read its own output through a materialized view"));
@@ -519,7 +524,8 @@ impl Command for DropDefinition {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, all) = (&self.name, load_all(buffer, Table::Definition)?);
+        let name = &self.name;
+        let all = load_all(buffer, Table::Definition)?;
         let old = match find(&all, name) {
             Some(old) if old.kind == self.kind => old,
             Some(old) => {

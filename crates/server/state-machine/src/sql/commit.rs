@@ -71,7 +71,8 @@ impl Command for CommitQuery {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Result<Option<Outcome>, Error> {
-        let (id, mut roster) = (self.query_id, Roster::load(buffer)?);
+        let id = self.query_id;
+        let mut roster = Roster::load(buffer)?;
         let Some(at) = roster.queries.iter().position(|query| query.id == id) else {
             return done(Done {});
         };
@@ -141,7 +142,9 @@ fn store(
     part: &CommitQuery,
     stream: &str,
 ) -> Option<AppendRequest> {
-    let (id, sequence, is_last) = (part.query_id, row.sequence, part.progress.is_some());
+    let id = part.query_id;
+    let sequence = row.sequence;
+    let is_last = part.progress.is_some();
     let mut staged = Staged { epoch: part.epoch, from: sequence, ..Staged::default() };
     plant!(AbandonedPartsKept => staged = row.staged.take().unwrap_or(staged));
     match row.staged.take() {
@@ -166,11 +169,14 @@ fn store(
     };
     if part.full {
         discard(buffer, id, row.chain_from..staged.from);
-        (row.chain_from, row.chain_bytes) = (staged.from, 0);
+        row.chain_from = staged.from;
+        row.chain_bytes = 0;
     }
     row.chain_bytes += staged.bytes;
-    (row.output_from, row.output_to) = (staged.from, staged.output_to);
-    (row.progress, row.has_started) = (progress, true);
+    row.output_from = staged.from;
+    row.output_to = staged.output_to;
+    row.progress = progress;
+    row.has_started = true;
     row.cursors.clone_from(&part.cursors);
     row.commit_time = Some(buffer.time_of_day().to_timestamp());
     append
@@ -205,8 +211,10 @@ impl View {
         from: u64,
     ) -> Result<Option<(Vec<u8>, u64)>, StoreError> {
         let row = QueryRow::load(self.reader().as_ref(), id)?;
-        let (start, end) = (state_key(id, from.max(row.chain_from)), state_key(id, u64::MAX));
-        let (mut checkpoint, mut begun) = (Vec::new(), None);
+        let start = state_key(id, from.max(row.chain_from));
+        let end = state_key(id, u64::MAX);
+        let mut checkpoint = Vec::new();
+        let mut begun = None;
         for stored in self.reader().scan(&start, Some(&end)) {
             let (key, value) = stored?;
             let chunk: Chunk = write_buffer::decode(value)?;

@@ -62,7 +62,8 @@ impl View {
         check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX)?;
         let range = key("").prefix();
         let start = page_start(range.start, &key(&request.page_token));
-        let (mut page, mut bytes) = (ListDefinitionsResponse::default(), 0);
+        let mut page = ListDefinitionsResponse::default();
+        let mut bytes = 0;
         for row in
             self.scan_visible(Kind::Sql, key(""), quorate_types::KeyRange { start, end: range.end })
         {

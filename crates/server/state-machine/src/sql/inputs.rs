@@ -100,7 +100,8 @@ pub(crate) fn tombstones_removed(
 
 /// The queries that read a stream.
 fn readers(reader: &dyn Reader, lengths: &Numbers, stream: &str) -> Result<Vec<u64>, StoreError> {
-    let (name, mut ids) = (stream.as_bytes(), Vec::new());
+    let name = stream.as_bytes();
+    let mut ids = Vec::new();
     let prefixes = lengths.all.iter().map_while(|&length| name.get(..length as usize));
     for key in prefixes.map(|prefix| input_key(true, prefix)).chain([input_key(false, name)]) {
         ids.extend(load::<Numbers>(reader, &key)?.unwrap_or_default().all);
@@ -120,7 +121,8 @@ pub(crate) fn appended(buffer: &mut WriteBuffer<'_>, first_block: usize) -> Resu
     let blocks = &buffer.applied.events[first_block..];
     let mut new = BTreeMap::new();
     for run in blocks.chunk_by(|one, next| one.stream() == next.stream()) {
-        let (first, last) = (*run[0].positions().start(), *run[run.len() - 1].positions().end());
+        let first = *run[0].positions().start();
+        let last = *run[run.len() - 1].positions().end();
         for query in readers(buffer, &lengths, run[0].stream())? {
             new.entry(query).or_insert((first, last)).1 = last;
         }

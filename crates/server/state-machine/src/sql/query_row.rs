@@ -172,7 +172,8 @@ fn forget_payer(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError>
 pub(crate) fn has_dropped_rows(buffer: &WriteBuffer<'_>, entry: u64) -> Result<bool, StoreError> {
     // Each chunk of output has one of a checkpoint, and both are deleted together.
     for table in [Table::View, Table::QueryState] {
-        let (mut start, end) = (Key::of(table), Key::of(table).prefix().end);
+        let mut start = Key::of(table);
+        let end = Key::of(table).prefix().end;
         loop {
             let first = buffer.scan(&start, end.as_deref()).next().transpose()?;
             let Some((key, _)) = first else { break };
@@ -206,7 +207,9 @@ pub(crate) fn sweep(
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::QuerySweep, key);
     let mut fields = Fields::of_value(key);
-    let (id, from, to) = (fields.u64()?, fields.u64()?, fields.u64()?);
+    let id = fields.u64()?;
+    let from = fields.u64()?;
+    let to = fields.u64()?;
     let mut rest = from;
     while rest < to.min(from.saturating_add(SWEPT_PER_TIMER)) {
         // The count of a namespace's usage reads each chunk that is deleted.

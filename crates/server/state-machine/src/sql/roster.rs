@@ -91,7 +91,8 @@ impl Assignment {
     }
 
     pub(super) const fn disown(&mut self) {
-        (self.node, self.epoch) = (0, 0);
+        self.node = 0;
+        self.epoch = 0;
     }
 
     pub(crate) fn reads(&self, stream: &str) -> bool {
@@ -165,8 +166,8 @@ impl Roster {
     fn assign_one(&mut self, epoch: u64) -> Option<()> {
         let count = |node| self.queries.iter().filter(|query| query.node == node).count();
         let counts = self.offers.keys().map(|&node| (count(node), node));
-        let ((min_count, least_loaded), (max_count, most_loaded)) =
-            (counts.clone().min()?, counts.max()?);
+        let (min_count, least_loaded) = counts.clone().min()?;
+        let (max_count, most_loaded) = counts.max()?;
         let of =
             |node| self.queries.iter().position(|query| query.node == node && query.needs_owner());
         let at = of(0).or_else(|| of(most_loaded).filter(|_| max_count > min_count + 1))?;
@@ -237,7 +238,8 @@ impl View {
     /// The share of a node. `session` is from the outcome of the last `AssignQueries` of the node's
     /// current process; 0 before the first.
     pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<QueryShare, StoreError> {
-        let (node_id, session_id) = (node.value(), session.value());
+        let node_id = node.value();
+        let session_id = session.value();
         let mut roster = Roster::load(self.reader().as_ref())?;
         let paused = roster.queries.iter().filter(|query| query.is_stopped()).count();
         if !roster.queries.iter().any(Assignment::needs_owner) {

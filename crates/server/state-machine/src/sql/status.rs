@@ -100,7 +100,8 @@ fn pause(
     reason: &str,
     how: Pause,
 ) -> Result<(), StoreError> {
-    let (mut roster, mut row) = (Roster::load(buffer)?, QueryRow::load(buffer, id)?);
+    let mut roster = Roster::load(buffer)?;
+    let mut row = QueryRow::load(buffer, id)?;
     if !row.has_started {
         // The query starts with the oldest event that is retained now.
         row.has_started = true;
@@ -205,7 +206,8 @@ fn resume(
         }
         return Ok(changed);
     }
-    let (old, new) = (row.options, request.options.unwrap_or_default());
+    let old = row.options;
+    let new = request.options.unwrap_or_default();
     row.options = QueryOptions {
         max_state_bytes: new.max_state_bytes.or(old.max_state_bytes),
         max_memory_bytes: new.max_memory_bytes.or(old.max_memory_bytes),
@@ -225,7 +227,9 @@ fn resume(
         row.awaits.clear();
         row.reason.clear();
         buffer.save(query_key(query.id), &row);
-        (query.paused, query.draining, query.awaited_bytes) = (false, false, 0);
+        query.paused = false;
+        query.draining = false;
+        query.awaited_bytes = 0;
         // An owner reads the options once, so they need a new epoch.
         query.disown();
         roster.save(buffer)?;

@@ -54,7 +54,9 @@ pub(super) fn add(
     query: Assignment,
     command: &CreateDefinition,
 ) -> Result<(), Error> {
-    let (id, start_after, last) = (query.id, command.start_after, buffer.head.position.value());
+    let id = query.id;
+    let start_after = command.start_after;
+    let last = buffer.head.position.value();
     if start_after > last {
         let message = format!("`start_after` is {start_after}, but the last position is {last}");
         return Err(invalid(message).into());
@@ -112,7 +114,8 @@ pub(super) fn swap_if_due(
         && (row.progress.caught_up
             || position >= QueryRow::load(buffer, old.id)?.progress.position);
     if is_due {
-        let (key, old_id) = (replacement_key(&new.name), old.id);
+        let key = replacement_key(&new.name);
+        let old_id = old.id;
         let definition = buffer.get(&key)?.ok_or_else(|| miscounted("replacements"))?;
         buffer.put(definition_key(&new.name), definition);
         buffer.delete(key);

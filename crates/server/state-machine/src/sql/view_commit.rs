@@ -87,7 +87,8 @@ pub(super) fn store(
             view.pass_input(progress.position);
             let has_cursor = |id: &u64| part.cursors.iter().any(|cursor| cursor.view_id == *id);
             view.lacks_cursor = !query.streams.input_views.iter().all(has_cursor);
-            (view.is_whole, row.is_folding) = (!part.partial, view.is_folding);
+            view.is_whole = !part.partial;
+            row.is_folding = view.is_folding;
         }
         if view.totals.next_change > first {
             trim(buffer, (roster, query), &mut view, first)?;

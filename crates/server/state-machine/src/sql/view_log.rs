@@ -38,13 +38,17 @@ pub(super) fn append(
     changes: Vec<ViewChange>,
 ) -> u64 {
     let end = first + changes.len() as u64;
-    let (mut chunk, mut chunk_bytes, mut counted) = (Chunk::default(), 0, 0);
+    let mut chunk = Chunk::default();
+    let mut chunk_bytes = 0;
+    let mut counted = 0;
     for (number, change) in (first..).zip(changes) {
         chunk_bytes += change.encoded_len();
         chunk.changes.push(change);
         if chunk_bytes >= VIEW_CHUNK_BYTES || number + 1 == end {
-            let (key, value) = (chunk_key(id, number), core::mem::take(&mut chunk).encode_to_vec());
-            (chunk_bytes, counted) = (0, counted + counted_bytes(&key, &value));
+            let key = chunk_key(id, number);
+            let value = core::mem::take(&mut chunk).encode_to_vec();
+            chunk_bytes = 0;
+            counted = counted + counted_bytes(&key, &value);
             buffer.put(key, value);
         }
     }
@@ -64,7 +68,8 @@ pub(super) fn read(
     numbers: core::ops::Range<u64>,
     bytes_max: usize,
 ) -> Result<Vec<ViewChange>, StoreError> {
-    let (mut changes, mut bytes) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut bytes = 0;
     for row in reader.scan(&chunk_key(id, numbers.start), Some(&chunk_key(id, numbers.end))) {
         let (key, value) = row?;
         let chunk: Chunk = decode(value)?;

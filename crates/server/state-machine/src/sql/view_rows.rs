@@ -133,7 +133,8 @@ impl ViewRow {
     /// Records that it has read its streams through a position.
     pub(super) fn pass_input(&mut self, position: u64) {
         if position >= self.last_input {
-            (self.first_input, self.last_input) = (0, 0);
+            self.first_input = 0;
+            self.last_input = 0;
         } else {
             self.first_input = self.first_input.max(position + 1);
         }
@@ -149,7 +150,8 @@ impl ViewRow {
     ) -> Result<(), Error> {
         let is_staged = self.staged.is_some() || !(is_last || changes.is_empty());
         let mut totals = self.staged.unwrap_or(self.totals);
-        let (mut logged, mut read_bytes) = (Vec::with_capacity(changes.len()), 0);
+        let mut logged = Vec::with_capacity(changes.len());
+        let mut read_bytes = 0;
         for change in changes {
             let before = get(buffer, id, &change.key, is_staged)?.unwrap_or_default();
             // The command has each old row too, so this bound holds unless those are wrong.
@@ -161,10 +163,12 @@ impl ViewRow {
                 0 => (0, 0),
                 bytes => (1, (change.key.len() + bytes) as u64),
             };
-            let (old, new) = (size(&before), size(&change.after));
+            let old = size(&before);
+            let new = size(&change.after);
             let rest = totals.rows.checked_sub(old.0).zip(totals.bytes.checked_sub(old.1));
             let (rows, bytes) = rest.ok_or_else(|| miscounted("changes of a view"))?;
-            (totals.rows, totals.bytes) = (rows + new.0, bytes + new.1);
+            totals.rows = rows + new.0;
+            totals.bytes = bytes + new.1;
             if is_staged {
                 buffer.put_copy(overlay_key(id, &change.key), &change.after);
             } else {
@@ -175,7 +179,9 @@ impl ViewRow {
         totals.log_bytes += view_log::append(buffer, id, totals.next_change, logged);
         totals.next_change += changes.len() as u64;
         if is_last {
-            (self.totals, self.staged, self.is_folding) = (totals, None, is_staged);
+            self.totals = totals;
+            self.staged = None;
+            self.is_folding = is_staged;
         } else if is_staged {
             self.staged = Some(totals);
         }
@@ -188,7 +194,8 @@ impl ViewRow {
             set(buffer, id, &key[VIEW_PREFIX_BYTES..], row);
         };
         if self.drain(buffer, overlay_key(id, b"").prefix(), fold)? {
-            (self.is_folding, self.resume_from) = (false, Bytes::new());
+            self.is_folding = false;
+            self.resume_from = Bytes::new();
         }
         Ok(())
     }
@@ -203,7 +210,8 @@ impl ViewRow {
     ) -> Result<(), StoreError> {
         while self.totals.log_bytes > kept_bytes && self.first_change < before {
             let (key, chunk) = view_log::chunk_with(buffer, id, self.first_change)?;
-            let (next, bytes) = (last_number(&key)? + 1, counted_bytes(&key, &chunk));
+            let next = last_number(&key)? + 1;
+            let bytes = counted_bytes(&key, &chunk);
             if next > before {
                 break;
             }
@@ -247,7 +255,8 @@ impl ViewRow {
                 return Ok(false);
             }
         }
-        (self.is_abandoned, self.resume_from) = (false, Bytes::new());
+        self.is_abandoned = false;
+        self.resume_from = Bytes::new();
         Ok(true)
     }
 
@@ -263,7 +272,9 @@ impl ViewRow {
         if range.is_empty() {
             return Ok(true);
         }
-        let (mut rows, mut work, mut next) = (Vec::new(), buffer.removal_work, None);
+        let mut rows = Vec::new();
+        let mut work = buffer.removal_work;
+        let mut next = None;
         for row in buffer.scan(&range.start, range.end.as_deref()) {
             let row = row?;
             if work >= buffer.config.limits.keys && !rows.is_empty() {
@@ -320,8 +331,10 @@ impl ViewRow {
         let mut rows = scan(row_key, &Bytes::new());
         let overlay = self.shows_overlay().then(|| scan(overlay_key, &self.resume_from));
         let mut overlay = overlay.into_iter().flatten();
-        let (mut old, mut new) = (rows.next().transpose()?, overlay.next().transpose()?);
-        let (mut page, mut bytes) = (ViewPage::default(), 0);
+        let mut old = rows.next().transpose()?;
+        let mut new = overlay.next().transpose()?;
+        let mut page = ViewPage::default();
+        let mut bytes = 0;
         loop {
             let old_key = old.as_ref().map(|(key, _)| key);
             let first = new.take_if(|(key, _)| old_key.is_none_or(|old| *key <= *old));

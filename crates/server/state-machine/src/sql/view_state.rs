@@ -159,7 +159,8 @@ impl View {
         last: u64,
         known: &mut BTreeMap<u64, u64>,
     ) -> Result<u64, StoreError> {
-        let (reader, committed) = (self.reader().as_ref(), row.progress.position);
+        let reader = self.reader().as_ref();
+        let committed = row.progress.position;
         if !view.is_whole || committed >= last || view.lacks_cursor {
             return Ok(committed);
         }

@@ -116,8 +116,10 @@ impl Recount<'_> {
     fn streams(&self) -> Result<(), StoreError> {
         let mut blocks = 0;
         for (key, row) in self.rows(Key::of(Table::Stream))? {
-            let (name, row) = (text(&key[1..])?, decode::<StreamRow>(row)?);
-            let (mut events, mut bytes) = (0, 0);
+            let name = text(&key[1..])?;
+            let row = decode::<StreamRow>(row)?;
+            let mut events = 0;
+            let mut bytes = 0;
             for span in spans(self.reader, &row, 1) {
                 let block = span?.block(self.reader)?;
                 blocks += 1;
@@ -138,9 +140,11 @@ impl Recount<'_> {
 
     fn leases(&self) -> Result<(), StoreError> {
         for (key, row) in self.rows(Key::of(Table::LeaseSize))? {
-            let (session, size) = (Fields::of_key(&key).u64()?, decode::<LeaseSize>(row)?);
+            let session = Fields::of_key(&key).u64()?;
+            let size = decode::<LeaseSize>(row)?;
             let bound = Key::of(Table::Bound).u64(session).u8(Keyspace::User.byte());
-            let (start, keys) = (bound.len(), self.rows(bound)?);
+            let start = bound.len();
+            let keys = self.rows(bound)?;
             self.equal("a lease's keys", size.keys, keys.len() as u64)?;
             let bytes = keys.iter().map(|(key, _)| (key.len() - start) as u64).sum();
             self.equal("a lease's bytes", size.bytes, bytes)?;

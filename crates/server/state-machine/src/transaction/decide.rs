@@ -154,11 +154,14 @@ fn commit(
     (id, session): (TransactionId, &SessionRow),
     request: &CommitRequest,
 ) -> Result<DecisionRow, Error> {
-    let (mut row, namespace) = (DecisionRow::default(), session.namespace.as_str());
+    let mut row = DecisionRow::default();
+    let namespace = session.namespace.as_str();
     retention::check_histories(buffer, namespace, id)?;
     for branch in &request.branches {
-        let (resource, number) = (branch.resource.as_ref().expect(CHECKED), branch.number);
-        let (name, mut known) = (&resource.name, registered(buffer, resource)?);
+        let resource = branch.resource.as_ref().expect(CHECKED);
+        let number = branch.number;
+        let name = &resource.name;
+        let mut known = registered(buffer, resource)?;
         let limit = buffer.config.unfinished_max;
         if known.unfinished >= limit {
             let reason = format!(
@@ -189,7 +192,8 @@ fn commit(
         return Ok(aborted("COMPARISON_FAILED", "a comparison of its keys did not match"));
     }
     if let Some(events) = written.events {
-        (row.first_position, row.last_position) = (events.first_position, events.last_position);
+        row.first_position = events.first_position;
+        row.last_position = events.last_position;
     }
     row.revision = written.keys.as_ref().map_or(0, |keys| keys.revision);
     buffer.committed_keys = written.keys;
@@ -206,7 +210,8 @@ fn count_branch(
     if namespace.is_empty() {
         return Ok(None);
     }
-    let (own, all) = (Shared::Branches.count(buffer, namespace)?, u64::from(unfinished));
+    let own = Shared::Branches.count(buffer, namespace)?;
+    let all = u64::from(unfinished);
     let is_shared = prefix_namespace(resource) != Some(namespace);
     if own >= buffer.config.shares.unfinished
         || (is_shared && own.min(all) + all >= u64::from(buffer.config.unfinished_max))
@@ -347,7 +352,8 @@ fn store(
     (id, session): (TransactionId, &SessionRow),
     mut row: DecisionRow,
 ) -> Result<IdState, StoreError> {
-    (row.user, row.time_ms) = (session.user, buffer.now.as_millis());
+    row.user = session.user;
+    row.time_ms = buffer.now.as_millis();
     row.namespace.clone_from(&session.namespace);
     buffer.save(decision_key(id), &row);
     buffer.counters.decisions.commits += u64::from(row.is_committed());

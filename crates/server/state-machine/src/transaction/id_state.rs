@@ -133,11 +133,13 @@ impl IdState {
                             .any(|of| is_other_user.may_read(Kind::Resource, &of.name))
                     });
                 } else {
-                    (transaction.reason, transaction.revision) = (row.reason, row.revision);
-                    (transaction.first_position, transaction.last_position) =
-                        (row.first_position, row.last_position);
+                    transaction.reason = row.reason;
+                    transaction.revision = row.revision;
+                    transaction.first_position = row.first_position;
+                    transaction.last_position = row.last_position;
                 }
-                (transaction.cause, transaction.branches) = (row.cause, row.branches);
+                transaction.cause = row.cause;
+                transaction.branches = row.branches;
                 transaction.decide_time = Some(to_time_of_day(head, row.time_ms).to_timestamp());
                 return transaction;
             }

@@ -77,7 +77,8 @@ impl View {
         let resource = check_resource(request.resource.as_ref())?;
         let branches = parse_branches(&request.branches, BATCH_MAX)?;
         let row = registered(reader, resource)?;
-        let (mut response, mut verdicts) = (ResolveResponse::default(), Verdicts::new(self));
+        let mut response = ResolveResponse::default();
+        let mut verdicts = Verdicts::new(self);
         if branches.is_empty() {
             let report: Option<ReportRow> = load(reader, &report_key(&resource.name))?;
             let head = self.head()?;
@@ -98,7 +99,8 @@ impl View {
         &self,
         request: &DescribeRequest,
     ) -> Result<DescribeResponse, Error> {
-        let (reader, id) = (self.reader().as_ref(), parse_id(&request.transaction_id)?);
+        let reader = self.reader().as_ref();
+        let id = parse_id(&request.transaction_id)?;
         let (head, counters) = head::load(reader)?;
         let entry_number = counters.id_base.saturating_add(head.index.value());
         let id_state = IdState::of_assigned(reader, id, entry_number)?;
@@ -133,10 +135,11 @@ impl View {
         } else if !request.page_token.is_empty() {
             return Err(invalid("`page_token` is not from an earlier response").into());
         }
-        let (head, size) = (self.head()?, page_size(request.page_size));
+        let head = self.head()?;
+        let size = page_size(request.page_size);
         let read_time = Some(head.time_of_day().to_timestamp());
-        let (mut response, mut token) =
-            (ListResponse { read_time, ..ListResponse::default() }, String::new());
+        let mut response = ListResponse { read_time, ..ListResponse::default() };
+        let mut token = String::new();
         let mut verdicts = Verdicts::new(self);
         for resource in self.resources(range) {
             let (name, row) = resource?;
@@ -180,11 +183,13 @@ impl View {
     ) -> Result<ListResourcesResponse, Error> {
         let mut range = resource_key(&request.prefix).prefix();
         range.start = page_start(range.start, &resource_key(&request.page_token));
-        let (head, size) = (self.head()?, page_size(request.page_size));
+        let head = self.head()?;
+        let size = page_size(request.page_size);
         let time = |time_ms| to_time_of_day(&head, time_ms).to_timestamp();
         let read_time = Some(head.time_of_day().to_timestamp());
         let mut response = ListResourcesResponse { read_time, ..ListResourcesResponse::default() };
-        let (mut read, mut last) = (0, String::new());
+        let mut read = 0;
+        let mut last = String::new();
         for resource in self.resources(range) {
             let (name, row) = resource?;
             if response.resources.len() == size || read >= PAGE_BRANCHES_MAX {
@@ -214,7 +219,8 @@ impl View {
     /// Counts decisions and what is in doubt. Reads each resource and each unfinished branch.
     pub fn transaction_counts(&self) -> Result<TransactionCounts, StoreError> {
         let (head, counters) = head::load(self.reader().as_ref())?;
-        let (commits, aborts) = (counters.decisions.commits, counters.decisions.aborts);
+        let commits = counters.decisions.commits;
+        let aborts = counters.decisions.aborts;
         let mut counts = TransactionCounts { commits, aborts, ..TransactionCounts::default() };
         let earlier = |known: Option<LogTime>, time_ms: Option<u64>| {
             known.into_iter().chain(time_ms.map(|time_ms| to_time_of_day(&head, time_ms))).min()

@@ -82,7 +82,8 @@ impl Command for RegisterResourceRequest {
         }
         let counts = names.iter().map(|name| (name.as_str(), 1));
         check_share(buffer, name, ("resources", RESOURCES_MAX), counts)?;
-        let (id, create_ms) = (canonical(&resource.resource_id), buffer.now.as_millis());
+        let id = canonical(&resource.resource_id);
+        let create_ms = buffer.now.as_millis();
         buffer.save(resource_key(name), &ResourceRow { id, create_ms, unfinished: 0 });
         done(RegisterResourceResponse { created: true })
     }
@@ -108,7 +109,8 @@ impl Command for DeleteResourceRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (name, key) = (&self.name, resource_key(&self.name));
+        let name = &self.name;
+        let key = resource_key(&self.name);
         let Some(mut row) = buffer.load::<ResourceRow>(&key)? else {
             return Err(resource_not_found(name).into());
         };
@@ -121,7 +123,8 @@ impl Command for DeleteResourceRequest {
             let refusal = refusal(Reason::ResourceInUse, message).with("resource", name);
             return Err(refusal.with("unfinished_count", count).into());
         }
-        let (table, mut branches) = (unfinished_of(name), Vec::new());
+        let table = unfinished_of(name);
+        let mut branches = Vec::new();
         for stored in buffer.scan_prefix(table.clone()).take(BATCH_MAX.min(count as usize)) {
             branches.push(decode_branch(&stored?.0[table.len()..])?);
         }
@@ -255,7 +258,8 @@ impl Command for ReportRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let resource = self.resource.as_ref().expect(CHECKED);
         registered(buffer, resource)?;
-        let (key, now) = (report_key(&resource.name), buffer.now.as_millis());
+        let key = report_key(&resource.name);
+        let now = buffer.now.as_millis();
         let before: ReportRow = buffer.load(&key)?.unwrap_or_default();
         let mut report =
             ReportRow { time_ms: now, branches: Vec::new(), omitted: self.omitted_count };
@@ -279,10 +283,12 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
     use crate::core::{Key, Table, decode, tenant::share};
 
     for (key, row) in recount.rows(resource_key(""))? {
-        let (name, count) = (text(&key[1..])?, decode::<ResourceRow>(row)?.unfinished.into());
+        let name = text(&key[1..])?;
+        let count = decode::<ResourceRow>(row)?.unfinished.into();
         recount.equal_rows(&format!("the branches in {name:?}"), count, unfinished_of(&name))?;
     }
-    let (mut branches, mut histories) = (Vec::new(), Vec::new());
+    let mut branches = Vec::new();
+    let mut histories = Vec::new();
     for (_, row) in recount.rows(Key::of(Table::Decision))? {
         let row: DecisionRow = decode(row)?;
         let unfinished = row.branches.iter().filter(|branch| !branch.finished);

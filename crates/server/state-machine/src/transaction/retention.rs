@@ -106,7 +106,8 @@ fn add_to_share(
     row: &FinishedRow,
 ) -> Result<bool, StoreError> {
     let mut queue = Queue::load(buffer, Shared::Decisions, namespace)?;
-    let (was_empty, share) = (queue.count() == 0, buffer.config.shares.decisions);
+    let was_empty = queue.count() == 0;
+    let share = buffer.config.shares.decisions;
     queue.push(buffer, row, row.bytes);
     for _ in 0..DROPPED_PER_ENTRY.min(queue.count() - 1) {
         if queue.count() <= share && queue.bytes() <= share * DECISION_BYTES {
@@ -194,7 +195,8 @@ pub(crate) fn overdue_decisions(
         "" => Key::of(Table::FinishedDecision).prefix(),
         name => Shared::Decisions.items(name).prefix(),
     };
-    let (window, mut count) = (MachineConfig::default().decision_window, 0);
+    let window = MachineConfig::default().decision_window;
+    let mut count = 0;
     for row in reader.scan(&range.start, range.end.as_deref()).take(max) {
         if LogTime::from_millis(decode::<FinishedRow>(row?.1)?.time_ms).after(window) > now {
             break;

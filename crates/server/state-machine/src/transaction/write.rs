@@ -99,9 +99,12 @@ pub(super) fn write(
         let done = txn(buffer, keys)?;
         buffer.budget.check(0)?;
         buffer.budget = Budget::new(buffer.config.limits);
-        (response.succeeded, response.keys) = (done.succeeded, Some(done));
+        response.succeeded = done.succeeded;
+        response.keys = Some(done);
     }
-    if let Some(events) = events.filter(|_| response.succeeded) {
+    if let Some(events) = events
+        && response.succeeded
+    {
         let done = event::append(buffer, events)?;
         // An append would succeed without an effect, but the keys would be written a second time.
         if done.duplicate {
@@ -113,7 +116,8 @@ pub(super) fn write(
 }
 
 fn appended_before(request: &AppendRequest, first: &AppendResponse) -> Refusal {
-    let (id, stream) = (&request.events[0].id, &first.stream);
+    let id = &request.events[0].id;
+    let stream = &first.stream;
     let message = format!(
         "event {id} is in stream \"{stream}\" already, so nothing was written: give each new event a \
          new id"

@@ -86,7 +86,8 @@ impl DamagedMember {
 
 /// The rows in a directory, with the incremental snapshot that a start would complete.
 fn state(directory: &Path) -> Result<Arc<dyn Reader>, StoreError> {
-    let (file, delta) = (directory.join(STATE_FILE), directory.join(DELTA_FILE));
+    let file = directory.join(STATE_FILE);
+    let delta = directory.join(DELTA_FILE);
     if !file.exists() {
         return Err(StoreError::Corrupt(format!("{} is missing", file.display())));
     }
@@ -120,7 +121,8 @@ fn rebuilt(rows: &Arc<dyn Reader>, log: &Path, config: MachineConfig) -> Option<
 
 /// Finds the entries after a machine's state, or returns why that is not possible.
 fn tail(directory: &Path, machine: &Machine) -> Result<Tail, String> {
-    let (head, files) = (machine.head(), DiskFiles::read_only(directory));
+    let head = machine.head();
+    let files = DiskFiles::read_only(directory);
     let state = LogStart { index: head.index, term: head.term, time: head.time };
     let log = match ReadOnlyLog::open(files.clone()) {
         Ok(log) => log,
@@ -144,7 +146,9 @@ fn tail(directory: &Path, machine: &Machine) -> Result<Tail, String> {
     let term = (state.index <= log.last).then(|| log.term(state.index)).transpose();
     let follows = term.map_err(|error| without_advice(&error))? == Some(state.term);
     let last = if follows { log.last } else { state.index };
-    let (committed, is_torn, mut next) = (log.commit.min(last), log.is_torn, state.index.next());
+    let committed = log.commit.min(last);
+    let is_torn = log.is_torn;
+    let mut next = state.index.next();
     let runs = core::iter::from_fn(move || {
         let run = (next <= last).then(|| log.reader.read(next..=last, RUN_BYTES))?;
         next =
@@ -160,7 +164,8 @@ fn replay(
     tail: Tail,
     until: Option<LogIndex>,
 ) -> Result<Vec<Skipped>, StoppedError> {
-    let (Tail { committed, last, is_torn, mut entries }, first) = (tail, machine.head().index);
+    let Tail { committed, last, is_torn, mut entries } = tail;
+    let first = machine.head().index;
     let mut why = match until {
         None => format!("they are not known to be committed; --until {last} takes them"),
         Some(until) if (first..=last).contains(&until) => "they are after --until".to_owned(),

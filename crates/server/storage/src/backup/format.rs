@@ -171,7 +171,8 @@ pub(super) struct BackupReader<R> {
 impl<R: Read> BackupReader<R> {
     /// Reads the header.
     pub(super) fn open(input: R) -> Result<(Self, SnapshotHeader), FormatError> {
-        let (hash, digest) = (Xxh3::new(), None);
+        let hash = Xxh3::new();
+        let digest = None;
         let mut reader = Self { input, hash, offset: 0, chunks: 0, bytes: 0, digest };
         let mut magic = [0; 8];
         reader.read(&mut magic)?;
@@ -200,7 +201,8 @@ impl<R: Read> BackupReader<R> {
 
     /// The next chunk; `None` after a valid trailer that nothing follows.
     pub(super) fn chunk(&mut self) -> Result<Option<Vec<u8>>, FormatError> {
-        let (start, before) = (self.offset, self.hash.digest128());
+        let start = self.offset;
+        let before = self.hash.digest128();
         let (tag, body) = self.element()?;
         match tag {
             CHUNK => {
@@ -245,7 +247,8 @@ impl<R: Read> BackupReader<R> {
         let at = self.offset;
         let mut start = [0; 5];
         self.read(&mut start)?;
-        let (tag, length) = (start[0], number(&start[1..]));
+        let tag = start[0];
+        let length = number(&start[1..]);
         let fits = match tag {
             HEADER => length <= HEADER_BYTES_MAX,
             CHUNK => length <= CHUNK_BYTES_MAX,

@@ -203,7 +203,8 @@ impl StandbyDir {
     /// If the disk fails.
     pub fn promote(self, node_id: NodeId) -> Result<(), StandbyError> {
         self.remove_next()?;
-        let (path, incarnation) = (&self.path, Incarnation::new(quorate_runtime::random()));
+        let path = &self.path;
+        let incarnation = Incarnation::new(quorate_runtime::random());
         Disks::new().write(path)?;
         Identity { node_id, incarnation, cluster_id: None, log_begun: false }.write(path)?;
         fs::rename(path.join(STANDBY_FILE), path.join(PROMOTED_FILE))

@@ -105,16 +105,19 @@ impl StoppedMember {
         let log = ReadOnlyLog::open(DiskFiles::read_only(&path.join(WAL_DIRECTORY)))?;
         let store = copy_state(&path.join(STATE_DIRECTORY), beside)?;
         let machine = Machine::open(Arc::new(store), config)?;
-        let (term, index) = (machine.head().term, machine.head().index);
+        let term = machine.head().term;
+        let index = machine.head().index;
         if index < log.start.index {
-            let (path, start) = (path.display(), log.start.index);
+            let path = path.display();
+            let start = log.start.index;
             let what = format!("the state in {path} from index {} to {start}", index.next());
             return Err(Error::Missing { what }.into());
         }
         // As at a start: a state that is not part of the log is a snapshot that has replaced it.
-        let (last, committed) = match index <= log.last && log.term(index)? == term {
-            true => ((log.term(log.last)?, log.last), log.commit.clamp(index, log.last)),
-            false => ((term, index), index),
+        let (last, committed) = if index <= log.last && log.term(index)? == term {
+            ((log.term(log.last)?, log.last), log.commit.clamp(index, log.last))
+        } else {
+            ((term, index), index)
         };
         Ok(Self { path: path.into(), machine, log, last, committed, _lock })
     }
@@ -142,7 +145,9 @@ impl StoppedMember {
         mut self,
         until: Option<LogIndex>,
     ) -> Result<(SnapshotHeader, SnapshotWriter), StoppedError> {
-        let (first, committed, (_, last)) = (self.machine.head().index, self.committed, self.last);
+        let first = self.machine.head().index;
+        let committed = self.committed;
+        let (_, last) = self.last;
         let until = match until {
             None if committed < last => return Err(StoppedError::Uncommitted { committed, last }),
             None => last,

@@ -114,7 +114,8 @@ impl SegmentHeader {
         let mut rest = Cursor(&bytes[8..]);
         // Magic, version, checksum and length of the header have the same position in every
         // version.
-        let (version, crc) = (rest.u32().expect("64 bytes"), rest.u32().expect("64 bytes"));
+        let version = rest.u32().expect("64 bytes");
+        let crc = rest.u32().expect("64 bytes");
         if bytes[..8] != MAGIC || crc != header_crc(bytes) {
             return HeaderRead::Invalid;
         }
@@ -160,8 +161,11 @@ impl BatchHeader {
     pub(super) fn decode_first(bytes: &[u8], id: SegmentId, offset: u64) -> Option<Self> {
         let bytes = bytes.get(..BATCH_HEADER)?;
         let mut rest = Cursor(bytes);
-        let (length, crc, kind) = (rest.u32()?, rest.u32()?, rest.u32()?);
-        let (chain, place) = (rest.u32()?, rest.u64()?);
+        let length = rest.u32()?;
+        let crc = rest.u32()?;
+        let kind = rest.u32()?;
+        let chain = rest.u32()?;
+        let place = rest.u64()?;
         let known = length == (BATCH_HEADER - 8) as u32 && kind == u32::from(KIND_BATCH);
         if !known || place != offset || crc != batch_crc(bytes, id.sequence) {
             return None;
@@ -367,7 +371,8 @@ impl Record {
             KIND_PURGE => Self::Purge(rest.start()?),
             KIND_STATE => {
                 let (hard, leader_term) = rest.hard()?;
-                let (start, last) = (rest.start()?, LogIndex::new(rest.u64()?));
+                let start = rest.start()?;
+                let last = LogIndex::new(rest.u64()?);
                 Self::State(LogState { hard, leader_term, start, last })
             }
             _ => return None,
@@ -418,7 +423,8 @@ impl<'a> Cursor<'a> {
         let count = self.u64()?;
         let mut entries = Vec::new();
         for _ in 0..count {
-            let (term, time) = (Term::new(self.u64()?), LogTime::from_millis(self.u64()?));
+            let term = Term::new(self.u64()?);
+            let time = LogTime::from_millis(self.u64()?);
             entries.push(Entry { index, term, time, payload: self.payload()? });
             index = index.next();
         }

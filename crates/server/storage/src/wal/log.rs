@@ -382,7 +382,9 @@ impl Wal {
         let file =
             |error| Error::io("write", self.files.path_of(&segment_name(place.sequence)), error);
         write_durably(tail, &self.buffer).map_err(file)?;
-        if let Some(previous) = self.full.back().filter(|_| is_full) {
+        if let Some(previous) = self.full.back()
+            && is_full
+        {
             previous.close(self.files.as_ref(), tail.salt)?;
         }
         tail.chain = chain;
@@ -454,7 +456,8 @@ impl Wal {
             assert!(oldest.sequence < self.tail.segment.sequence, "the tail is never freed");
             let next = self.full.get(1).unwrap_or(&self.tail.segment);
             assert_eq!(oldest.sequence + 1, next.sequence, "the segments of a log have no gap");
-            let (name, spare) = (segment_name(oldest.sequence), spare_name(oldest.sequence));
+            let name = segment_name(oldest.sequence);
+            let spare = spare_name(oldest.sequence);
             let standard = oldest.bytes == self.options.segment_bytes.next_multiple_of(SECTOR);
             let known = self.spares.iter().any(|kept| kept.name == spare);
             let is_recyclable = standard && !known && !self.is_wiped(oldest);

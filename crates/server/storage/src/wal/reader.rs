@@ -110,7 +110,8 @@ impl LogReader {
         bytes_max: usize,
     ) -> Result<Vec<Entry>, Error> {
         let (mut index, through) = range.into_inner();
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let missing = |index| Error::Missing { what: format!("entry {index} of the log") };
         while index <= through {
             let (span, next) = self.extents().find(index).ok_or_else(|| missing(index))?;
@@ -157,15 +158,18 @@ impl LogReader {
     fn load(&self, span: Span) -> (BTreeMap<LogIndex, Entry>, Option<Error>) {
         let name = segment_name(span.id.sequence);
         let place = |offset| usize::try_from(offset - span.start).expect("a batch fits in memory");
-        let (mut bytes, mut unreadable) = (vec![0; place(span.end)], BTreeSet::new());
+        let mut bytes = vec![0; place(span.end)];
+        let mut unreadable = BTreeSet::new();
         let file = self.files.open(&name);
         let read =
             file.and_then(|file| read_sectors(&*file, &mut bytes, span.start, &mut unreadable));
         if let Err(error) = read {
             return (BTreeMap::new(), Some(Error::io("read", self.files.path_of(&name), error)));
         }
-        let (mut found, mut doubtful) = (BTreeMap::new(), BTreeMap::new());
-        let (mut offset, mut damage) = (span.start, None);
+        let mut found = BTreeMap::new();
+        let mut doubtful = BTreeMap::new();
+        let mut offset = span.start;
+        let mut damage = None;
         while offset < span.end {
             let Some((entries, end)) = batch_entries(&bytes[place(offset)..], span.id, offset)
             else {
@@ -199,13 +203,15 @@ impl LogReader {
 fn batch_entries(batch: &[u8], id: SegmentId, offset: u64) -> Option<(Vec<Entry>, u64)> {
     let header = BatchHeader::decode_first(batch, id, offset)?;
     let mut records = batch[BATCH_HEADER..].get(..header.records_bytes)?;
-    let (mut chain, mut all) = (header.crc, Vec::new());
+    let mut chain = header.crc;
+    let mut all = Vec::new();
     while !records.is_empty() {
         let (length, crc) = check_record(records, chain)?;
         if let Record::Append { mut entries, .. } = Record::decode(&records[..length])? {
             all.append(&mut entries);
         }
-        (records, chain) = (&records[length..], crc);
+        records = &records[length..];
+        chain = crc;
     }
     Some((all, header.end(offset)))
 }

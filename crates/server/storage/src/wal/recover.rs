@@ -252,7 +252,8 @@ impl Reader<'_> {
         let sequence = header.id.sequence;
         let segment = Segment { sequence, bytes: bytes.len() as u64, last: LogIndex::ZERO };
         let proven = SegmentOffset::default();
-        let (offset, chain) = (SECTOR, header.chain);
+        let offset = SECTOR;
+        let chain = header.chain;
         let mut reached = ValidPrefix { segment, offset, chain, proven, damage: None };
         loop {
             match batch(bytes, header.id, reached.offset, reached.chain) {
@@ -272,7 +273,8 @@ impl Reader<'_> {
                         self.apply(&bytes[range], &mut reached.segment, span)
                             .map_err(|what| self.corrupt(sequence, offset, what))?;
                     }
-                    (reached.offset, reached.chain) = (batch.end, batch.chain);
+                    reached.offset = batch.end;
+                    reached.chain = batch.chain;
                     reached.proven = batch.durable;
                 }
             }
@@ -396,7 +398,8 @@ impl Reader<'_> {
     fn header(&self, sequence: u64, bytes: &[u8]) -> Result<Option<SegmentHeader>, Error> {
         match SegmentHeader::decode(bytes) {
             HeaderRead::Header(header) if header.id.sequence == sequence => {
-                let (found, stated) = (bytes.len() as u64, header.file_bytes);
+                let found = bytes.len() as u64;
+                let stated = header.file_bytes;
                 let is_complete = found == stated;
                 plant!(ShortSegmentAccepted => let is_complete = true);
                 if is_complete && found.is_multiple_of(SECTOR) {
@@ -457,7 +460,8 @@ pub(super) fn batch(
             return Some(Err(Damage { offset: start as u64, batch_end: batch.end }));
         };
         batch.records.push(start..start + length);
-        (start, batch.chain) = (start + length, crc);
+        start = start + length;
+        batch.chain = crc;
     }
     Some(Ok(batch))
 }

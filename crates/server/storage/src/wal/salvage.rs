@@ -84,7 +84,8 @@ struct ReadableSegment {
 
 impl ReadableSegment {
     fn load(files: &dyn Files, sequence: u64) -> Result<Self, Error> {
-        let (name, mut unreadable) = (segment_name(sequence), BTreeSet::new());
+        let name = segment_name(sequence);
+        let mut unreadable = BTreeSet::new();
         let mut read = || -> io::Result<Vec<u8>> {
             let file = files.open(&name)?;
             let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
@@ -98,7 +99,8 @@ impl ReadableSegment {
             HeaderRead::Header(header) if header.id.sequence == sequence => Some(header),
             HeaderRead::Header(_) | HeaderRead::Invalid => None,
             HeaderRead::UnknownVersion(version) => {
-                let (file, version) = (files.path_of(&name), version.into());
+                let file = files.path_of(&name);
+                let version = version.into();
                 return Err(Error::UnknownVersion { file, version });
             }
         };
@@ -170,7 +172,8 @@ impl Scan {
         if *self.salt.get_or_insert(salt) != salt {
             return None;
         }
-        let (bytes, sequence) = (&segment.bytes, segment.sequence);
+        let bytes = &segment.bytes;
+        let sequence = segment.sequence;
         let id = SegmentId { sequence, salt };
         if let Some(SegmentHeader { previous_end: offset, .. }) = segment.header {
             let sequence = sequence.saturating_sub(1);
@@ -244,14 +247,16 @@ fn connect(log: Replay, state: LogStart) -> Option<(LogState, Vec<Entry>)> {
         state
     };
     if hard.term < state.term {
-        (hard.term, hard.vote) = (state.term, None);
+        hard.term = state.term;
+        hard.vote = None;
     }
     Some((LogState { hard, leader_term, start, last: start.index }, entries))
 }
 
 /// A full segment with a whole log. Its size is never `spare_bytes`.
 fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], spare_bytes: u64) -> Vec<u8> {
-    let (mut bytes, mut chain) = (vec![0; SECTOR as usize], 0);
+    let mut bytes = vec![0; SECTOR as usize];
+    let mut chain = 0;
     let mut write = |put: &dyn Fn(&mut Vec<u8>)| {
         let mut batch = vec![0; BATCH_HEADER];
         put(&mut batch);
@@ -261,7 +266,8 @@ fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], spare_bytes: u64)
         bytes.append(&mut batch);
     };
     write(&|batch| format::put_state(batch, &log));
-    let (hard, last) = ((log.hard, log.leader_term), log.last.forward(entries.len() as u64));
+    let hard = (log.hard, log.leader_term);
+    let last = log.last.forward(entries.len() as u64);
     while !entries.is_empty() {
         let mut size = 0;
         let reaching = entries.iter().position(|entry| {

@@ -76,9 +76,11 @@ impl LogState {
         reset_to: Option<LogStart>,
         entries: &[Entry],
     ) -> Option<Self> {
-        (self.hard, self.leader_term) = (hard, leader_term);
+        self.hard = hard;
+        self.leader_term = leader_term;
         if let Some(start) = reset_to {
-            (self.start, self.last) = (start, start.index);
+            self.start = start;
+            self.last = start.index;
         }
         if let Some(from) = truncate_from {
             if from <= self.start.index {

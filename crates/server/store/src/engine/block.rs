@@ -51,17 +51,20 @@ impl Row {
     #[inline]
     pub(super) fn at(bytes: &[u8], mut offset: usize) -> Self {
         let mut number = || {
-            let (mut number, mut shift) = (0, 0);
+            let mut number = 0;
+            let mut shift = 0;
             loop {
                 let byte = bytes[offset];
                 number |= usize::from(byte & 0x7f) << shift;
-                (offset, shift) = (offset + 1, shift + 7);
+                offset = offset + 1;
+                shift = shift + 7;
                 if byte < 0x80 {
                     return number;
                 }
             }
         };
-        let (key_len, value_len) = (number(), number().checked_sub(1));
+        let key_len = number();
+        let value_len = number().checked_sub(1);
         Self { key: offset..offset + key_len, value_len }
     }
 

@@ -46,7 +46,8 @@ impl Reader for Saved {
 /// # Errors
 /// If the file cannot be opened, has an unknown format, or if its list of segments is damaged.
 pub fn read_only(files: &dyn Files, name: &str) -> Result<Arc<dyn Reader>> {
-    let (path, options) = (files.path_of(name), EngineOptions::default());
+    let path = files.path_of(name);
+    let options = EngineOptions::default();
     let failed = |error| crate::StoreError::Failed(format!("{path}: {error}"));
     let handles = [files.open(name).map_err(failed)?, files.open(name).map_err(failed)?];
     let context = Context::new(Space::new(path, handles, options.small() as u64), options);

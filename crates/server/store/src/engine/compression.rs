@@ -25,8 +25,11 @@ pub(super) fn pack(
     options: &EngineOptions,
     mut store: impl FnMut(&[u8], usize, &[Change<'_>]),
 ) {
-    let (mut encoder, mut plain, mut frame) = (CCtx::create(), Vec::new(), Vec::new());
-    let (stored_aim, mut aim) = (2 * options.block, options.decoded_block() / 2);
+    let mut encoder = CCtx::create();
+    let mut plain = Vec::new();
+    let mut frame = Vec::new();
+    let stored_aim = 2 * options.block;
+    let mut aim = options.decoded_block() / 2;
     while !rows.is_empty() {
         let usual = fitting(rows, options.block).max(1);
         let (taken, rest) = rows.split_at(fitting(rows, aim).min(LARGE_BLOCK_ROWS_MAX).max(usual));

@@ -240,7 +240,8 @@ impl Manifest {
         let (segments, lists, manifest) = Default::default();
         let mut loader = Loader { context, segments, lists, manifest };
         let (root, Root { runs, retained: roots }) = loader.list(root)?;
-        let (tables, mut retained) = (loader.tables(runs)?, Vec::new());
+        let tables = loader.tables(runs)?;
+        let mut retained = Vec::new();
         for root in roots {
             match loader.tables(root.runs) {
                 Err(StoreError::Corrupt(flaw)) => loader.manifest.flaws.push(flaw),
@@ -276,7 +277,8 @@ impl Manifest {
     /// Reads the superblocks and the lists from the disk. It rewrites a damaged superblock, and records
     /// the flaws of the lists.
     pub(super) fn verify(&mut self, context: &Context) -> Result<()> {
-        let (space, page) = (&context.space, self.superblock());
+        let space = &context.space;
+        let page = self.superblock();
         for offset in [0, PAGE] {
             if space.read_page(offset)? != page {
                 write_superblocks(space, &page, &[offset])?;
@@ -303,12 +305,14 @@ impl Manifest {
         tables: Arc<Tables>,
         retained: Vec<Retained>,
     ) -> Result<()> {
-        let (space, mut parts) = (&context.space, Parts::new());
+        let space = &context.space;
+        let mut parts = Parts::new();
         let mut root = self.describe(context, &tables, &mut parts)?;
         for Retained { tables, .. } in &retained {
             root.retained.push(self.describe(context, tables, &mut parts)?);
         }
-        let (root, sequence) = (Some(Stored::write(space, &root)?), self.sequence + 1);
+        let root = Some(Stored::write(space, &root)?);
+        let sequence = self.sequence + 1;
         let next = Self { sequence, tables, retained, parts, root, flaws: Vec::new() };
         space.file(|file| {
             plant!(CheckpointBeforeSync => return Ok(()));
@@ -324,7 +328,8 @@ impl Manifest {
         let mut root = Root::default();
         for (id, table) in tables {
             for run in &table.runs {
-                let (mut rest, mut pointers) = (&*run.segments, Vec::new());
+                let mut rest = &*run.segments;
+                let mut pointers = Vec::new();
                 while let Some((offsets, listed)) = self.first_part(context, rest, parts)? {
                     pointers.push(listed.stored.pointer());
                     rest = &rest[offsets.len()..];
@@ -349,8 +354,8 @@ impl Manifest {
         new: &Parts,
     ) -> Result<Option<(Arc<[u64]>, Listed)>> {
         let Some(first) = rest.first() else { return Ok(None) };
-        let (intact, start) =
-            (self.flaws.is_empty().then_some(&self.parts), [first.extent.offset()]);
+        let intact = self.flaws.is_empty().then_some(&self.parts);
+        let start = [first.extent.offset()];
         let from: (Bound<&[u64]>, Bound<&[u64]>) = (Bound::Included(&start[..]), Bound::Unbounded);
         let nearest = intact.and_then(|parts| parts.range::<[u64], _>(from).next());
         if let Some((offsets, listed)) = nearest.filter(|(_, listed)| listed.begins(rest)) {
@@ -399,7 +404,9 @@ fn decode_superblock(space: &Space, page: &[u8]) -> Result<Option<(u64, Pointer)
     let (body, mut checksum) = page.split_at(BODY_BYTES);
     let intact = xxh3_64(body) == checksum.get_u64_le();
     let Some(mut fields) = body.strip_prefix(MAGIC).filter(|_| intact) else { return Ok(None) };
-    let (format, sequence, len) = (fields.get_u32_le(), fields.get_u64_le(), fields.get_u16_le());
+    let format = fields.get_u32_le();
+    let sequence = fields.get_u64_le();
+    let len = fields.get_u16_le();
     if format != FORMAT {
         let advice = "use the version of Quorate that wrote it";
         return Err(space.error(format_args!("unknown format version {format}: {advice}")));

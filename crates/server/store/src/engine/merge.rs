@@ -171,10 +171,12 @@ impl Table {
         if self.runs[upper].is_stale {
             return true;
         }
-        let (overlap, upper) = (weight(self.overlapped(upper)), &self.runs[upper].segments);
-        let (ratio, cheap) = match thorough {
-            true => (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment),
-            false => (self.ratio(), context.options.small()),
+        let overlap = weight(self.overlapped(upper));
+        let upper = &self.runs[upper].segments;
+        let (ratio, cheap) = if thorough {
+            (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment)
+        } else {
+            (self.ratio(), context.options.small())
         };
         let wasted = self.skipped.load(Relaxed) * SKIP_BYTES;
         if overlap <= (weight(upper) * ratio).max(cheap as u64) {

@@ -154,7 +154,8 @@ pub(super) fn rebuild(segment: &Arc<Segment>, rows: &[Row]) -> Result<bool> {
         let copy = forms.iter().find(|form| has_checksum(form, checksum));
         plant!(RebuiltBlockNotVerified => let copy = forms.first());
         if let (Some(copy), Some(flaw)) = (copy, lock(&segment.flaws).get_mut(&span.start)) {
-            (flaw.copy, has_found) = (Some(Bytes::copy_from_slice(copy)), true);
+            flaw.copy = Some(Bytes::copy_from_slice(copy));
+            has_found = true;
         }
     }
     Ok(has_found)
@@ -223,7 +224,8 @@ impl Table {
     fn replace(&mut self, context: &Arc<Context>, id: u8, parts: &[&Replacement]) -> Result<()> {
         for run in 0..self.runs.len() {
             plant!(ReplaceKeepsNewerRuns if run > 0 => continue);
-            let (segments, mut writer) = (&self.runs[run].segments, self.writer(context, run));
+            let segments = &self.runs[run].segments;
+            let mut writer = self.writer(context, run);
             let mut kept_from = Some(Bytes::new());
             for Replacement { range, rows } in parts {
                 let start = kept_from.expect("only the last range has no end");
@@ -244,7 +246,8 @@ impl Table {
     /// Writes one segment again that has flaws but no damage. Returns whether there was one.
     pub(super) fn rewrite(&mut self, context: &Arc<Context>) -> Result<bool> {
         for run in 0..self.runs.len() {
-            let (segments, mut writer) = (&self.runs[run].segments, self.writer(context, run));
+            let segments = &self.runs[run].segments;
+            let mut writer = self.writer(context, run);
             let Some(index) = segments.iter().position(is_rewritable) else { continue };
             writer.reuse(&segments[..index])?;
             // A segment with new damage stays, because a read may have failed only for a moment.

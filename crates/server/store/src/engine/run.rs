@@ -172,9 +172,10 @@ impl Cursor {
     ) -> Result<Self> {
         let begins_inside =
             |segment: &Arc<Segment>| end.is_none_or(|end| *segment.meta.first < *end);
-        let (segment, key) = match back {
-            true => (segments.partition_point(begins_inside).wrapping_sub(1), end),
-            false => (ending_below(&segments, start), Some(start)),
+        let (segment, key) = if back {
+            (segments.partition_point(begins_inside).wrapping_sub(1), end)
+        } else {
+            (ending_below(&segments, start), Some(start))
         };
         let found = segments
             .get(segment)
@@ -217,7 +218,8 @@ impl Cursor {
         let Some(row) = block::row(&self.bytes, index) else {
             return self.enter_block(self.after(self.block), None);
         };
-        (self.index, self.row) = (index, row);
+        self.index = index;
+        self.row = row;
         Ok(())
     }
 

@@ -196,7 +196,8 @@ impl Segment {
         if segment.meta.is_lost {
             let reason = segment.context.space.corrupt("damaged rows are not replaced yet");
             let damage = Damage { range: segment.range(), reason: reason.message().into() };
-            let (span, checksum) = (0..segment.extent.len(), segment.meta.checksum);
+            let span = 0..segment.extent.len();
+            let checksum = segment.meta.checksum;
             segment.record(Flaw { span, checksum, damage, copy: None, is_searched: true });
         }
         Arc::new(segment)
@@ -412,7 +413,8 @@ impl Segment {
 
     /// A verified and decoded block.
     pub(super) fn block(&self, loaded: &Loaded, index: usize) -> Result<Bytes> {
-        let (summary, is_compressed) = (&loaded.summary, loaded.is_compressed(index));
+        let summary = &loaded.summary;
+        let is_compressed = loaded.is_compressed(index);
         if let Some(block) = if is_compressed { loaded.last(index) } else { loaded.stored(index) } {
             return Ok(block);
         }

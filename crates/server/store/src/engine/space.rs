@@ -185,7 +185,9 @@ impl Space {
     }
 
     fn allocate(&self, mut left: u64) -> Vec<Piece> {
-        let (mut free, mut pieces, mut from) = (lock(&self.free), Vec::new(), 0);
+        let mut free = lock(&self.free);
+        let mut pieces = Vec::new();
+        let mut from = 0;
         let min_len = self.piece_min.max(left / PIECES_MAX);
         while left > 0 {
             let (offset, len) = free.first_good(from, left.min(min_len));
@@ -193,7 +195,8 @@ impl Space {
             let piece = Piece { offset, len };
             assert!(free.take(piece), "the pages are free");
             pieces.push(piece);
-            (from, left) = (offset, left - len);
+            from = offset;
+            left = left - len;
         }
         pieces
     }
@@ -234,7 +237,8 @@ impl Space {
         let ranges: Vec<_> = holes.map(|(offset, len)| (*offset, *len)).chain([end]).collect();
         drop(free);
         self.file(|file| {
-            let (mut left, mut reserved) = (bytes, Vec::new());
+            let mut left = bytes;
+            let mut reserved = Vec::new();
             for (offset, len) in ranges {
                 let kept = len.min(left);
                 left -= kept;
@@ -280,11 +284,15 @@ impl Space {
             let whole = end.min(len).saturating_sub(start);
             let written = whole.min(ZEROES_MAX);
             // Zeroes would need disk space where blocks were released before.
-            let wiped = self.file(|file| match whole == 0 || file.release(start, whole) {
-                true => Ok(whole),
-                false => file.write_at(&vec![0; written as usize], start).map(|()| written),
+            let wiped = self.file(|file| {
+                if whole == 0 || file.release(start, whole) {
+                    Ok(whole)
+                } else {
+                    file.write_at(&vec![0; written as usize], start).map(|()| written)
+                }
             })?;
-            (from, budget) = (start + wiped, budget.saturating_sub(written));
+            from = start + wiped;
+            budget = budget.saturating_sub(written);
         }
         self.file(|file| file.sync_data())?;
         Ok((from < len).then_some(from))
@@ -324,7 +332,8 @@ impl Free {
 
     /// Marks pages as used; `false` if they are not free.
     fn take(&mut self, piece: Piece) -> bool {
-        let (start, end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
+        let start = piece.offset;
+        let end = piece.offset + piece.len.next_multiple_of(PAGE);
         let (from, to) = match self.holes.range(..=start).next_back() {
             _ if start >= self.end => (core::mem::replace(&mut self.end, end), end),
             Some((&from, &len)) if end <= from + len => (from, from + len),
@@ -338,7 +347,8 @@ impl Free {
     }
 
     fn free_piece(&mut self, piece: Piece) {
-        let (mut start, mut end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
+        let mut start = piece.offset;
+        let mut end = piece.offset + piece.len.next_multiple_of(PAGE);
         self.taken.remove(&start);
         self.awaited.remove(&start);
         if let Some((&before, &len)) = self.holes.range(..start).next_back()
@@ -377,10 +387,13 @@ impl Extent {
 
     /// Where a part is in the file.
     pub(super) fn locate(&self, part: Range<usize>) -> impl Iterator<Item = Range<u64>> {
-        let (mut skip, mut left) = (part.start as u64, part.len() as u64);
+        let mut skip = part.start as u64;
+        let mut left = part.len() as u64;
         self.pieces.iter().filter_map(move |piece| {
-            let (start, len) = (piece.offset + skip, left.min(piece.len.saturating_sub(skip)));
-            (skip, left) = (skip.saturating_sub(piece.len), left - len);
+            let start = piece.offset + skip;
+            let len = left.min(piece.len.saturating_sub(skip));
+            skip = skip.saturating_sub(piece.len);
+            left = left - len;
             (len > 0).then_some(start..start + len)
         })
     }
@@ -394,7 +407,8 @@ impl Extent {
 
     /// Reads a part. The caller verifies it.
     pub(super) fn read(&self, part: Range<usize>) -> Result<Vec<u8>> {
-        let (mut bytes, mut filled) = (vec![0; part.len()], 0);
+        let mut bytes = vec![0; part.len()];
+        let mut filled = 0;
         for Range { start, end } in self.locate(part) {
             let len = (end - start) as usize;
             self.space.read(&mut bytes[filled..][..len], start)?;

@@ -143,7 +143,8 @@ impl Engine {
     ) -> Result<Self> {
         let context = Context::new(Space::new(path, handles, options.small() as u64), options);
         let manifest = Manifest::open(&context)?;
-        let (tables, retained) = (Arc::clone(&manifest.tables), manifest.retained.clone());
+        let tables = Arc::clone(&manifest.tables);
+        let retained = manifest.retained.clone();
         let live = Live { retained, ..Live::default() }.into();
         let (persisted, purge, pass, is_reclaiming, index_bytes, state_bytes, available) =
             Default::default();
@@ -206,10 +207,13 @@ impl Engine {
     /// Commits the changes that `each` passes to its argument.
     fn write(&self, each: impl FnOnce(&mut dyn FnMut(&[u8], Value<'_>))) -> Result<()> {
         let mut live = lock(&self.live);
-        let (view, mut added, mut freed) = (Arc::make_mut(&mut live.view), 0, 0);
+        let view = Arc::make_mut(&mut live.view);
+        let mut added = 0;
+        let mut freed = 0;
         each(&mut |key, value| {
             let size = |value: Option<&[u8]>| key.len() + value.map_or(0, <[u8]>::len) + ROW_BYTES;
-            let (deletes, mut replaces) = (value.bytes().is_none(), false);
+            let deletes = value.bytes().is_none();
+            let mut replaces = false;
             added += size(value.bytes());
             view.active.insert(key, value, |old| (replaces, freed) = (true, freed + size(old)));
             // A row that never left the buffer needs no deletion. So scans of queues pass none.
@@ -222,7 +226,8 @@ impl Engine {
         live.bytes = live.bytes + added - freed;
         let fitting = usize::try_from(self.available.load(Relaxed) / BUFFER_DIVISOR);
         let fitting = fitting.unwrap_or(usize::MAX).max(self.context.options.segment);
-        let (held, max) = (live.bytes, self.context.options.buffer.min(fitting));
+        let held = live.bytes;
+        let max = self.context.options.buffer.min(fitting);
         match live.persisting.filter(|_| held > max / 2) {
             Some(since) => {
                 let delay = delay(added, max.saturating_sub(held), since.elapsed());
@@ -254,7 +259,8 @@ impl Engine {
             let mut live = lock(&self.live);
             assert!(live.persisting.is_none(), "one thread persists at a time");
             assert!(live.view.frozen.is_none(), "the rows that were frozen before are on disk");
-            (live.bytes, live.persisting) = (0, Some(Instant::now()));
+            live.bytes = 0;
+            live.persisting = Some(Instant::now());
             let view = Arc::make_mut(&mut live.view);
             (view.frozen.insert(mem::take(&mut view.active)).clone(), live.to_retain.take())
         };
@@ -299,7 +305,8 @@ impl Engine {
         live.wiped_purges = purges;
         live.to_retain.iter_mut().for_each(|next| next.retain(|saved| saved.purges == purges));
         drop(live);
-        let (tables, mut retained) = (Arc::clone(&manifest.tables), manifest.retained.clone());
+        let tables = Arc::clone(&manifest.tables);
+        let mut retained = manifest.retained.clone();
         retained.retain(|checkpoint| checkpoint.purges == purges);
         if retained.len() < manifest.retained.len() {
             self.save_retaining(manifest, &tables, retained, false)
@@ -453,7 +460,8 @@ impl Store for Engine {
 
     fn checkpoint(&self) -> Option<Arc<dyn Checkpoint>> {
         let live = lock(&self.live);
-        let (view, context) = (Arc::clone(&live.view), Arc::clone(&self.context));
+        let view = Arc::clone(&live.view);
+        let context = Arc::clone(&self.context);
         Some(Arc::new(Saved { view, context, purges: live.purges }))
     }
 

@@ -34,7 +34,8 @@ fn span(ends: &[u32], index: usize) -> Range<usize> {
 /// The size and the last key of the block at the start of bytes that may be damaged. It adds the hashes
 /// of its keys.
 fn first_block<'a>(bytes: &'a [u8], hashes: &mut Vec<(u64, u32)>) -> Option<(usize, &'a [u8])> {
-    let (mut rest, before) = (bytes, hashes.len());
+    let mut rest = bytes;
+    let before = hashes.len();
     loop {
         let key = block::take_row(&mut rest)?;
         hashes.push((filter::hash(key), 0));
@@ -50,7 +51,8 @@ impl Summary {
     /// are decoded. They are not verified, so the caller compares the result with the checksum of the
     /// segment's own summary.
     pub(super) fn rebuild(mut blocks: &[u8], saved: usize) -> Option<Self> {
-        let (mut summary, mut hashes) = (Self::default(), Vec::new());
+        let mut summary = Self::default();
+        let mut hashes = Vec::new();
         let mut left = blocks.len() + saved;
         while !blocks.is_empty() {
             let frame = if saved > 0 { first_frame(blocks, left) } else { None };
@@ -90,7 +92,8 @@ impl Summary {
 
     /// The first block that does not end below a key, or else the last.
     pub(super) fn block_for(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.ends.len() - 1);
+        let mut low = 0;
+        let mut high = self.ends.len() - 1;
         while low < high {
             let middle = low.midpoint(high);
             if self.last_key(middle) < key {

@@ -42,9 +42,10 @@ impl View {
         if end.is_some_and(|end| end <= start) {
             return Box::new(core::iter::empty());
         }
-        let from = match back {
-            true => end.map_or(Bound::Unbounded, Bound::Excluded),
-            false => Bound::Included(start),
+        let from = if back {
+            end.map_or(Bound::Unbounded, Bound::Excluded)
+        } else {
+            Bound::Included(start)
         };
         let buffers = [&self.active].into_iter().chain(&self.frozen);
         Box::new(Scan {
@@ -125,9 +126,12 @@ struct Scan {
 
 impl Scan {
     fn is_inside(&self, source: &Source) -> bool {
-        source.change().is_some_and(|(key, _)| match self.back {
-            true => *key >= *self.start,
-            false => self.end.as_deref().is_none_or(|end| key < end),
+        source.change().is_some_and(|(key, _)| {
+            if self.back {
+                *key >= *self.start
+            } else {
+                self.end.as_deref().is_none_or(|end| key < end)
+            }
         })
     }
 
@@ -136,11 +140,13 @@ impl Scan {
     fn stop_at(&mut self, error: StoreError) -> Result<()> {
         let Some(range) = error.damaged_range() else { return Err(error) };
         plant!(ScanSkipsDamage => return Ok(()));
-        let (start, end) = (&*range.start, range.end.as_deref().expect("a segment has a last key"));
+        let start = &*range.start;
+        let end = range.end.as_deref().expect("a segment has a last key");
         if *end > *self.start && self.end.as_deref().is_none_or(|end| start < end) {
-            match self.back {
-                true => self.start = end.to_vec(),
-                false => self.end = Some(start.to_vec()),
+            if self.back {
+                self.start = end.to_vec()
+            } else {
+                self.end = Some(start.to_vec())
             }
             self.damage = Some(error);
         }

@@ -54,7 +54,8 @@ impl<'a> Writer<'a> {
         if value.is_none() && self.base.is_none() {
             return Ok(());
         }
-        let (options, len) = (&self.context.options, value.map_or(0, <[u8]>::len));
+        let options = &self.context.options;
+        let len = value.map_or(0, <[u8]>::len);
         // The summary repeats a key of each block, so long keys get longer blocks.
         let block_bytes = options.block.max(options.block / 128 * key.len()).min(block::OFFSET_MAX);
         if self.bytes.len() - self.block_start + key.len() + len > block_bytes {
@@ -127,7 +128,9 @@ impl<'a> Writer<'a> {
     fn compress(&mut self) {
         let row = |(_, offset): &(u64, u32)| Row::at(&self.bytes, *offset as usize).of(&self.bytes);
         let rows = Vec::from_iter(self.rows.iter().map(row));
-        let (mut bytes, mut summary, mut saved) = (Vec::new(), Summary::default(), 0);
+        let mut bytes = Vec::new();
+        let mut summary = Summary::default();
+        let mut saved = 0;
         compression::pack(&rows, &self.context.options, |stored, size, rows| {
             summary.push(stored, rows.len(), rows[rows.len() - 1].0);
             summary.sizes.push(size as u32);
@@ -137,7 +140,8 @@ impl<'a> Writer<'a> {
         if saved > 0 {
             self.bytes.clear();
             self.bytes.extend_from_slice(&bytes);
-            (self.summary, self.meta.saved_bytes) = (summary, saved);
+            self.summary = summary;
+            self.meta.saved_bytes = saved;
         }
     }
 
@@ -146,7 +150,8 @@ impl<'a> Writer<'a> {
         let Some(&(_, last)) = self.rows.last() else { return Ok(()) };
         assert_eq!(self.block_start, self.bytes.len(), "a segment ends with a complete block");
         let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
-        (self.meta.first, self.meta.last) = (key(0), key(last as usize));
+        self.meta.first = key(0);
+        self.meta.last = key(last as usize);
         if self.meta.first.starts_with(&[EVENT_TABLE]) {
             self.compress();
         }

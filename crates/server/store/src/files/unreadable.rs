@@ -8,7 +8,8 @@ use std::io;
 
 /// The content of an unreadable sector. A test writes it at a multiple of its length.
 pub const UNREADABLE_SECTOR: [u8; SECTOR] = {
-    let (mut sector, mut at) = ([0; SECTOR], 0);
+    let mut sector = [0; SECTOR];
+    let mut at = 0;
     while at < SECTOR {
         sector[at] = MARK[at % MARK.len()];
         at += 1;

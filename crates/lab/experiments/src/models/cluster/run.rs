@@ -77,7 +77,8 @@ impl scenario::Cluster {
 
 impl Run<'_> {
     fn tick_members(&mut self) {
-        let (now, flush_ms) = (self.scene.now, self.model.cache_flush_ms);
+        let now = self.scene.now;
+        let flush_ms = self.model.cache_flush_ms;
         for id in 1..=MEMBERS {
             let starts = self.start_at[&id] == now;
             if starts {
@@ -176,7 +177,8 @@ impl Run<'_> {
     fn reach(&mut self, order: u64, stage: Stage) {
         let due = self.faults.extract_if(.., |fault| (fault.order, fault.when) == (order, stage));
         for Fault { target, kind, for_ms, .. } in due {
-            let (leader, until) = (self.leader.0, self.scene.now + for_ms);
+            let leader = self.leader.0;
+            let until = self.scene.now + for_ms;
             let followers: Vec<u64> = (1..=MEMBERS).filter(|id| *id != leader).collect();
             let (ids, who) = match target {
                 Target::Leader => (vec![leader], format!("the leader n{leader}")),
@@ -223,7 +225,9 @@ impl Run<'_> {
     }
 
     fn tick_client(&mut self) {
-        let (now, model, count) = (self.scene.now, self.model, self.orders.len() as u64);
+        let now = self.scene.now;
+        let model = self.model;
+        let count = self.orders.len() as u64;
         if count < model.orders && now == FIRST_ORDER_MS + count * model.order_every_ms {
             let name = format!("order {}", count + 1);
             let op = self.scene.begin("the client", format!("append {name}"));
@@ -258,7 +262,8 @@ impl Run<'_> {
     }
 
     fn send(&mut self, number: u64) {
-        let (order, to) = (&mut self.orders[number as usize - 1], self.leader.0);
+        let order = &mut self.orders[number as usize - 1];
+        let to = self.leader.0;
         order.attempts += 1;
         let id = self.model.request_ids.then(|| format!("00000000-0000-4000-8000-{number:012}"));
         let op = append(&order.name, self.model.order_bytes, id.unwrap_or_default());

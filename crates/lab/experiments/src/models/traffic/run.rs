@@ -84,7 +84,8 @@ impl Traffic {
         let mut run = Run::new(self);
         // Both variants get the same arrivals, whatever else they draw.
         let mut arrivals = Rng::new(self.seed).stream("arrivals");
-        let (rate, capacity) = (self.calls_per_second, self.backends * 1_000 / self.work_ms);
+        let rate = self.calls_per_second;
+        let capacity = self.backends * 1_000 / self.work_ms;
         run.scene.step(format!("About {rate} calls arrive a second. The capacity is {capacity}."));
         loop {
             let now = run.scene.now;
@@ -156,7 +157,9 @@ impl<'a> Run<'a> {
         let slow = &self.model.slow;
         if slow.during.begins(self.scene.now) {
             let ids: Vec<u64> = slow.backends.iter().map(|number| GATEWAY + number).collect();
-            let (ms, usual, names) = (slow.work_ms, self.model.work_ms, list(&slow.backends));
+            let ms = slow.work_ms;
+            let usual = self.model.work_ms;
+            let names = list(&slow.backends);
             let text =
                 format!("A request takes {ms} ms instead of {usual} on these backends: {names}");
             self.scene.inject("slow", &ids, slow.during.for_ms, &text);
@@ -166,7 +169,8 @@ impl<'a> Run<'a> {
     }
 
     fn report(&mut self) {
-        let (now, every) = (self.scene.now, self.model.report_every_ms);
+        let now = self.scene.now;
+        let every = self.model.report_every_ms;
         if now > 0 && now.is_multiple_of(every) {
             self.backends.iter_mut().for_each(|backend| backend.reported = backend.load());
             if now / every <= 4 {
@@ -215,7 +219,8 @@ impl<'a> Run<'a> {
     }
 
     fn send(&mut self, call: usize) {
-        let (now, backend) = (self.scene.now, self.pick());
+        let now = self.scene.now;
+        let backend = self.pick();
         let timeout = now + self.model.timeout_ms;
         let deadline = if self.model.propagate_deadline {
             Deadline::at(instant(timeout))
@@ -233,7 +238,9 @@ impl<'a> Run<'a> {
     }
 
     fn work(&mut self, at: usize) {
-        let (now, backend, slow) = (self.scene.now, &mut self.backends[at], &self.model.slow);
+        let now = self.scene.now;
+        let backend = &mut self.backends[at];
+        let slow = &self.model.slow;
         if let Some((attempt, _)) = backend.working.take_if(|(_, end)| *end <= now)
             && now <= attempt.timeout
         {

@@ -140,9 +140,13 @@ impl Lock {
             // Only the last acquire can still be open.
             if let Some(asked) = asked.max_by_key(|asked| asked.called) {
                 let owner = self.owners.number(&held.owner);
-                let (session, token, free_from, until) = (None, None, 0, u64::MAX);
+                let session = None;
+                let token = None;
+                let free_from = 0;
+                let until = u64::MAX;
                 let op = LockOp::Acquire { owner, session, token, free_from, until };
-                let (id, called) = (asked.id, asked.called);
+                let id = asked.id;
+                let called = asked.called;
                 entries.push(Entry { id, op, called, returned: usize::MAX });
             }
         }

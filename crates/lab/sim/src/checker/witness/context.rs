@@ -246,7 +246,8 @@ impl<'a> Checker<'a> {
         for (name, lines) in &self.feeds {
             let broken = self.broken_feeds.contains(name);
             let verdict = if broken { Verdict::Illegal } else { Verdict::Legal };
-            let (name, operations) = (name.clone(), *lines);
+            let name = name.clone();
+            let operations = *lines;
             parts.push(Part { name, operations, verdict, why: None, order: Vec::new() });
         }
         self.findings.sort_by_key(|found| found.line);
@@ -337,7 +338,8 @@ fn floors(history: &History, ops: &[Op<'_>]) -> (Vec<Floor>, Vec<u64>) {
         .map(|(at, op)| (op.returned, at))
         .collect();
     returns.sort_unstable();
-    let (mut returns, mut calls) = (returns.into_iter().peekable(), ops.iter().peekable());
+    let mut returns = returns.into_iter().peekable();
+    let mut calls = ops.iter().peekable();
     let mut floors = Vec::with_capacity(ops.len());
     let mut floor = [Floor::default(); 2];
     for (at, line) in history.lines.iter().enumerate() {

@@ -35,7 +35,8 @@ pub(super) fn check_all<'a>(checker: &mut Checker<'a>) {
             let of = services.entry(service).or_default().entry(instance).or_default();
             match stamp {
                 Some(stamp) => {
-                    let (at_revision, op) = (stamp.revision, Some(at));
+                    let at_revision = stamp.revision;
+                    let op = Some(at);
                     let exact = true;
                     of.line.add(Version { at: at_revision, value, op, sure: true, exact });
                 }

@@ -236,7 +236,8 @@ impl<'j, 'a> Events<'j, 'a> {
     /// acknowledged before it.
     fn check_order(&mut self) {
         let mut floors = vec![0_u64; self.checker.ops.len()];
-        let (mut floor, mut calls) = (0, self.checker.ops.iter().enumerate().peekable());
+        let mut floor = 0;
+        let mut calls = self.checker.ops.iter().enumerate().peekable();
         let returns: BTreeMap<usize, u64> = self
             .checker
             .ops

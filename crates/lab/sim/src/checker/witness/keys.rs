@@ -98,7 +98,8 @@ struct Keys<'j, 'a> {
 
 impl<'j, 'a> Keys<'j, 'a> {
     fn new(checker: &'j mut Checker<'a>) -> Self {
-        let (mut writers, mut unknown) = (BTreeMap::new(), BTreeMap::new());
+        let mut writers = BTreeMap::new();
+        let mut unknown = BTreeMap::new();
         for (at, op) in checker.ops.iter().enumerate() {
             for (key, value) in writes(op.call) {
                 if let Some(value) = value {
@@ -188,7 +189,8 @@ impl<'j, 'a> Keys<'j, 'a> {
             // Its other writes were not observed, so it may be another, indistinguishable
             // operation.
             for key in keys {
-                let (value, op) = (None, Some(at));
+                let value = None;
+                let op = Some(at);
                 self.line(key).add(Version { at: revision, value, op, sure: true, exact: true });
             }
         }
@@ -209,7 +211,8 @@ impl<'j, 'a> Keys<'j, 'a> {
             is_open(writer) && writer.called < line && !self.placed.contains_key(*at)
         };
         let fits = |at: &&usize| self.checker.floors[**at].revision < revision;
-        let (fitting, any) = (writers.iter().filter(open).find(fits), writers.iter().find(open));
+        let fitting = writers.iter().filter(open).find(fits);
+        let any = writers.iter().find(open);
         if let Some(at) = fitting.or(any).copied() {
             let floor = self.checker.floors[at];
             if floor.revision >= revision {
@@ -502,7 +505,9 @@ impl<'j, 'a> Keys<'j, 'a> {
         for (key, line) in &self.lines {
             for version in line.versions().filter(|version| version.exact) {
                 let Some(op) = version.op else { continue };
-                let (revision, value, sure) = (version.at, version.value, version.sure);
+                let revision = version.at;
+                let value = version.value;
+                let sure = version.sure;
                 changes.push(Change { revision, key, value, op, sure });
             }
         }

@@ -81,7 +81,8 @@ fn reached_at_writes(checker: &Checker<'_>) -> BTreeMap<usize, u64> {
         .filter_map(|(at, op)| Some((stamp(op).filter(|stamp| stamp.writes)?.revision, at)))
         .collect();
     writes.sort_unstable();
-    let (mut reached, mut revision) = (BTreeMap::new(), 0);
+    let mut reached = BTreeMap::new();
+    let mut revision = 0;
     for (_, at) in writes {
         revision = checker.coordination_floors[at].max(revision);
         if let Call::Put { require_lock: Some((_, token)), .. } = checker.ops[at].call {
@@ -289,7 +290,8 @@ impl<'a> LockChecker<'_, 'a> {
             }
         });
         let (op, owner) = asked?;
-        let (line, time) = (seen.returned, seen.return_time);
+        let line = seen.returned;
+        let time = seen.return_time;
         Some(Grant { op, owner, session: None, line, time })
     }
 
@@ -297,7 +299,8 @@ impl<'a> LockChecker<'_, 'a> {
     /// time.
     fn may_have_ended(&self, token: u64, revision: Option<u64>, line: usize, time: u64) -> bool {
         let Some(grant) = self.lock.grants.get(&token) else { return true };
-        let (grant_op, ops) = (&self.checker.ops[grant.op], &self.checker.ops);
+        let grant_op = &self.checker.ops[grant.op];
+        let ops = &self.checker.ops;
         let released = |release: &usize| {
             let release = &ops[*release];
             let in_time = match (stamp(release), revision) {

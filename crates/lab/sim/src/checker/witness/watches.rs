@@ -155,7 +155,8 @@ impl<'a> Watch<'a> {
                 wrong("watch-atomic", why);
             }
             self.check_gap(checker, changes, at, revision.saturating_sub(1));
-            (self.revision, self.complete) = (revision, false);
+            self.revision = revision;
+            self.complete = false;
             self.keys.clear();
         }
         self.keys.push(key);

@@ -151,7 +151,8 @@ impl Run<'_> {
     }
 
     fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Reason> {
-        let (old, revision) = (self.keys.get(&put.key).cloned(), self.before + 1);
+        let old = self.keys.get(&put.key).cloned();
+        let revision = self.before + 1;
         let session_id = match (put.session_id, put.lease_id) {
             (0, 0) => Some(0),
             (0, lease_id) => self.model.lease(lease_id),
@@ -171,7 +172,8 @@ impl Run<'_> {
         }
         if put.keep_session {
             let old = old.as_ref().ok_or(Reason::KeyNotFound)?;
-            (kv.session_id, kv.lease_id) = (old.session_id, old.lease_id);
+            kv.session_id = old.session_id;
+            kv.lease_id = old.lease_id;
         }
         self.write(KvEvent { kind: Kind::Put.into(), kv: Some(kv), prev_kv: old.clone() })?;
         Ok(PutResponse { revision, prev_kv: old.filter(|_| put.prev_kv) })
@@ -212,7 +214,8 @@ impl Run<'_> {
             at if at < self.compacted => return Err(Reason::Compacted),
             at => select(&self.model.at(at), &range.key, &range.range_end),
         };
-        let (whole, count) = (range.whole.unwrap_or_default(), kvs.len() as u64);
+        let whole = range.whole.unwrap_or_default();
+        let count = kvs.len() as u64;
         kvs.retain(|kv| !range.count_only && is_selected(&whole, kv));
         // The sort is stable, so keys with equal fields stay in ascending order.
         kvs.sort_by(|a, b| order(&whole, a, b));

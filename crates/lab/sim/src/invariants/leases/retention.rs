@@ -59,7 +59,8 @@ impl Retained {
         // The old retention applies until the command.
         let (_, earlier) = self.bounds(head);
         if let Some(retention) = set.filter(|new| *new != self.retention) {
-            (self.retention, self.since) = (retention, head.time);
+            self.retention = retention;
+            self.since = head.time;
         }
         let (least, most) = self.bounds(head);
         let known = before.kv.compact_revision.value().max(asked);

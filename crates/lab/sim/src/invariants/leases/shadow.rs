@@ -111,7 +111,8 @@ impl Leases {
         let mut step = Step { before: &before, applied: &applied, events };
         let command = command_of(entry);
         let done = result_of(&command, &applied);
-        let (mut asked, mut set) = (0, None);
+        let mut asked = 0;
+        let mut set = None;
         if let (Some(op), Some(done)) = (&command.op, done)
             && !self.is_retry(op, done)?
         {
@@ -145,7 +146,8 @@ impl Leases {
 
     /// Checks that an outline and the history give the result that the entry has returned whole.
     fn check_outline(&mut self, entry: &Entry, whole: Option<&Done>) -> Result<(), Broken> {
-        let (applied, command) = (self.outlining.apply(entry), command_of(entry));
+        let applied = self.outlining.apply(entry);
+        let command = command_of(entry);
         let (Some(op), Some(Done::Outline(outline)), Some(Done::DeleteRange(_) | Done::Txn(_))) =
             (&command.op, result_of(&command, &applied), whole)
         else {
@@ -307,7 +309,8 @@ impl Leases {
 
     /// Returns the revision up to which history must be gone.
     fn check_skip(&mut self, to: u64, done: &Done, step: &Step<'_>) -> Result<u64, Broken> {
-        let (old, new) = (step.before.kv.revision.value(), step.applied.head.kv);
+        let old = step.before.kv.revision.value();
+        let new = step.applied.head.kv;
         let asked = if to > old { to } else { 0 };
         let holds = matches!(done, Done::SkipRevisions(skipped) if skipped.revision == to.max(old))
             && new.revision.value() >= to

@@ -60,7 +60,8 @@ impl Model {
     /// Checks that a failed shard waits before it moves on, and that no excluded member is chosen
     /// while another one is active.
     fn check_load(&mut self, new: &Shard) -> Result<(), Broken> {
-        let (table, grant) = (&self.table, (new.session_id, new.number));
+        let table = &self.table;
+        let grant = (new.session_id, new.number);
         let old = &table.shards[new.number as usize].row;
         match (old.load(), new.load()) {
             (Load::Failed, Load::Loaded) => self.counts.count("shard loads that succeeded later"),

@@ -144,7 +144,8 @@ impl Model {
 
     fn member_changed(&mut self, row: Member) {
         let id = row.instance_id.clone();
-        let (old, now) = (self.table.state(&id), self.table.now);
+        let old = self.table.state(&id);
+        let now = self.table.now;
         if old == Absent && row.state() == Active && self.table.is_in_grace(&id) {
             self.counts.count("shard members back within the grace");
         }
@@ -227,7 +228,8 @@ impl Model {
             format!("{what} {:?} too early", delayed_until.since(self.table.now))
         })?;
         let slot = &mut self.table.shards[new.number as usize];
-        (slot.token, slot.lock_delay) = (new.fencing_token, span(self.table.set.lock_delay));
+        slot.token = new.fencing_token;
+        slot.lock_delay = span(self.table.set.lock_delay);
         Ok(())
     }
 

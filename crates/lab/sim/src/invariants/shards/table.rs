@@ -147,7 +147,8 @@ impl Table {
             .collect();
         let total = holders.len() as u64;
         let sum: u64 = weights.iter().map(|(_, weight)| weight).sum();
-        let (mut lacking, mut surplus) = (0, total);
+        let mut lacking = 0;
+        let mut surplus = total;
         for (id, weight) in weights {
             let count = holders.iter().filter(|holder| **holder == id).count() as u64;
             lacking += (total * weight / sum).saturating_sub(count);

@@ -97,9 +97,12 @@ impl Permissions {
     pub(super) fn allows(&self, actor: Actor, wanted: &Grant) -> bool {
         let election = wanted.name.strip_prefix(b"election/");
         let name = election.filter(|_| wanted.kind() == Kind::Lock).unwrap_or(&wanted.name);
-        let covers = |grant: &Grant| match grant.prefix {
-            true => name.starts_with(&grant.name),
-            false => !wanted.prefix && *name == *grant.name,
+        let covers = |grant: &Grant| {
+            if grant.prefix {
+                name.starts_with(&grant.name)
+            } else {
+                !wanted.prefix && *name == *grant.name
+            }
         };
         self.is_administrator(actor)
             || self.grants(actor).any(|grant| {

@@ -32,7 +32,8 @@ pub(super) fn check(
     }
     for namespace in view.namespaces(&Default::default()).expect(READABLE).namespaces {
         let Some(old) = before.get(&namespace.name) else { continue };
-        let (quotas, new) = (namespace.quotas.unwrap_or_default(), namespace.usage);
+        let quotas = namespace.quotas.unwrap_or_default();
+        let new = namespace.usage;
         for (name, quota) in
             [("bytes", quotas.bytes()), ("non_event_bytes", quotas.non_event_bytes())]
         {

@@ -33,7 +33,9 @@ pub(super) fn uncovered(
     used: Vec<(Object, RowAccess)>,
     view: &View,
 ) -> Option<(Object, RowAccess)> {
-    let (mut wanted, mut sessions, mut is_managed) = (Vec::new(), Vec::new(), false);
+    let mut wanted = Vec::new();
+    let mut sessions = Vec::new();
+    let mut is_managed = false;
     op.requires(&mut |requirement| match requirement {
         Requirement::Grant(grant) => wanted.push(grant),
         Requirement::Session(session) => sessions.push(session),

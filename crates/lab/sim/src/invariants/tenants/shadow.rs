@@ -200,7 +200,8 @@ impl Tenants {
 
     /// Checks the entries that no node has applied before. Returns a line for each command of a tenant.
     pub(crate) fn follow(&mut self, entries: &[Entry]) -> Result<Vec<String>, Broken> {
-        let (mut lines, through) = (Vec::new(), self.head().index);
+        let mut lines = Vec::new();
+        let through = self.head().index;
         for entry in entries.iter().filter(|entry| entry.index > through) {
             let case = self.expect(entry)?;
             let before = self.head().clone();
@@ -234,7 +235,8 @@ impl Tenants {
         let Command { actor, origin, op: Some(op), .. } = command_of(entry) else {
             return Ok(None);
         };
-        let (view, now) = (self.view(), entry.time.max(self.head().time));
+        let view = self.view();
+        let now = entry.time.max(self.head().time);
         let next_timer = self.shadow.machine.next_timer();
         let mut case = Case {
             actor,
@@ -487,7 +489,8 @@ impl Tenants {
         let all = view.namespaces(&Default::default()).expect(READABLE).namespaces;
         let mut before = core::mem::take(&mut self.usage);
         for Namespace { name, quotas, usage, .. } in all {
-            let (usage, quotas) = (usage.unwrap_or_default(), quotas.unwrap_or_default());
+            let usage = usage.unwrap_or_default();
+            let quotas = quotas.unwrap_or_default();
             let counted = rows::recount(&view, &name, &self.objects);
             // The search across features checks the overhead, which readers cannot see.
             let data =

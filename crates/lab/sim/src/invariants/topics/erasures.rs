@@ -142,15 +142,16 @@ impl Erasures {
         let Some((Op::EraseStream(request), Done::EraseStream(done))) = step.call else {
             return Ok(());
         };
-        let (erasure, stream) =
-            (done.erasure.clone().unwrap_or_default(), streams.touch(&request.stream));
+        let erasure = done.erasure.clone().unwrap_or_default();
+        let stream = streams.touch(&request.stream);
         step.require(erasure.erases_name != stream.exists, "erased-from-state", || {
             "exactly the name of a deleted stream is erased".to_owned()
         })?;
         let mut secrets = Vec::from_iter(stream.lost.drain(..).rev().take(PAYLOADS_MAX));
         let name = erasure.erases_name.then(|| request.stream.clone());
         if let Some(name) = &name {
-            (stream.is_name_erased, stream.compacts) = (true, false);
+            stream.is_name_erased = true;
+            stream.compacts = false;
             secrets.extend(secrets_in(name.as_bytes()).map(Bytes::copy_from_slice));
         }
         let running = Running { start: step.applied.head.index, name, secrets, waiting: None };

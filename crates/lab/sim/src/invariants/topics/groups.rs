@@ -84,8 +84,8 @@ impl KafkaGroups {
         }
         self.is_changed = false;
         for name in KAFKA_GROUPS {
-            let (found, known) =
-                (step.view.kafka_group(name).expect(READABLE), self.stored.get(name));
+            let found = step.view.kafka_group(name).expect(READABLE);
+            let known = self.stored.get(name);
             step.require(found.as_ref() == known, RULE, || format!("{found:?} is not {known:?}"))?;
             let found = step.view.committed_offsets(name).expect(READABLE);
             let known =

@@ -222,7 +222,8 @@ impl Partitions {
         if stream.is_name_erased {
             return step.expect("erasure-refuses-appends", Some(Reason::ErasureRunning)).map(drop);
         }
-        let (start_offset, end) = (stream.trimmed - base, stream.version - base);
+        let start_offset = stream.trimmed - base;
+        let end = stream.version - base;
         let (is_too_large, is_stamped) = self.settings(request);
         // Only batches without a sequence have a size here.
         if is_too_large {
@@ -256,7 +257,8 @@ impl Partitions {
             } else if let Some(&(_, offset)) =
                 recent.find(|sent| is_current && sent.0 == batch.first_sequence)
             {
-                (expected.base_offset, expected.duplicate) = (offset, true);
+                expected.base_offset = offset;
+                expected.duplicate = true;
             } else if !is_next {
                 step.counts.count("batches out of sequence");
                 return step.expect("producer-order", Some(Reason::OutOfSequence)).map(drop);
@@ -271,7 +273,8 @@ impl Partitions {
             ("producer-once", "batches repeated")
         } else {
             streams.append(&name, &request.events, step.applied.head.time);
-            let (view, topic) = (&step.view, &request.topic);
+            let view = &step.view;
+            let topic = &request.topic;
             let partition = view.partition(topic, request.partition).ok();
             let codec = partition.and_then(|found| view.fetch_codec(topic, &found, end).ok());
             let holds = codec == Some(request.codec);
@@ -306,7 +309,9 @@ fn configure(
 ) -> Result<bool, Broken> {
     let is_erased = limits.is_some() && names.iter().any(|name| streams.touch(name).is_name_erased);
     let is_done = step.expect(RULE, refusal.or(is_erased.then_some(Reason::ErasureRunning)))?;
-    if let Some(limits) = limits.filter(|_| is_done) {
+    if let Some(limits) = limits
+        && is_done
+    {
         names.iter().for_each(|name| streams.touch(name).compacts = limits.compact());
     }
     Ok(is_done)

@@ -43,7 +43,8 @@ impl Step<'_> {
         if holds {
             return Ok(());
         }
-        let (index, call) = (self.applied.head.index, format!("{:?}", self.call));
+        let index = self.applied.head.index;
+        let call = format!("{:?}", self.call);
         Err(Broken::new(rule, format!("{}; after {index:?}: {call:.2000}", message())))
     }
 }

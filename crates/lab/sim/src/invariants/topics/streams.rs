@@ -97,9 +97,11 @@ impl Streams {
             if let Some(data) = &event.data {
                 *self.copies.entry(data.clone()).or_default() += 1;
             }
-            let (event, is_tombstone) = (event.clone(), event.data.is_none());
+            let is_tombstone = event.data.is_none();
+            let event = event.clone();
             let stream = self.touch(name);
-            (stream.version, stream.exists) = (stream.version + 1, true);
+            stream.version = stream.version + 1;
+            stream.exists = true;
             let kept = Kept { event, time, position: 0, is_tombstone, is_redacted: false };
             stream.events.insert(stream.version, kept);
         }
@@ -108,7 +110,8 @@ impl Streams {
     /// Deletes a stream if it exists, and its limits in any case.
     pub(super) fn delete(&mut self, name: &str) {
         let stream = self.touch(name);
-        (stream.trimmed, stream.compacts) = (stream.version, false);
+        stream.trimmed = stream.version;
+        stream.compacts = false;
         if core::mem::take(&mut stream.exists) {
             let notice = (name.to_owned(), stream.version, false);
             self.notices.push(notice);
@@ -172,7 +175,8 @@ impl Streams {
         step.expect("redaction-of-the-model", kept.is_none().then_some(Reason::EventNotFound))?;
         if let Some(kept) = kept.filter(|kept| !kept.is_redacted) {
             lost.extend(kept.event.data.take());
-            (kept.event.headers, kept.is_redacted) = (Vec::new(), true);
+            kept.event.headers = Vec::new();
+            kept.is_redacted = true;
             self.notices.push((request.stream.clone(), request.version, true));
             step.counts.count("events redacted");
         }
@@ -191,7 +195,8 @@ impl Streams {
             let stream = self.all.get_mut(&name).expect("it was touched");
             stream.compare(&name, step, &mut self.compacted)?;
         }
-        let (count, noticed) = (self.notices.len() as u64, &step.applied.noticed);
+        let count = self.notices.len() as u64;
+        let noticed = &step.applied.noticed;
         if noticed.is_empty() && step.applied.head.notices == count {
             return Ok(());
         }

@@ -155,14 +155,15 @@ impl Ledger {
 
     /// Checks that all sagas have ended, and that only branches for an operator are left (rule T5).
     pub(crate) fn check_resolved(&self) -> Result<(), Broken> {
-        let (view, open) = (self.shadow.view(), self.sagas.open());
+        let view = self.shadow.view();
+        let open = self.sagas.open();
         require(open.is_empty(), "saga-ends", || format!("the sagas {open:?} are open"))?;
         let is_left = |(xid, stage): &(&Xid, &Stage)| {
             !matches!(stage, Stage::Committed | Stage::RolledBack)
                 && verdict_of(&view, xid) != Some(Verdict::Unknown)
         };
-        let (prepared, unfinished) =
-            (self.model.stages.iter().find(is_left), &self.model.unfinished);
+        let prepared = self.model.stages.iter().find(is_left);
+        let unfinished = &self.model.unfinished;
         require(prepared.is_none() && unfinished.is_empty(), "nothing-stays-prepared", || {
             format!("{prepared:?} is left, and {unfinished:?} are not finished")
         })

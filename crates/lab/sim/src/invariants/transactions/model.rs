@@ -148,7 +148,8 @@ impl Model {
         if state == State::Aborted && self.is_open(id) && self.may_be_forgotten(id) {
             self.decide(id, None);
         }
-        let (decided_at, is_committed) = (self.decided_at(id), self.is_committed(id));
+        let decided_at = self.decided_at(id);
+        let is_committed = self.is_committed(id);
         let (holds, rule) = match state {
             _ if self.is_foreign(id) => (state == State::Unknown, "no-presumption"),
             State::Undecided => (decided_at.is_none_or(|at| at > current), "verdict-is-current"),
@@ -160,7 +161,8 @@ impl Model {
             State::Unknown | State::Unspecified => (false, "decision-never-changes"),
         };
         require(holds, rule, || {
-            let (stored, ended) = (self.decisions.get(&id), self.ended.get(&id.session));
+            let stored = self.decisions.get(&id);
+            let ended = self.ended.get(&id.session);
             format!(
                 "{id} is {state:?} as of {current:?}; its decision is {stored:?}, and the end \
                  of its session {ended:?}"
@@ -202,7 +204,8 @@ impl Model {
                 self.commit(commit, &done.transaction.clone().unwrap_or_default())?
             }
             (Op::AbortTransaction(abort), Done::AbortTransaction(done)) => {
-                let (id, state) = (parse(&abort.transaction_id), done.transaction.as_ref());
+                let id = parse(&abort.transaction_id);
+                let state = done.transaction.as_ref();
                 let is_open = self.is_open(id);
                 if is_open {
                     self.decide(id, None);
@@ -217,7 +220,8 @@ impl Model {
             // A refusal is no decision.
             (Op::CommitTransaction(_) | Op::AbortTransaction(_), _) => (false, ""),
             (Op::Write(write), _) => {
-                let (keys, events) = (write.keys.as_deref(), write.events.as_deref());
+                let keys = write.keys.as_deref();
+                let events = write.events.as_deref();
                 let succeeded =
                     if let Done::Write(written) = done { Some(written.succeeded) } else { None };
                 if !self.matches(keys) {
@@ -231,8 +235,8 @@ impl Model {
             }
             (Op::FinishBranches(request), _) => (self.finish(request, done, refusal)?, "finishes"),
             (Op::ReportScan(request), _) => {
-                let (expected, name) =
-                    (self.refusal(request.resource.as_ref()), name(request.resource.as_ref()));
+                let expected = self.refusal(request.resource.as_ref());
+                let name = name(request.resource.as_ref());
                 if expected.is_none() {
                     self.reported.retain(|xid| xid.resource != name);
                     self.reported
@@ -278,8 +282,10 @@ impl Model {
         request: &CommitRequest,
         done: &Transaction,
     ) -> Result<(bool, &'static str), Broken> {
-        let (id, state) = (parse(&request.transaction_id), done.state());
-        let (keys, events) = (request.keys.as_deref(), request.events.as_deref());
+        let id = parse(&request.transaction_id);
+        let state = done.state();
+        let keys = request.keys.as_deref();
+        let events = request.events.as_deref();
         if !self.is_open(id) || done.cause == "FORGOTTEN" {
             self.check_state(id, state, self.index)?;
             let is_late = done.cause == "SESSION_ENDED";

@@ -26,7 +26,8 @@ pub(in crate::world) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
 
 /// The next command.
 pub(crate) fn command(given: &[Given], rng: &mut Rng) -> Op {
-    let (stream, group) = (one_of(&STREAMS, rng).to_owned(), one_of(&GROUPS, rng).to_owned());
+    let stream = one_of(&STREAMS, rng).to_owned();
+    let group = one_of(&GROUPS, rng).to_owned();
     let request_id = String::new();
     match rng.below(200) {
         0..14 => Op::CreateGroup(CreateRequest::from(settings(group, rng))),
@@ -65,7 +66,8 @@ pub(crate) fn command(given: &[Given], rng: &mut Rng) -> Op {
             Op::SetPrefixLimits(SetPrefixLimitsRequest { prefix, limits, request_id })
         }
         _ => {
-            let (consumer, max) = (one_of(&["c", "d"], rng).to_owned(), one_of(&[1, 3, 8], rng));
+            let consumer = one_of(&["c", "d"], rng).to_owned();
+            let max = one_of(&[1, 3, 8], rng);
             Op::Fetch(FetchRequest { group, consumer, max, wait: None })
         }
     }
@@ -117,7 +119,8 @@ pub(in crate::world) fn answer(given: &[Given], rng: &mut Rng) -> Op {
         8 => (Action::Retry, span(300)),
         _ => (Action::Acknowledge, None),
     };
-    let (action, reason) = (action.into(), format!("delivery {delivery_id}"));
+    let action = action.into();
+    let reason = format!("delivery {delivery_id}");
     let settlements = vec![Settlement { position, delivery_id, action, delay, reason }];
     Op::Settle(SettleRequest { group, settlements, request_id })
 }

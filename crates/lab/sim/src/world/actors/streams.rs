@@ -119,7 +119,8 @@ impl Watch {
     /// Checks that the replaced version in a change is the one that was delivered before.
     pub(in crate::world) fn check_replaced(&mut self, event: &KvEvent) -> Result<(), Broken> {
         let kv = event.kv.clone().unwrap_or_default();
-        let (key, value) = (text(&kv.key), (event.kind() == Kind::Put).then(|| text(&kv.value)));
+        let key = text(&kv.key);
+        let value = (event.kind() == Kind::Put).then(|| text(&kv.value));
         let before = self.delivered.insert(key.clone(), (kv.mod_revision, value));
         if let (Some(prev), Some(before)) = (&event.prev_kv, before)
             && (prev.mod_revision, Some(text(&prev.value))) != before
@@ -174,7 +175,8 @@ impl Readers {
     }
 
     pub(in crate::world) fn new(settings: &Settings, rng: &Rng) -> Self {
-        let (own, breaks) = (rng.stream("readers"), rng.stream("readers' connections"));
+        let own = rng.stream("readers");
+        let breaks = rng.stream("readers' connections");
         let watch = |_| Watch::after(0);
         let subscription = |n: u64| {
             let stream = if n.is_multiple_of(2) { STREAM } else { "" };

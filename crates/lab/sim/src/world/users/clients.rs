@@ -166,7 +166,9 @@ impl World {
             return self.finish(client, outcome);
         }
         open.attempt += 1;
-        let (call, id, attempt) = (open.call.clone(), open.id, open.attempt);
+        let call = open.call.clone();
+        let id = open.id;
+        let attempt = open.attempt;
         let request_id = open.request_id.clone();
         let stands = self.nodes[node].process.is_none() || self.nodes[node].paused_until.is_some();
         if stands && answers::is_stale(&call) {
@@ -210,7 +212,8 @@ impl World {
         call: &Call,
     ) -> u64 {
         let open = self.clients.clients[at.client].open.as_mut().expect("a call is tried");
-        (open.asked, open.committed) = (self.now, self.checks.last_committed());
+        open.asked = self.now;
+        open.committed = self.checks.last_committed();
         let renewing = open.renewing;
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         process.sequence += 1;
@@ -255,7 +258,8 @@ impl World {
             actor.node = (actor.node + 1) % nodes;
         }
         let open = actor.open.as_mut().expect("it is open");
-        (open.at, open.renewing) = (None, false);
+        open.at = None;
+        open.renewing = false;
         let call = open.id;
         let mut span = Duration::from_millis(20 + actor.rng.below(100));
         if self.plan.settings.remembered_requests > 0 && open.doubtful && actor.rng.below(2) == 0 {
@@ -353,8 +357,8 @@ impl World {
         let ready: Vec<_> = process.reads.extract_if(.., |(index, _)| *index <= applied).collect();
         for (_, at) in ready {
             let Some(open) = self.clients.current(at) else { continue };
-            let (call, grant) =
-                (open.call.clone(), open.confirming.as_ref().map(|held| held.grant.clone()));
+            let call = open.call.clone();
+            let grant = open.confirming.as_ref().map(|held| held.grant.clone());
             let process = self.nodes[node].process.as_deref().expect("it runs");
             let view = View::new(process.store.served());
             if let Some(grant) = grant {

@@ -78,7 +78,8 @@ impl Draw<'_> {
                 let ttl_ms = one_of(&TTLS_MS, self.rng);
                 // Some are plain sessions, which leases must not be confused with.
                 let lease_id = if ttl_ms == 2_500 && self.one_in(2) { 0 } else { lease_id };
-                let (ttl, owner) = (span(ttl_ms), OWNER.to_owned());
+                let ttl = span(ttl_ms);
+                let owner = OWNER.to_owned();
                 Op::OpenSession(OpenSessionRequest { ttl, owner, request_id, lease_id })
             }
             44..58 => Op::CloseSession(CloseSessionRequest { session_id: 0, request_id, lease_id }),
@@ -160,7 +161,8 @@ impl Draw<'_> {
     }
 
     fn delete(&mut self) -> DeleteRangeRequest {
-        let ((key, range_end), prev_kv) = (self.range(), self.one_in(2));
+        let (key, range_end) = self.range();
+        let prev_kv = self.one_in(2);
         DeleteRangeRequest { key, range_end, prev_kv, ..DeleteRangeRequest::default() }
     }
 
@@ -173,7 +175,8 @@ impl Draw<'_> {
             max_create_revision: bound(),
             ..WholeRange::default()
         };
-        let (sort_by, descending) = (self.rng.below(5) as i32, self.one_in(2));
+        let sort_by = self.rng.below(5) as i32;
+        let descending = self.one_in(2);
         RangeRequest {
             key: key(one_of(&["a", "a", "c"], self.rng)),
             range_end: one_of(&[key("f"), key("f"), key("z"), Bytes::new()], self.rng),
@@ -227,13 +230,15 @@ impl Draw<'_> {
     }
 
     fn large_lease(&mut self) -> TxnRequest {
-        let (lease_id, first) = (self.session().1, self.rng.below(LARGE_KEYS));
+        let lease_id = self.session().1;
+        let first = self.rng.below(LARGE_KEYS);
         let put = |number| {
             let key = key(&format!("n{number}"));
             operation(Request::Put(PutRequest { key, lease_id, ..PutRequest::default() }))
         };
         let success: Vec<_> = (first..first + LARGE_KEYS).map(put).collect();
-        let (compare, failure) = (vec![self.compare()], success.clone());
+        let compare = vec![self.compare()];
+        let failure = success.clone();
         TxnRequest { compare, success, failure, request_id: String::new() }
     }
 }

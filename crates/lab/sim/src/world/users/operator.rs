@@ -69,7 +69,8 @@ impl World {
             let admitted = roster.get(id).is_some_and(|member| !member.incarnation.is_empty());
             let lingers = self.phase == Phase::Faults && node.is_multiple_of(3);
             if admitted && me.lost && me.cluster.is_none() {
-                (me.lost, me.cluster) = (false, cluster);
+                me.lost = false;
+                me.cluster = cluster;
                 self.counts.count("members joined");
                 self.start(node)?;
             } else if roster.is_removed(id) && !me.lost && !lingers {
@@ -94,7 +95,8 @@ impl World {
         let request_id = String::new();
         match (rng.below(24), *broken) {
             (0, _) => {
-                let (node_id, learner) = (spare?.value(), rng.below(2) == 0);
+                let node_id = spare?.value();
+                let learner = rng.below(2) == 0;
                 invited.extend(spare);
                 let peer_address = address(node_id);
                 Some(Op::AddMember(AddMemberRequest {
@@ -114,10 +116,12 @@ impl World {
                 Some(Op::RemoveMember(RemoveMemberRequest { node_id, request_id }))
             }
             (3, None) | (3..=6, Some(_)) => {
-                let (old, new_node_id) = (broken.unwrap_or(member), spare?.value());
+                let old = broken.unwrap_or(member);
+                let new_node_id = spare?.value();
                 dismissed.insert(old);
                 invited.extend(spare.filter(|_| roster.successor(old).is_none()));
-                let (node_id, peer_address) = (old.value(), address(new_node_id));
+                let node_id = old.value();
+                let peer_address = address(new_node_id);
                 Some(Op::ReplaceMember(ReplaceMemberRequest {
                     node_id,
                     peer_address,

@@ -85,7 +85,9 @@ impl World {
         let mut owners = mem::take(&mut process.owners);
         let session = owners.session;
         let share = view.query_share(NodeId::new(node as u64 + 1), session).expect(READABLE);
-        if let Some(assign) = share.assign.filter(|_| !self.waits(node, owners.offer)) {
+        if let Some(assign) = share.assign
+            && !self.waits(node, owners.offer)
+        {
             let call = self.propose(node, Op::AssignQueries(assign));
             owners.offer = call.map(|call| (call, self.now.after(2 * ATTEMPT)));
         }
@@ -128,7 +130,8 @@ impl World {
     /// Proposes a command now or later. Returns its call, and how long to wait for it.
     fn propose_soon(&mut self, node: usize, op: Op, rng: &mut Rng) -> (u64, Instant) {
         let mut time = || rng.between(Duration::ZERO, Duration::from_millis(600));
-        let (until, delay) = (self.now.after(time()), time());
+        let until = self.now.after(time());
+        let delay = time();
         if self.phase == Phase::Faults && rng.below(8) == 0 {
             self.after(delay, WorldEvent::Proposes { node, op: Box::new(op) });
             return (0, until);
@@ -144,7 +147,8 @@ impl World {
             let data = serde_json::to_vec(&sale).ok().map(Into::into);
             Event { r#type: "Sold".to_owned(), data, ..Event::default() }
         });
-        let (stream, events) = (SALES.to_owned(), events.collect());
+        let stream = SALES.to_owned();
+        let events = events.collect();
         self.propose(node, Op::Append(AppendRequest { stream, events, ..Default::default() }));
     }
 
@@ -186,7 +190,8 @@ impl World {
         let owns =
             self.nodes[node].process.as_ref().is_some_and(|of| !of.owners.running.is_empty());
         if analyst.kills_left > 0 && events > analyst.events_at_kill + 10 && owns {
-            (analyst.kills_left, analyst.events_at_kill) = (analyst.kills_left - 1, events);
+            analyst.kills_left = analyst.kills_left - 1;
+            analyst.events_at_kill = events;
             let ran = self.crash(node);
             self.start_again(node, analyst.rng.below(6_000), ran, "is killed as a query's owner");
             self.counts.count("owners of queries killed");
@@ -206,7 +211,8 @@ fn next_proposal(owner: &mut Owner, now: Instant, view: &View, rng: &mut Rng) ->
                 let bytes = 1 + rng.below(1_000) as usize;
                 let page = view.merged_page(&[SALES], &[], after, bytes);
                 let page = page.expect(READABLE).expect("it is one stream");
-                let (events, more) = (page.events.into(), page.more);
+                let events = page.events.into();
+                let more = page.more;
                 let position = if more { page.through } else { end };
                 let batch = Batch { events, position, caught_up: !more, more, ..Batch::default() };
                 let batch = owner.views().read(view, after, batch, bytes).expect(READABLE);

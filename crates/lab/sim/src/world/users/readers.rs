@@ -75,11 +75,13 @@ impl World {
     }
 
     fn open_reader(&mut self, at: usize, place: NodeState) {
-        let (time, number) = (self.now.as_nanos(), at as u64 + 1);
+        let time = self.now.as_nanos();
+        let number = at as u64 + 1;
         let (committed, _) = self.checks.last_committed();
         let Readers { readers, breaks, .. } = &mut self.readers;
         let reader = &mut readers[at];
-        (reader.committed, reader.live_end) = (committed, LiveEnd::Unknown);
+        reader.committed = committed;
+        reader.live_end = LiveEnd::Unknown;
         let line = match &mut reader.what {
             What::Watch(watch) => {
                 let WatchRequest { key, range_end, start_revision, .. } = watch.client.request();
@@ -94,13 +96,15 @@ impl World {
                     watch.client.reopened();
                     return;
                 }
-                let (key, range_end) = (KEY.to_owned(), RANGE_END.to_owned());
+                let key = KEY.to_owned();
+                let range_end = RANGE_END.to_owned();
                 let after = after.value();
                 Line::WatchBegins { time, watch: number, key, range_end, after }
             }
             What::Subscription { stream, from, cursor, .. } => {
                 *cursor = Some(Events::new(place, stream, Vec::new()).core_starting_at(*from));
-                let (stream, from) = ((*stream).to_owned(), *from);
+                let stream = (*stream).to_owned();
+                let from = *from;
                 Line::SubscriptionBegins { time, subscription: number, stream, from }
             }
         };
@@ -195,7 +199,8 @@ impl World {
     }
 
     fn watch_delivered(&mut self, at: usize, mut response: WatchResponse) -> Result<(), Broken> {
-        let (time, number) = (self.now.as_nanos(), at as u64 + 1);
+        let time = self.now.as_nanos();
+        let number = at as u64 + 1;
         if response.fell_behind {
             self.counts.count("watch fell behind");
         }
@@ -233,7 +238,8 @@ impl World {
             return Err(Broken::new("watch-goes-on", message));
         };
         self.counts.count("watch met a compaction");
-        let (time, watch) = (self.now.as_nanos(), at as u64 + 1);
+        let time = self.now.as_nanos();
+        let watch = at as u64 + 1;
         self.recorder.line(Line::WatchCompacted { time, watch, through });
         // As etcd's clients do, some continue with the compact revision itself.
         let after = through - u64::from(self.plan.settings.leases);
@@ -246,7 +252,8 @@ impl World {
         at: usize,
         update: Update<Events<NodeState>>,
     ) -> Result<(), Broken> {
-        let (time, subscription) = (self.now.as_nanos(), at as u64 + 1);
+        let time = self.now.as_nanos();
+        let subscription = at as u64 + 1;
         if update.fell_behind {
             self.counts.count("subscription fell behind");
         }

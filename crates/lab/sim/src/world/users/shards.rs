@@ -58,7 +58,8 @@ impl World {
     pub(in crate::world) fn fleet_due(&mut self) -> Result<(), Broken> {
         let Some(mut fleet) = self.fleet.take() else { return Ok(()) };
         let has_faults = self.phase == Phase::Faults;
-        (fleet.environment.now, fleet.environment.has_faults) = (self.now, has_faults);
+        fleet.environment.now = self.now;
+        fleet.environment.has_faults = has_faults;
         fleet.operate(self.shard_model().exists());
         let Fleet { members, environment, .. } = &mut *fleet;
         for member in members {
@@ -165,8 +166,8 @@ impl World {
 
     fn list_shards(&self, member: &mut Member, node: usize) {
         let process = self.nodes[node].process.as_deref().expect("the node runs");
-        let (view, revision) =
-            (View::new(process.store.readable()), process.machine.head().revision);
+        let view = View::new(process.store.readable());
+        let revision = process.machine.head().revision;
         let list =
             view.rows(&filter(), SHARD_SET.as_bytes(), revision, usize::MAX).expect(READABLE);
         member.assignment = Assignment::default();

@@ -98,7 +98,8 @@ impl Draw<'_> {
     }
 
     fn command(&mut self, sent: &[(Option<Actor>, Op)], given: &[Given]) -> (Option<Actor>, Op) {
-        let (model, head) = (self.model, self.model.head());
+        let model = self.model;
+        let head = self.model.head();
         let administrator = self.recent(&model.permissions.administrators(head.time), 8);
         self.log_in();
         match (model.permissions.mode, administrator) {
@@ -188,7 +189,8 @@ impl Draw<'_> {
 
     /// A grant in force: mostly one in the caller's namespace, of any user.
     fn held(&mut self, before: &str) -> HeldLock {
-        let (prefix, view) = (format!("{before}{}", self.prefix()), self.model.view());
+        let prefix = format!("{before}{}", self.prefix());
+        let view = self.model.view();
         let mut grants = self.model.granted.clone();
         grants.retain(|(name, token)| {
             name.starts_with(&prefix) && matches!(view.lock_session(name, *token), Ok(Some(_)))
@@ -216,7 +218,8 @@ impl Draw<'_> {
         let mut kinds = Kind::ALL.to_vec();
         // Tenants have no shard sets.
         kinds.retain(|kind| *kind != Kind::Shards);
-        let (access, kind) = (self.pick(&Access::ALL), self.pick(&kinds));
+        let access = self.pick(&Access::ALL);
+        let kind = self.pick(&kinds);
         match self.rng.below(8) {
             _ if kind == Kind::Cluster => Grant::exact(
                 Access::Write,
@@ -230,23 +233,30 @@ impl Draw<'_> {
     }
 
     fn create_namespace(&mut self, name: &str) -> Op {
-        let (name, quotas, request_id) = (name.to_owned(), self.quotas(), self.request_id());
+        let name = name.to_owned();
+        let quotas = self.quotas();
+        let request_id = self.request_id();
         Op::CreateNamespace(auth::CreateNamespaceRequest { name, quotas, request_id })
     }
 
     fn create_role(&mut self, name: &str) -> Op {
         let grants = (0..if name == "custom" { 16 } else { 1 }).map(|_| self.grant()).collect();
-        let (name, request_id) = (name.to_owned(), self.request_id());
+        let name = name.to_owned();
+        let request_id = self.request_id();
         Op::CreateRole(auth::CreateRoleRequest { name, grants, request_id })
     }
 
     fn create_user(&self, name: &str, role: &str) -> Op {
-        let (name, roles, request_id) = (name.to_owned(), vec![role.to_owned()], self.request_id());
+        let name = name.to_owned();
+        let roles = vec![role.to_owned()];
+        let request_id = self.request_id();
         Op::CreateUser(with!(auth::CreateUserRequest { name, roles, request_id }))
     }
 
     fn create_token(&self, user: &str, ttl_ms: u64) -> Op {
-        let (user, secret, request_id) = (user.to_owned(), self.secret(), self.request_id());
+        let user = user.to_owned();
+        let secret = self.secret();
+        let request_id = self.request_id();
         Op::CreateToken(with!(auth::CreateTokenRequest {
             user,
             secret,
@@ -257,7 +267,8 @@ impl Draw<'_> {
 
     /// A command that restores something of the tenants.
     fn missing(&mut self) -> Option<Op> {
-        let (known, now) = (&self.model.permissions, self.model.head().time);
+        let known = &self.model.permissions;
+        let now = self.model.head().time;
         if let Some(name) = ["a", "b"].into_iter().find(|name| !known.namespaces.contains(*name)) {
             return Some(self.create_namespace(name));
         }
@@ -267,7 +278,8 @@ impl Draw<'_> {
             _ if !known.roles.contains_key(role) => self.create_role(role),
             None => self.create_user(user, role),
             Some(roles) if !roles.contains(role) => {
-                let (name, add_roles) = (user.to_owned(), vec![role.to_owned()]);
+                let name = user.to_owned();
+                let add_roles = vec![role.to_owned()];
                 Op::UpdateUser(with!(auth::UpdateUserRequest { name, add_roles, request_id }))
             }
             _ if !known.tokens.iter().any(|token| token.user == user && now < token.expires) => {
@@ -286,7 +298,9 @@ impl Draw<'_> {
 
     fn administration(&mut self) -> Op {
         let known = &self.model.permissions;
-        let (user, role, request_id) = (self.pick(&USERS), self.pick(&ROLES), self.request_id());
+        let user = self.pick(&USERS);
+        let role = self.pick(&ROLES);
+        let request_id = self.request_id();
         let given = self.pick(&["a/reader", "b/reader", "a/custom", "custom", "admin"]);
         let name = user.to_owned();
         match self.rng.below(18) {
@@ -332,7 +346,8 @@ impl Draw<'_> {
                 self.create_namespace(name)
             }
             14 => {
-                let (name, quotas) = (self.home.to_owned(), self.quotas());
+                let name = self.home.to_owned();
+                let quotas = self.quotas();
                 Op::UpdateNamespace(auth::UpdateNamespaceRequest { name, quotas, request_id })
             }
             15 => {
@@ -353,9 +368,11 @@ impl Draw<'_> {
     }
 
     fn coordination(&mut self) -> Op {
-        let (name, session_id) = (self.name(), self.some_session());
+        let name = self.name();
+        let session_id = self.some_session();
         let ttl = span(3_000).filter(|_| session_id == 0);
-        let (service, instance_id) = (self.prefix() + "x", "i".to_owned());
+        let service = self.prefix() + "x";
+        let instance_id = "i".to_owned();
         let before = self.pick(&["", "election/"]);
         match self.rng.below(20) {
             0..3 => Op::OpenSession(with!(session::OpenSessionRequest { ttl: span(4_000) })),
@@ -365,7 +382,8 @@ impl Draw<'_> {
                 Op::CloseSession(with!(session::CloseSessionRequest { session_id }))
             }
             4..9 => {
-                let (name, wait) = (format!("{before}{name}"), span(self.pick(&[0, 0, 800])));
+                let name = format!("{before}{name}");
+                let wait = span(self.pick(&[0, 0, 800]));
                 Op::Acquire(with!(lock::AcquireRequest { name, ttl, wait, session_id }))
             }
             9 | 10 => {
@@ -374,11 +392,13 @@ impl Draw<'_> {
             }
             11 | 18 | 19 => {
                 let HeldLock { name, fencing_token } = self.held("election/");
-                let (name, value) = (name.replace("election/", ""), fencing_token.to_string());
+                let name = name.replace("election/", "");
+                let value = fencing_token.to_string();
                 Op::Proclaim(with!(ProclaimRequest { name, fencing_token, value }))
             }
             12 => {
-                let (name, reason) = (self.held(before).name, "stuck".to_owned());
+                let name = self.held(before).name;
+                let reason = "stuck".to_owned();
                 Op::BreakLock(with!(lock::BreakRequest { name, reason }))
             }
             13 | 14 => Op::Register(with!(discovery::RegisterRequest {
@@ -415,7 +435,8 @@ impl Draw<'_> {
 
     /// An append that names further streams.
     fn append(&mut self, stream: String) -> event::AppendRequest {
-        let (other, exists) = (self.name(), ExpectedState::Exists.into());
+        let other = self.name();
+        let exists = ExpectedState::Exists.into();
         let own = self.one_in(2).then(|| self.event(String::new()));
         let check = event::StreamCheck {
             stream: self.name(),
@@ -437,13 +458,14 @@ impl Draw<'_> {
     }
 
     fn events(&mut self, given: &[Given]) -> Op {
-        let (stream, group) = (self.name(), self.prefix() + "x");
+        let stream = self.name();
+        let group = self.prefix() + "x";
         // The model of groups follows limits only on streams that are appended to alone.
         let limited = self.prefix() + "limited";
         match self.rng.below(20) {
             0..3 => {
-                let (stream, events) =
-                    (self.pick(&[stream, limited]), vec![self.event(String::new())]);
+                let stream = self.pick(&[stream, limited]);
+                let events = vec![self.event(String::new())];
                 Op::Append(with!(event::AppendRequest { stream, events }))
             }
             3..7 => Op::Append(self.append(stream)),
@@ -498,12 +520,15 @@ impl Draw<'_> {
     }
 
     fn catalog(&mut self) -> Op {
-        let (name, document, view) = (self.name(), self.prefix() + "x", self.model.view());
+        let name = self.name();
+        let document = self.prefix() + "x";
+        let view = self.model.view();
         let find = |name: &str| view.definition(name).expect("memory is readable");
         let query = self.prefix() + "query";
         match self.rng.below(12) {
             0..3 => {
-                let (format, content) = (config::Format::Text.into(), self.number.to_string());
+                let format = config::Format::Text.into();
+                let content = self.number.to_string();
                 let request =
                     Some(with!(config::PublishRequest { name: document, format, content }));
                 Op::PublishConfig(command::PublishConfig { request, check: None })
@@ -537,7 +562,8 @@ impl Draw<'_> {
                 }
             }
             7 | 8 => {
-                let (inputs, output) = (vec![self.name()], self.prefix() + "output");
+                let inputs = vec![self.name()];
+                let output = self.prefix() + "output";
                 let streams = Some(with!(command::QueryStreams { inputs, output }));
                 let kind = ObjectKind::Query.into();
                 let definition = Some(with!(Definition { name: query, kind }));

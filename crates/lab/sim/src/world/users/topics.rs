@@ -53,7 +53,8 @@ impl World {
         let Some(mut cast) = self.cast.take() else { return Ok(()) };
         let model = self.checks.topics.as_deref().expect("a plan with topics has one");
         let Cast { outbox, producers, consumers, operator, .. } = &mut *cast;
-        (outbox.now, outbox.has_faults) = (self.now, self.phase == Phase::Faults);
+        outbox.now = self.now;
+        outbox.has_faults = self.phase == Phase::Faults;
         producers.iter_mut().for_each(|producer| producer.act(outbox));
         consumers.act(outbox, &model.groups, &|outbox| self.read_group(outbox))?;
         operator.act(outbox, model, &self.checks.groups);
@@ -105,7 +106,8 @@ impl World {
         let nodes = self.led_nodes();
         let Some(cast) = self.cast.as_mut().filter(|_| !nodes.is_empty()) else { return };
         let node = cast.outbox.pick(&nodes);
-        let (boot, sequence) = (self.nodes[node].boots, self.propose(node, op));
+        let boot = self.nodes[node].boots;
+        let sequence = self.propose(node, op);
         if let (Some(cast), Some(sequence), Some(purpose)) = (&mut self.cast, sequence, purpose) {
             cast.pending.insert((node, boot, sequence), purpose);
         }

@@ -45,7 +45,8 @@ impl World {
     ) -> Option<T> {
         let mut application = self.application.take()?;
         let environment = &mut application.environment;
-        (environment.now, environment.has_faults) = (self.now, self.phase == Phase::Faults);
+        environment.now = self.now;
+        environment.has_faults = self.phase == Phase::Faults;
         let result = run(self, &mut application);
         for (delay, due) in mem::take(&mut application.environment.scheduled) {
             self.schedule(delay, due);
@@ -105,7 +106,8 @@ impl World {
         let Some((sequence, caller)) = sequence.zip(from) else { return };
         let process = self.nodes[node].process.as_deref_mut().expect("it has taken the call");
         process.of_tenants.insert(sequence);
-        let (committed, since) = (self.checks.last_committed().0, self.now);
+        let committed = self.checks.last_committed().0;
+        let since = self.now;
         let pending = Pending { caller, query, committed, since };
         application.pending.insert((node, process.boot, sequence), pending);
     }

@@ -69,7 +69,8 @@ impl Connect for Batching {
     fn connect(&self, endpoint: &Endpoint) -> BoxFuture<Result<Arc<dyn Connection>, BoxError>> {
         let connecting = self.0.connect(endpoint);
         Box::pin(async move {
-            let (inner, runtime) = (connecting.await?, Handle::current());
+            let inner = connecting.await?;
+            let runtime = Handle::current();
             let period = Mutex::new(Period {
                 start: Instant::now(),
                 calls: 0,
@@ -121,7 +122,8 @@ impl BatchingConnection {
         let (stream, credential) = period.stream.get_or_insert_with(|| {
             let credential = credentials(headers).map(|(key, value)| (key.clone(), value.clone()));
             let credential = HeaderMap::from_iter(credential);
-            let (inner, headers) = (Arc::clone(&self.inner), credential.clone());
+            let inner = Arc::clone(&self.inner);
+            let headers = credential.clone();
             let open = move |body| inner.call(post(ExchangeRequest::METHOD, body, headers));
             (BatchStream::open(open, period.start + PERIOD, &self.runtime), credential)
         });

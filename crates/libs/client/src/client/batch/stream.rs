@@ -341,11 +341,13 @@ impl HttpBody for Requests {
         // outcomes are ready too, and probably call again.
         let has_ready_callers = stream.callers.load(Relaxed) > waiting + state.sent.len();
         if has_ready_callers && waiting > *seen && waiting < CALLS_MAX && *turns < TURNS_MAX {
-            (*turns, *seen) = (*turns + 1, waiting);
+            *turns = *turns + 1;
+            *seen = waiting;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        (*turns, *seen) = (0, 0);
+        *turns = 0;
+        *seen = 0;
         Poll::Ready(Some(Ok(Frame::data(state.next_request()))))
     }
 }

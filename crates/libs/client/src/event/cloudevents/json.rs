@@ -11,7 +11,8 @@ type Members<'a> = Vec<(String, &'a RawValue)>;
 
 /// Splits a list or an object with at most `max` members.
 pub(super) fn members(text: &str, is_list: bool, max: usize) -> serde_json::Result<Members<'_>> {
-    let (mut input, split) = (Deserializer::from_str(text), Split { is_list, max });
+    let mut input = Deserializer::from_str(text);
+    let split = Split { is_list, max };
     let members =
         if is_list { input.deserialize_seq(split) } else { input.deserialize_map(split) }?;
     input.end().map(|()| members)

@@ -88,8 +88,10 @@ impl Observers {
 
 /// Logs a state change.
 fn log(key: Option<&str>, change: &Transition) {
-    let (key, reason) = (key.unwrap_or("all"), &change.reason);
-    let (from, to) = (change.from.name(), change.to.name());
+    let key = key.unwrap_or("all");
+    let reason = &change.reason;
+    let from = change.from.name();
+    let to = change.to.name();
     if let Some(open_for) = change.open_for() {
         tracing::warn!(key, from, to, %reason, ?open_for, "circuit breaker opened");
     } else {
@@ -107,7 +109,8 @@ impl Make {
             _ => {}
         }
         // Observers may use the handle, so they are only notified once the breaker is registered.
-        let (observers, name) = (Arc::clone(&self.observers), key.cloned());
+        let observers = Arc::clone(&self.observers);
+        let name = key.cloned();
         breaker.observe(move |change| observers.notify(name.as_deref(), change));
         let monitor = Arc::new(Monitor::new(self.hang, self.clock));
         Arc::new(Circuit { key: key.cloned(), breaker, monitor })
@@ -200,7 +203,8 @@ impl Circuit {
         if let Some(key) = &self.key {
             facts.insert("key".to_owned(), key.to_string());
         }
-        let (code, reason) = (Code::Unavailable, CIRCUIT_OPEN);
+        let code = Code::Unavailable;
+        let reason = CIRCUIT_OPEN;
         let mut response = Refusal { code, reason, message, retry_after, facts }.into_response();
         if !may_close_soon {
             response.extensions_mut().insert(FailFast);

@@ -287,7 +287,8 @@ impl Call {
 
     fn record(&mut self, outcome: Outcome, status: &HeaderMap, reading: Reading) {
         let Some(mut permit) = self.permit.take() else { return };
-        let (breaker, now) = (&self.circuit.breaker, self.shared.clock.now());
+        let breaker = &self.circuit.breaker;
+        let now = self.shared.clock.now();
         let outcome = self.circuit.monitor.end(&self.sent, outcome, reading, now);
         let classified =
             breaker.panics.catch("judge", || (self.shared.classifier)(outcome, status));

@@ -83,7 +83,8 @@ impl GrpcBulkheadLayer {
         keys_max: usize,
         key: impl for<'a> Fn(&'a Request<Body>) -> Cow<'a, str> + Send + Sync + 'static,
     ) -> Self {
-        let (clock, key): (_, KeyOf) = (Clock::start(), Arc::new(key));
+        let clock = Clock::start();
+        let key: KeyOf = Arc::new(key);
         let rest = Arc::new(Entry::new(config, clock, "further keys".to_owned()));
         let entries = Keyed::new(Some(key), keys_max, rest);
         let shared = Arc::new(Shared { config, clock, entries });
@@ -118,7 +119,8 @@ impl GrpcBulkheadLayer {
 
 impl Shared {
     fn entry(&self, request: &Request<Body>) -> Arc<Entry> {
-        let (config, clock) = (self.config, self.clock);
+        let config = self.config;
+        let clock = self.clock;
         self.entries
             .of(request, clock.now(), |key| Arc::new(Entry::new(config, clock, key.to_string())))
     }

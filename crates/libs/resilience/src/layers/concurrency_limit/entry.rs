@@ -290,7 +290,8 @@ impl Entry {
     /// Records a rejection.
     fn refused(&self, why: RefusalCause) -> RefusalCause {
         if self.refuses.started(self.clock.now()) {
-            let (name, Stats { limit, in_flight, queued, .. }) = (&self.name, self.stats());
+            let name = &self.name;
+            let Stats { limit, in_flight, queued, .. } = self.stats();
             tracing::warn!(name, limit, in_flight, queued, "concurrency limit rejects calls");
         }
         why
@@ -310,7 +311,8 @@ impl Entry {
             name = self.name
         );
         let facts = HashMap::from([("limit".to_owned(), limit.to_string())]);
-        let (code, reason) = (Code::ResourceExhausted, LIMIT_REACHED);
+        let code = Code::ResourceExhausted;
+        let reason = LIMIT_REACHED;
         Refusal { code, reason, message, retry_after: Some(RETRY_AFTER), facts }.into_response()
     }
 }

@@ -211,7 +211,9 @@ impl HttpBody for Ended {
                 if timer.as_mut().poll(context).is_pending() {
                     this.handed = this.handed.saturating_add(1);
                     let large = frame.data_ref().is_some_and(|data| data.len() > UNWATCHED_MAX);
-                    if let Some(due) = this.scope.filter(|_| this.handed > 1 || large) {
+                    if let Some(due) = this.scope
+                        && (this.handed > 1 || large)
+                    {
                         this.body.watch(due);
                     }
                     return Poll::Ready(Some(Ok(frame)));

@@ -79,7 +79,9 @@ impl Extension {
         sent: &mut Sent,
         request: &mut Request<Body>,
     ) -> Option<Self> {
-        let (began, limit, clock) = (sent.began, monitor.limit(sent), monitor.clock);
+        let began = sent.began;
+        let limit = monitor.limit(sent);
+        let clock = monitor.clock;
         if !monitor.detector.try_extend(began.after(limit), began) {
             return None;
         }
@@ -122,7 +124,8 @@ impl Extension {
         F: Future<Output = Answer<E>> + Send + 'static,
     {
         let Self(extended) = self;
-        let (due, until) = (extended.due, extended.until());
+        let due = extended.due;
+        let until = extended.until();
         // Inner layers must not inherit the caller's deadline from its task either.
         let call: BoxFuture<_> = match due {
             Some(_) => {
@@ -158,10 +161,11 @@ impl Extended {
             response.extensions().get::<RefusedHere>().is_none()
                 && code_of(response).is_none_or(|code| !is_failure(code) && code != Code::Cancelled)
         };
-        if let Some(Suspecting(outer)) =
-            self.outer.as_ref().filter(|_| answer.as_ref().is_ok_and(works))
+        if let Some(Suspecting(outer)) = self.outer.as_ref()
+            && answer.as_ref().is_ok_and(works)
         {
-            let (took, now) = (self.monitor.clock.now().since(self.began), outer.clock.now());
+            let took = self.monitor.clock.now().since(self.began);
+            let now = outer.clock.now();
             outer.detector.answered(self.method, now.before(took), now);
         }
         answer

@@ -124,6 +124,7 @@ fn refuse(class: u8) -> Response<Body> {
          shed before more important ones; retry later"
     );
     let facts = HashMap::from([("class".to_owned(), class.to_string())]);
-    let (code, reason) = (Code::ResourceExhausted, LOAD_SHED);
+    let code = Code::ResourceExhausted;
+    let reason = LOAD_SHED;
     Refusal { code, reason, message, retry_after: Some(RETRY_AFTER), facts }.into_response()
 }

@@ -82,7 +82,8 @@ impl GrpcRateLimitLayer {
     /// Uses one limiter for all calls, which rejects calls above the rate.
     #[must_use]
     pub fn new(config: ValidConfig) -> Self {
-        let (exempt, wait_max) = (Exempt::default(), Duration::ZERO);
+        let exempt = Exempt::default();
+        let wait_max = Duration::ZERO;
         Self::of(Settings { config, key_of: None, keys_max: KEYS_MAX, exempt, wait_max })
     }
 
@@ -196,7 +197,9 @@ impl Limiter {
     fn refusal(&self, again: Instant, now: Instant) -> Response<Body> {
         let config = self.machine.config();
         let of = self.key.as_deref().unwrap_or("this service");
-        let (rate, period, wait) = (config.rate, config.period, again.since(now));
+        let rate = config.rate;
+        let period = config.period;
+        let wait = again.since(now);
         self.log(now);
         let message = format!(
             "the rate limit of {of} ({rate} calls per {period:?}) is reached; retry in {wait:.0?}"
@@ -206,7 +209,8 @@ impl Limiter {
         if let Some(key) = &self.key {
             facts.insert("key".to_owned(), key.to_string());
         }
-        let (code, reason) = (Code::ResourceExhausted, RATE_LIMITED);
+        let code = Code::ResourceExhausted;
+        let reason = RATE_LIMITED;
         Refusal { code, reason, message, retry_after: Some(wait), facts }.into_response()
     }
 

@@ -275,7 +275,8 @@ where
                         // Outer layers do not see this failure.
                         budget.failed();
                     }
-                    let (path, pause) = (self.origin.uri.path(), at.since(now));
+                    let path = self.origin.uri.path();
+                    let pause = at.since(now);
                     tracing::debug!(path, attempt = attempts, %failure, ?pause, "retrying call");
                     if !failure.claims_not_done {
                         doubtful.get_or_insert(answered);

@@ -297,7 +297,8 @@ impl Task {
             }
             None => future,
         };
-        let (node, task) = (Arc::clone(self.handle.node()), self.name);
+        let node = Arc::clone(self.handle.node());
+        let task = self.name;
         tracing::warn!(task, cleanup = name, "cleanup registered after its task had ended");
         // Counted in the innermost scope that is not closed, so that it is waited for.
         let running = node.enter();

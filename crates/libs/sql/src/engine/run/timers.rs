@@ -19,7 +19,9 @@ impl Engine {
     pub fn slide(&mut self, log_time: i64) -> Result<bool, RunError> {
         let log_time = self.reachable(log_time);
         let Some((time, _)) = self.due(log_time.max(self.saved.log_time)) else { return Ok(false) };
-        (self.out.work, self.measured, self.propagating) = (0, 0, true);
+        self.out.work = 0;
+        self.measured = 0;
+        self.propagating = true;
         self.saved.log_time = self.saved.log_time.max(time);
         self.out.log_time = self.saved.log_time;
         for _ in 0..SLIDE_ROWS {

@@ -182,7 +182,8 @@ impl PartialOrd for Member<'_> {
 /// A function that searches the elements of its arguments, and keeps their order.
 pub(in crate::expr) fn set(a: &mut [Expr], code: fn(&[Value], &[Value]) -> Outcome) -> Resolved {
     metered(unify(a)?, move |a, row| {
-        let (first, second) = (a[0].items(), a.get(1).map_or(&[][..], |array| array.items()));
+        let first = a[0].items();
+        let second = a.get(1).map_or(&[][..], |array| array.items());
         row.spend_on_sorting(first.iter().chain(second))?;
         code(first, second)
     })

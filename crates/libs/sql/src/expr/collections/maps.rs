@@ -37,9 +37,11 @@ pub(in crate::expr) fn construct(a: &mut [Expr]) -> Resolved {
 
 pub(in crate::expr) fn from_arrays(a: &mut [Expr]) -> Resolved {
     metered(map_type(element_type(&a[0]).clone(), element_type(&a[1]).clone())?, |a, row| {
-        let (keys, values) = (a[0].items(), a[1].items());
+        let keys = a[0].items();
+        let values = a[1].items();
         if keys.len() != values.len() {
-            let (keys, values) = (keys.len(), values.len());
+            let keys = keys.len();
+            let values = values.len();
             return Err(failure(format!("a MAP cannot have {keys} keys and {values} values")));
         }
         build(

@@ -37,7 +37,9 @@ pub(super) struct Path {
 fn standard(path: &str) -> String {
     let mut out = String::from("$");
     let path = path.strip_prefix('$').map_or_else(|| format!(".{path}"), str::to_owned);
-    let (mut chars, mut depth, mut quote) = (path.chars().peekable(), 0, None);
+    let mut chars = path.chars().peekable();
+    let mut depth = 0;
+    let mut quote = None;
     while let Some(c) = chars.next() {
         match (c, quote) {
             ('.', None) if depth == 0 => {
@@ -238,7 +240,8 @@ impl<'a> Search<'a, '_> {
             LogicalExpr::Test(TestExpr::Relative(query)) => exists(node, query)?,
             LogicalExpr::Test(TestExpr::Absolute(query)) => exists(self.root, query)?,
             LogicalExpr::Comparison(test) => {
-                let (a, b) = (self.operand(node, test.lhs())?, self.operand(node, test.rhs())?);
+                let a = self.operand(node, test.lhs())?;
+                let b = self.operand(node, test.rhs())?;
                 let order = order(a.as_ref(), b.as_ref());
                 match test.op() {
                     ComparisonOp::EqualTo => order.is_some_and(Ordering::is_eq),

@@ -171,7 +171,8 @@ fn object(members: BTreeMap<Arc<str>, String>) -> Outcome {
 /// The arguments are whether NULL is kept, and for each member its name, its value, and whether that
 /// is JSON text. Of members with the same name, the last counts.
 pub(in crate::expr) fn json_object(a: &[Expr], row: &Input<'_>) -> Outcome {
-    let (mut members, mut bytes) = (BTreeMap::new(), 0);
+    let mut members = BTreeMap::new();
+    let mut bytes = 0;
     for [name, value, is_json] in a[1..].as_chunks().0 {
         let Value::String(name) = name.eval(row)? else {
             return Err(failure("JSON_OBJECT expects a name that is a STRING and not NULL"));
@@ -187,7 +188,8 @@ pub(in crate::expr) fn json_object(a: &[Expr], row: &Input<'_>) -> Outcome {
 
 /// The same without names.
 pub(in crate::expr) fn json_array(a: &[Expr], row: &Input<'_>) -> Outcome {
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     for [value, is_json] in a[1..].as_chunks().0 {
         if let Some(json) = item(value, is_json, &a[0], row)? {
             bytes += json.len();

@@ -18,7 +18,9 @@ struct Conversion<'a> {
 /// NULL if an argument is missing or has the wrong type, as in Flink.
 pub(in crate::expr) fn printf(a: &[Expr], row: &Input<'_>) -> Outcome {
     let Value::String(format) = &*a[0].peek(row)? else { return Ok(Value::Null) };
-    let (mut out, mut rest, mut positions) = (String::new(), &**format, 1..);
+    let mut out = String::new();
+    let mut rest = &**format;
+    let mut positions = 1..;
     while let Some((text, after)) = rest.split_once('%') {
         append(&mut out, text)?;
         row.spend(64)?;
@@ -126,7 +128,8 @@ impl<'a> Conversion<'a> {
             false if has('+') => ("+", ""),
             false => (if has(' ') { " " } else { "" }, ""),
         };
-        let (mut digits, is_grouped) = (String::new(), has(','));
+        let mut digits = String::new();
+        let is_grouped = has(',');
         for (at, digit) in whole.char_indices() {
             let starts_group = is_grouped && at > 0 && (whole.len() - at).is_multiple_of(3);
             digits.extend(starts_group.then_some(',').into_iter().chain([digit]));

@@ -64,7 +64,8 @@ impl Kafka<'_> {
     pub(super) fn read_brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
         // The view comes first, so that no former leader is named with its successor's epoch.
         let view = self.api.node.view();
-        let (own, raft_leader) = (self.node_id(), self.api.node.leader().map(|id| id.value()));
+        let own = self.node_id();
+        let raft_leader = self.api.node.leader().map(|id| id.value());
         let roster = self.api.node.directory().roster();
         let replicas = roster
             .members()

@@ -22,14 +22,16 @@ impl Kafka<'_> {
         call: &Call,
     ) -> Result<Each<String>, Refusal> {
         check_count(ids.len())?;
-        let (api, prefix) = (self.api, self.namespace(call));
+        let api = self.api;
+        let prefix = self.namespace(call);
         let known = api.topic_names.recall(&ids, &prefix);
         if ids.iter().all(|id| known.contains_key(id)) {
             let found = if ids.len() <= SHORT_PARTITIONS_MAX {
                 let view = || api.authorized_view(api.node.view(), call, &Permission::Credential);
                 api.node.read_intact(call.deadline, || confirm(&view()?, &ids, &known)).await?
             } else {
-                let (ids, known) = (ids.clone(), known.clone());
+                let ids = ids.clone();
+                let known = known.clone();
                 let read = move |view: &View| confirm(view, &ids, &known);
                 api.scan_as(call, &Permission::Credential, read).await?
             };
@@ -37,7 +39,8 @@ impl Kafka<'_> {
                 return Ok(found);
             }
         }
-        let (is_current, wanted) = (self.try_catch_up(call).await, ids.clone());
+        let is_current = self.try_catch_up(call).await;
+        let wanted = ids.clone();
         let read = move |view: &View| {
             let missing = wanted.iter().filter(|id| !known.contains_key(*id)).copied().collect();
             let mut names = view.find_topic_ids(&prefix, missing).map_err(to_refusal)?;

@@ -161,7 +161,8 @@ impl Refreshes {
 
     /// Runs the refreshes until it is dropped.
     pub(crate) async fn run(&self, node: &Handle, source: Arc<dyn KeySource>) {
-        let (mut changes, mut running) = (node.feed().watch_permissions(), JoinSet::new());
+        let mut changes = node.feed().watch_permissions();
+        let mut running = JoinSet::new();
         loop {
             let Ok(rows) = node.view().issuer_rows() else {
                 // The node repairs its state meanwhile, or raises an alarm.
@@ -171,7 +172,8 @@ impl Refreshes {
             let failing = rows.iter().filter(|row| !row.issuer.refresh_error.is_empty());
             node.metrics().set_failing_issuers(failing.count());
             for issuer in self.begin_due(&rows, node.leader() == Some(node.directory().node_id)) {
-                let (node, source) = (node.clone(), Arc::clone(&source));
+                let node = node.clone();
+                let source = Arc::clone(&source);
                 running.spawn(async move { (issuer, refresh(&node, &*source, issuer).await) });
             }
             let is_retrying =
@@ -196,7 +198,8 @@ impl Refreshes {
         let exists =
             |created: u64| created > newest || rows.iter().any(|row| row.created == created);
         state.issuers.retain(|created, _| exists(*created));
-        let (mut due, now) = (Vec::new(), self.clock.now());
+        let mut due = Vec::new();
+        let now = self.clock.now();
         for row in rows.iter().filter(|row| !row.issuer.keys_given) {
             let schedule = state.issuers.entry(row.created).or_default();
             let begins = !schedule.is_running
@@ -206,8 +209,10 @@ impl Refreshes {
                         None => schedule.is_demanded && schedule.demands.try_take(1, now).is_ok(),
                     });
             if begins {
-                (schedule.is_running, schedule.is_demanded) = (true, false);
-                (schedule.begun, schedule.revision) = (schedule.begun + 1, row.revision);
+                schedule.is_running = true;
+                schedule.is_demanded = false;
+                schedule.begun = schedule.begun + 1;
+                schedule.revision = row.revision;
                 due.push(row.created);
             }
         }
@@ -216,9 +221,11 @@ impl Refreshes {
 
     fn end(&self, issuer: u64, finished: Option<u64>) {
         if let Some(schedule) = lock(&self.state).issuers.get_mut(&issuer) {
-            (schedule.is_running, schedule.ended) = (false, Some(Instant::now()));
+            schedule.is_running = false;
+            schedule.ended = Some(Instant::now());
             if let Some(revision) = finished {
-                (schedule.finished, schedule.finished_revision) = (schedule.begun, revision);
+                schedule.finished = schedule.begun;
+                schedule.finished_revision = revision;
             }
         }
     }

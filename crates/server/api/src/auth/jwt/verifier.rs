@@ -82,7 +82,8 @@ impl Verifier {
         let sender =
             Sender { address: connection.address(), has_failed: connection.has_failed_signature() };
         let mut attempt = Attempt { node, sender, micros: 0 };
-        let (issuers, text) = (self.issuers(view)?, &*bearer.text.0);
+        let issuers = self.issuers(view)?;
+        let text = &*bearer.text.0;
         let rights = match self.verify(&mut attempt, &issuers, text) {
             Ok(verified) => {
                 let rights = resolve(verified.clone())?;
@@ -172,7 +173,8 @@ impl Verifier {
         jwt: &Jwt<'_>,
         sha256: [u8; 32],
     ) -> Result<u64, Refusal> {
-        let (issuer, keys) = (&row.issuer, jwt.keys(&row.issuer)?);
+        let issuer = &row.issuer;
+        let keys = jwt.keys(&row.issuer)?;
         for key in &keys {
             let check = (sha256, key.fingerprint);
             let known = lock(&self.checks).get(&check).map(|(is_signed, _)| *is_signed);
@@ -198,19 +200,19 @@ impl Verifier {
         let id = quoted(jwt.key_id());
         if !issuer.keys_given && keys.is_empty() && self.refreshes.demand(row, jwt.key_id()) {
             // The error itself may show internal addresses.
-            let state = match issuer.refresh_error.is_empty() {
-                true => "the node is fetching the keys of its issuer",
-                false => {
-                    "the last fetch of its issuer's keys has failed (`quorate issuer list` shows why)"
-                }
+            let state = if issuer.refresh_error.is_empty() {
+                "the node is fetching the keys of its issuer"
+            } else {
+                "the last fetch of its issuer's keys has failed (`quorate issuer list` shows why)"
             };
             let message = format!("the JWT has the unknown key id {id}, and {state}: try again");
             return Err(refusal(Reason::TokenNotChecked, message));
         }
         self.refreshes.suggest(row);
-        let cause = match keys.is_empty() {
-            true => format!("its issuer has no key {id}"),
-            false => "its signature does not match".to_owned(),
+        let cause = if keys.is_empty() {
+            format!("its issuer has no key {id}")
+        } else {
+            "its signature does not match".to_owned()
         };
         Err(refusal(
             Reason::Unauthenticated,

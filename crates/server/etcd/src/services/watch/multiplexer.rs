@@ -274,7 +274,8 @@ impl<S> Multiplexer<S> {
         if !events.is_empty() && watch.notices != NoticeState::Off {
             watch.notices = NoticeState::Busy;
         }
-        let (takes_fragments, notice) = (watch.takes_fragments, watch.due_notice(id));
+        let takes_fragments = watch.takes_fragments;
+        let notice = watch.due_notice(id);
         let newest =
             events.last().map(revision_of).or(self.split.as_ref().map(|split| split.revision));
         match newest {
@@ -436,7 +437,8 @@ impl SplitRevision {
         self.joined.append(&mut events);
         self.is_large |= self.bytes > bytes_max;
         if self.is_large {
-            (self.joined, self.bytes) = (Vec::new(), 0);
+            self.joined = Vec::new();
+            self.bytes = 0;
         }
     }
 }

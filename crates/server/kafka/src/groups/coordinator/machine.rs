@@ -171,7 +171,8 @@ impl Coordinator {
         let is_new_id = member_id.is_empty();
         let offers = is_new_id && join.asks_for_id && instance_id.is_none();
         let id = if is_new_id { self.generate_member_id(&join) } else { member_id.clone() };
-        let (kind, can_skip_assignment) = (join.protocol_type.clone(), join.can_skip_assignment);
+        let kind = join.protocol_type.clone();
+        let can_skip_assignment = join.can_skip_assignment;
         let mut member = Member::new(id.clone(), join, now);
         self.check_size(&member, former.as_ref(), is_offered)?;
         if offers {
@@ -181,7 +182,8 @@ impl Coordinator {
         self.offered.remove(&id);
         let was_empty = self.members.is_empty();
         let is_same_kind = mem::replace(&mut self.head.protocol_type, kind.clone()) == kind;
-        let (mut continues, leader) = (false, self.head.leader.clone());
+        let mut continues = false;
+        let leader = self.head.leader.clone();
         if let Some(former) = former.and_then(|former| self.members.remove(&former)) {
             continues = is_same_kind && self.is_unchanged(&former, &member, is_new_id);
             let ended = if is_new_id { Rejection::FencedInstance } else { Rejection::Rebalancing };
@@ -202,7 +204,8 @@ impl Coordinator {
                 joined.skips_assignment = can_skip_assignment && joined.leader == joined.member_id;
                 if !joined.skips_assignment {
                     // The response names the former leader, so that a restarted one does not assign.
-                    (joined.leader, joined.members) = (leader, Vec::new());
+                    joined.leader = leader;
+                    joined.members = Vec::new();
                 }
                 self.save();
             }
@@ -430,7 +433,8 @@ impl Coordinator {
     fn joined(&self, member_id: String) -> Joined {
         let members = self.members.values().filter(|_| member_id == self.head.leader);
         let members = members.map(|Member { stored, .. }| {
-            let (member_id, instance_id) = (stored.member_id.clone(), stored.instance_id.clone());
+            let member_id = stored.member_id.clone();
+            let instance_id = stored.instance_id.clone();
             (Identity { member_id, instance_id }, stored.metadata.clone())
         });
         Joined {

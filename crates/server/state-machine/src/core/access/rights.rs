@@ -50,7 +50,8 @@ pub(crate) enum AuthStatus {
 
 impl AuthStatus {
     pub(crate) fn refused(mut refusal: Refusal, caller: String) -> Self {
-        let (reason, token) = (refusal.reason(), refusal.metadata.remove("token"));
+        let reason = refusal.reason();
+        let token = refusal.metadata.remove("token");
         Self::Refused { reason, message: refusal.message, token, caller }
     }
 }
@@ -219,7 +220,8 @@ impl Rights {
     pub(crate) fn other_resource_namespaces(&self, own: &str) -> Option<Vec<String>> {
         let mut others = Vec::new();
         for range in self.set(Access::Write, Kind::Resource).map_or(&[][..], NameSet::ranges) {
-            let (start, end) = (&range.start[..], range.end.as_deref()?);
+            let start = &range.start[..];
+            let end = range.end.as_deref()?;
             match [start, end].map(|name| namespace_of(Kind::Resource, name)) {
                 [None, _] if end.strip_suffix(&[1]) == Some(start) => {}
                 // The prefix of a namespace ends at the byte after the slash.
@@ -267,7 +269,8 @@ impl Rights {
     pub fn authenticate(&self, now: LogTime) -> Result<(), Refusal> {
         let message = match (&self.status, self.expires) {
             (AuthStatus::Known, Some(expires)) if expires <= now && self.subject.is_some() => {
-                let (user, at) = (&self.user, expires.before(self.time_offset).to_timestamp());
+                let user = &self.user;
+                let at = expires.before(self.time_offset).to_timestamp();
                 let message = format!(
                     "the JWT of user {user:?} expired at {at}: get a new one from its issuer"
                 );

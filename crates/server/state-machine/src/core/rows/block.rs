@@ -93,7 +93,8 @@ impl BlockHead {
     pub(crate) fn put_event(&self, row: &mut Vec<u8>, identity: Identity<'_>, event: &Event) {
         self.put_record(row, identity, body_bytes(event));
         event.data.iter().for_each(|data| put_field(DATA, data, row));
-        let (put, size) = (wire::string::encode, wire::string::encoded_len);
+        let put = wire::string::encode;
+        let size = wire::string::encoded_len;
         wire::btree_map::encode(put, size, put, size, METADATA, &event.metadata, row);
         wire::string::encode_repeated(TAGS, &event.tags, row);
         if !event.content_type.is_empty() {
@@ -141,9 +142,11 @@ impl Block {
             let head = BlockHead::decode(delimited(&mut records)?).ok()?;
             let count = u8::try_from(last_position.checked_sub(head.position)?).ok()?;
             head.version.checked_add(count.into())?;
-            let (head, records) = (Arc::new(head), row.slice_ref(records));
+            let head = Arc::new(head);
+            let records = row.slice_ref(records);
             let block = Self { head, last_position, records };
-            let (mut end, mut next) = (0, 0);
+            let mut end = 0;
+            let mut next = 0;
             for Record { bytes, kind, body } in block.records() {
                 let record = &block.records[bytes.clone()];
                 (next..=u16::from(count)).contains(&record[0].into()).then_some(())?;
@@ -152,7 +155,8 @@ impl Block {
                 while !body.is_empty() {
                     field(&mut body)?;
                 }
-                (end, next) = (bytes.end, u16::from(record[0]) + 1);
+                end = bytes.end;
+                next = u16::from(record[0]) + 1;
             }
             (end > 0 && end == block.records.len()).then_some(block)
         };
@@ -231,9 +235,11 @@ impl Block {
     }
 
     fn event(&self, Record { bytes, kind, body }: Record) -> StoredEvent {
-        let (head, record) = (Arc::clone(&self.head), self.records.slice(bytes));
+        let head = Arc::clone(&self.head);
+        let record = self.records.slice(bytes);
         let offset = u64::from(record[0]);
-        let (version, position) = (head.version + offset, head.position + offset);
+        let version = head.version + offset;
+        let position = head.position + offset;
         StoredEvent { version, position, head, record, kind, body }
     }
 

@@ -169,7 +169,8 @@ impl ChangeCollector {
 
     fn enter(&mut self, revision: Revision) {
         if revision > self.revision {
-            (self.revision, self.start) = (revision, self.changes.len());
+            self.revision = revision;
+            self.start = self.changes.len();
         }
     }
 
@@ -256,7 +257,8 @@ pub(crate) fn rows(
     since: Revision,
     bytes_max: usize,
 ) -> Result<RowList, StoreError> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     let range = keyspace::current_range(filter.keyspace, &filter.range);
     let start = range.start.max(keyspace::current_key(filter.keyspace, from));
     for row in reader.scan(&start, range.end.as_deref()) {
@@ -276,7 +278,9 @@ pub(crate) fn rows(
         if bytes > bytes_max && !rows.is_empty() {
             return Ok(RowList { rows, next });
         }
-        let (keyspace, kind, replaced) = (filter.keyspace, ChangeKind::Put, Revision::ZERO);
+        let keyspace = filter.keyspace;
+        let kind = ChangeKind::Put;
+        let replaced = Revision::ZERO;
         rows.push(Change { keyspace, kind, kv, sub: id.sub, replaced, prev: None });
     }
     Ok(RowList { rows, next: None })

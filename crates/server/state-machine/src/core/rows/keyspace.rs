@@ -413,7 +413,8 @@ impl WriteBuffer<'_> {
     /// for that deletion.
     fn replaceable(&mut self, row_key: &[u8]) -> Result<Option<Current>, StoreError> {
         let Some(row) = self.get(row_key)? else { return Ok(None) };
-        let (current, key) = (Current::decode(&row)?, &row_key[2..]);
+        let current = Current::decode(&row)?;
+        let key = &row_key[2..];
         if row_key[1] != Keyspace::User.byte() {
             return Ok(Some(current));
         }

@@ -121,7 +121,8 @@ pub(crate) fn page(
     let mut page = Page::new(request, budget);
     scan(reader, head, request, &mut page)?;
     let Page { kvs, count, next_key, .. } = page;
-    let (more, revision) = (!next_key.is_empty(), head.kv_revision().value());
+    let more = !next_key.is_empty();
+    let revision = head.kv_revision().value();
     Ok(RangeResponse { kvs, count, more, revision, next_key })
 }
 

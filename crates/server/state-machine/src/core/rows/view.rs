@@ -163,7 +163,9 @@ impl View {
         table: &Key,
         rows: Rows<'a>,
     ) -> Result<impl Iterator<Item = Result<Bytes, StoreError>> + use<'a>, StoreError> {
-        let (reader, head, start) = (self.reader.as_ref(), self.head()?, table.len());
+        let reader = self.reader.as_ref();
+        let head = self.head()?;
+        let start = table.len();
         let mut hidden = Pending::load(reader, &head)?.through(head.kv_revision());
         let is_deleting = !head.kv.deleting_from.is_zero();
         let existing = move |row: Result<(Bytes, Bytes), StoreError>| {
@@ -272,7 +274,9 @@ impl View {
 
     /// Hashes the keys at the revision `base`, and the changes after it.
     fn hash_keys(&self, upto: Revision, base: Revision) -> Result<Xxh3, StoreError> {
-        let (mut hash, reader, head) = (Xxh3::new(), self.reader.as_ref(), self.head()?);
+        let mut hash = Xxh3::new();
+        let reader = self.reader.as_ref();
+        let head = self.head()?;
         let all = Bytes::from_static(&[0]);
         let mut request = RangeRequest {
             key: all.clone(),

@@ -202,8 +202,11 @@ impl<'a> WriteBuffer<'a> {
     /// Starts an entry.
     pub(crate) fn enter(&mut self, entry: &Entry) {
         self.now = entry.time.max(self.now);
-        (self.index, self.term) = (entry.index, entry.term);
-        (self.head.index, self.head.term, self.head.time) = (entry.index, entry.term, self.now);
+        self.index = entry.index;
+        self.term = entry.term;
+        self.head.index = entry.index;
+        self.head.term = entry.term;
+        self.head.time = self.now;
         self.release_budget = ReleaseBudget::new(self.config.limits.released);
         self.removal_work = 0;
         self.timed = false;
@@ -213,17 +216,25 @@ impl<'a> WriteBuffer<'a> {
     /// Starts a unit of work, whose changes are atomic and share a revision.
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
-        (self.committed_keys, self.intervention, self.pending) = (None, None, None);
+        self.committed_keys = None;
+        self.intervention = None;
+        self.pending = None;
         self.has_freed = false;
         self.overlay.mark();
         self.unit.effects = self.effects();
-        let (unit, head) = (&mut self.unit, &self.head);
+        let unit = &mut self.unit;
+        let head = &self.head;
         unit.requests.clear();
         unit.touched.iter_mut().for_each(Touched::clear);
-        (unit.timers_from, unit.counters) = (self.timers_from, self.counters);
-        (unit.revision, unit.compact_revision) = (head.revision, head.compact_revision);
-        (unit.kv, unit.position, unit.auth) = (head.kv, head.position, head.auth);
-        (unit.notices, unit.time_offset) = (head.notices, head.time_offset);
+        unit.timers_from = self.timers_from;
+        unit.counters = self.counters;
+        unit.revision = head.revision;
+        unit.compact_revision = head.compact_revision;
+        unit.kv = head.kv;
+        unit.position = head.position;
+        unit.auth = head.auth;
+        unit.notices = head.notices;
+        unit.time_offset = head.time_offset;
     }
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
@@ -237,9 +248,11 @@ impl<'a> WriteBuffer<'a> {
         }
         self.head.revision = self.unit.revision;
         self.head.compact_revision = self.unit.compact_revision;
-        (self.head.kv, self.head.auth) = (self.unit.kv, self.unit.auth);
+        self.head.kv = self.unit.kv;
+        self.head.auth = self.unit.auth;
         self.growth.clear();
-        (self.head.position, self.head.notices) = (self.unit.position, self.unit.notices);
+        self.head.position = self.unit.position;
+        self.head.notices = self.unit.notices;
         self.counters = self.unit.counters;
         let [outcomes, parked, changes, events, sessions, deletions] = self.unit.effects;
         self.applied.outcomes.truncate(outcomes);
@@ -393,7 +406,9 @@ impl WriteBuffer<'_> {
         end: Option<&[u8]>,
         read: impl Fn(Bytes, Bytes) -> Result<T, StoreError>,
     ) -> Result<(Vec<T>, bool), StoreError> {
-        let (mut rows, mut release_budget, mut all) = (Vec::new(), self.release_budget, true);
+        let mut rows = Vec::new();
+        let mut release_budget = self.release_budget;
+        let mut all = true;
         for row in self.scan(start, end) {
             let (key, value) = row?;
             all = release_budget.take(key.len());

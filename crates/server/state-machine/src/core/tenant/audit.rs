@@ -105,7 +105,8 @@ pub(crate) fn charge(
     if let Some((name, mut row)) = charged(buffer, home, object)?
         && let Some((_, used)) = balance(buffer, &row)
     {
-        (row.audit_bytes, row.audited_ms) = (used + bytes, buffer.now.as_millis());
+        row.audit_bytes = used + bytes;
+        row.audited_ms = buffer.now.as_millis();
         buffer.save(namespace_key(name), &row);
     }
     Ok(())

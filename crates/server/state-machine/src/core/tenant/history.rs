@@ -28,7 +28,8 @@ pub(crate) fn exceeded(
     row: &mut NamespaceRow,
     keyspace: Keyspace,
 ) -> Option<u64> {
-    let (limit, history) = (limit(buffer, row)?, row.history(keyspace));
+    let limit = limit(buffer, row)?;
+    let history = row.history(keyspace);
     (history.is_due && history.older + history.newer > limit).then_some(limit)
 }
 
@@ -40,7 +41,8 @@ pub(crate) fn add(
     bytes: u64,
 ) {
     let Some(limit) = limit(buffer, row) else { return };
-    let (history, head) = (row.history(keyspace), &buffer.head);
+    let history = row.history(keyspace);
+    let head = &buffer.head;
     let through = head.revision_of(keyspace).value();
     if !history.is_due && history.older_through <= head.compact_revision_of(keyspace).value() {
         *history = History { older: history.newer, older_through: through, ..History::default() };
@@ -62,7 +64,8 @@ pub(crate) fn compact(
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::NamespaceHistory, key);
     let mut fields = Fields::of_value(key);
-    let (keyspace, name) = (Keyspace::from_byte(fields.u8()?)?, fields.rest());
+    let keyspace = Keyspace::from_byte(fields.u8()?)?;
+    let name = fields.rest();
     let Some(mut row) = NamespaceRow::load(buffer, name)? else { return Ok(()) };
     let history = row.history(keyspace);
     if core::mem::take(&mut history.is_due) {

@@ -30,7 +30,9 @@ pub(crate) fn rights_of(
     actor: Actor,
 ) -> Result<Rights, StoreError> {
     let mut rights = Rights::default();
-    (rights.head, rights.actor, rights.time_offset) = (head.auth, actor, head.time_offset);
+    rights.head = head.auth;
+    rights.actor = actor;
+    rights.time_offset = head.time_offset;
     if actor.user_id == 0 {
         return Ok(rights);
     }

@@ -201,7 +201,8 @@ impl NamespaceRow {
     /// The usage with the overhead, which is what the quotas limit.
     pub(crate) fn total(&self) -> Usage {
         let overhead = self.overhead.unwrap_or_default();
-        let (overhead_bytes, event_bytes) = (overhead.counted(), overhead.counted_events());
+        let overhead_bytes = overhead.counted();
+        let event_bytes = overhead.counted_events();
         Usage {
             bytes: self.usage.bytes + overhead_bytes,
             overhead_bytes,

@@ -180,7 +180,8 @@ pub(crate) fn admits_deletion(
     if !pending.is_full() {
         return Ok(true);
     }
-    let (own, mut count) = (owner(reader, start)?, 0);
+    let own = owner(reader, start)?;
+    let mut count = 0;
     for deletion in &pending.0 {
         count += usize::from(owner(reader, &deletion.start)? == own);
         if count == DELETIONS_GUARANTEED {

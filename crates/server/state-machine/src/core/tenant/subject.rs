@@ -130,7 +130,8 @@ fn rights_of_jwt(
     };
     let Bound { user, roles, groups } = Bound::of(reader, &jwt)?;
     if user.is_none() && roles.is_empty() {
-        let (claim, count) = (&row.issuer.groups_claim, jwt.groups.len());
+        let claim = &row.issuer.groups_claim;
+        let count = jwt.groups.len();
         let found = match count {
             0 => format!("it has no groups in the claim {claim:?}; --groups-claim names another"),
             1 => format!("it has 1 group in the claim {claim:?}"),
@@ -148,7 +149,8 @@ fn rights_of_jwt(
         );
         return refused(rights, fault, "unbound");
     }
-    let (name, roles) = (format!("{issuer}:{subject}"), Vec::from_iter(roles));
+    let name = format!("{issuer}:{subject}");
+    let roles = Vec::from_iter(roles);
     grant_roles(reader, &mut rights, user.as_deref().unwrap_or_default(), &roles)?;
     rights.user = user.unwrap_or_else(|| name.clone());
     rights.actor.user_id = jwt.user_id;

@@ -92,7 +92,9 @@ impl WriteBuffer<'_> {
 
     /// Reports that a version of a row has been overwritten or deleted, and stays in the history.
     pub(crate) fn account_history(&mut self, kind: Kind, name: &[u8], bytes: u32, is_put: bool) {
-        if let Some(namespace) = namespace_of(kind, name).filter(|_| self.counters.namespaces > 0) {
+        if let Some(namespace) = namespace_of(kind, name)
+            && self.counters.namespaces > 0
+        {
             let bytes = u64::from(bytes) + REPLACED_BYTES;
             let growth = self.growth.entry(namespace.to_vec()).or_default();
             growth.replaced[usize::from(kind == Kind::Key)] += bytes;
@@ -103,7 +105,9 @@ impl WriteBuffer<'_> {
     /// Reports a request for a lock. If it waits, a release writes its version, and cannot be refused.
     pub(crate) fn account_acquire(&mut self, name: &str) {
         let namespace = namespace_of(Kind::Lock, name.as_bytes());
-        if let Some(namespace) = namespace.filter(|_| self.counts_overhead()) {
+        if let Some(namespace) = namespace
+            && self.counts_overhead()
+        {
             self.growth.entry(namespace.to_vec()).or_default().has_version[0] = true;
         }
     }
@@ -135,7 +139,8 @@ pub(crate) fn settle_command(
         let Growth { bytes, keys, sessions, replaced, has_version, added, removed } = growth;
         buffer.has_freed |= bytes < 0 || Overhead { events: 0, ..removed } != Overhead::NONE;
         let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
-        let (before, usage) = (row.total(), &mut row.usage);
+        let before = row.total();
+        let usage = &mut row.usage;
         for (what, used, growth) in [
             ("bytes", &mut usage.bytes, bytes),
             ("keys", &mut usage.keys, keys),
@@ -199,7 +204,8 @@ fn check_reserve(
         new.limit > 0 && new.used > old.used.max(new.limit - reserved_bytes(new.limit))
     });
     let Some((ByteQuota { name: what, used, limit }, old)) = found else { return Ok(None) };
-    let (name, reserved) = (text(name)?, reserved_bytes(limit));
+    let name = text(name)?;
+    let reserved = reserved_bytes(limit);
     let remedy = match what {
         "bytes" => "give topics and streams a retention, trim or delete them",
         _ => "delete keys or queries, erase deleted streams",
@@ -244,7 +250,8 @@ fn check_growth(
     (name, row): (&[u8], &NamespaceRow),
     before: Usage,
 ) -> Result<Option<Refusal>, StoreError> {
-    let (after, quotas) = (row.total(), row.quotas());
+    let after = row.total();
+    let quotas = row.quotas();
     let bytes = row.byte_quotas().into_iter().zip(ByteQuota::both(quotas, before));
     let mut all = bytes.map(|(new, old)| (new.name, old.used, new.used, new.limit)).chain([
         ("keys", before.keys, after.keys, quotas.keys()),
@@ -257,7 +264,8 @@ fn check_growth(
             audit::refusal_at(audit::Use::Overdrawn, buffer, name, row).filter(|_| has_grown)
         );
     };
-    let (name, is_detailed) = (text(name)?, what.ends_with("bytes"));
+    let name = text(name)?;
+    let is_detailed = what.ends_with("bytes");
     let detail = if is_detailed { describe_overhead(after, used) } else { String::new() };
     let raise = ask_to_raise(what);
     let message = format!(
@@ -274,7 +282,8 @@ pub(crate) fn save_namespace(buffer: &mut WriteBuffer<'_>, name: &[u8], row: &mu
     let mut awaited =
         row.byte_quotas().into_iter().zip([row.awaited_bytes, row.awaited_non_event_bytes]);
     if awaited.any(|(quota, bytes)| bytes > 0 && bytes <= quota.free_for_events()) {
-        (row.awaited_bytes, row.awaited_non_event_bytes) = (0, 0);
+        row.awaited_bytes = 0;
+        row.awaited_non_event_bytes = 0;
         buffer.set_timer(buffer.now.after(RESUME_DELAY), TimerKind::QueryResume, name);
     }
     buffer.save(namespace_key(name), row);

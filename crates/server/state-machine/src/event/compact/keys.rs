@@ -153,7 +153,9 @@ pub(in crate::event) fn forget(
     let Some(key) = event.key().map(|key| latest_key(row, key)) else { return Ok(()) };
     let latest = latest(buffer, &key)?;
     let is_latest = latest == Some(event.version);
-    if let Some(later) = latest.filter(|_| !is_latest) {
+    if let Some(later) = latest
+        && !is_latest
+    {
         stamp(buffer, row, later)?;
     }
     buffer.delete(if is_latest { key } else { Mark::Superseded.key(row, event.version) });

@@ -33,7 +33,8 @@ pub(crate) fn step(
         return Ok(());
     }
     // The pass of a changed prefix rule may not have reached this stream yet.
-    let (limits, next) = (LimitsRow::of(buffer, name, &row)?, resume_time(buffer));
+    let limits = LimitsRow::of(buffer, name, &row)?;
+    let next = resume_time(buffer);
     if limits.compact && advance(buffer, name, &mut row, limits)? {
         let pause = (limits.compaction_lag() / ROUNDS_PER_LAG).max(ROUND_INTERVAL_MIN);
         keys::schedule(buffer, name, &mut row, limits, pause)?;
@@ -54,7 +55,8 @@ fn advance(
         return Ok(false);
     }
     row.is_removing = true;
-    let (mut report, stored) = (RemovalReport::default(), row.events_stored);
+    let mut report = RemovalReport::default();
+    let stored = row.events_stored;
     // A tombstone must outlast the events that it supersedes, or their key would come back.
     let is_done = remove(buffer, (name, row), &mut report, Mark::Superseded, limits)?
         && (row.first_superseded > 0
@@ -78,7 +80,8 @@ fn pass(
         if is_spent(buffer) {
             return Ok(false);
         }
-        let (from, span) = (row.compacted + 1, span_at(buffer, row, row.compacted + 1)?);
+        let from = row.compacted + 1;
+        let span = span_at(buffer, row, row.compacted + 1)?;
         if span.time().after(limits.compaction_lag()) > buffer.now {
             break;
         }

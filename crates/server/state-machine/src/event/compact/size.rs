@@ -30,7 +30,8 @@ pub(in crate::event) fn trim_point(
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
-    let (mut to, mut bytes) = (row.trimmed, row.bytes_stored);
+    let mut to = row.trimmed;
+    let mut bytes = row.bytes_stored;
     if !is_too_large(row, limits) || row.has_unswept_rows() {
         return Ok(to);
     }
@@ -42,7 +43,8 @@ pub(in crate::event) fn trim_point(
         // The newest event stays, however large it is.
         for event in block.events().filter(|event| event.version < row.version) {
             if bytes > limits.max_bytes {
-                (to, bytes) = (event.version, bytes.saturating_sub(event.size() as u64));
+                to = event.version;
+                bytes = bytes.saturating_sub(event.size() as u64);
             }
         }
         next = span.last + 1;

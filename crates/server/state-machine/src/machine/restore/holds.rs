@@ -68,7 +68,8 @@ fn stop_ticking(buffer: &mut WriteBuffer<'_>) {
 /// Replaces what is left of a running wait. At zero, waiters and shards are served.
 fn set_wait(buffer: &mut WriteBuffer<'_>, wait_ms: u64) -> Result<(), StoreError> {
     stop_ticking(buffer);
-    (buffer.counters.holds.wait_ms, buffer.counters.holds.counted_ms) = (wait_ms, 0);
+    buffer.counters.holds.wait_ms = wait_ms;
+    buffer.counters.holds.counted_ms = 0;
     start_ticking(buffer);
     if wait_ms == 0 {
         tracing::info!(index = %buffer.index, "the wait after the restore has ended");

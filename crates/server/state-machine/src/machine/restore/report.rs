@@ -71,7 +71,9 @@ fn add_users(
 
 /// Counts what the timers of age that are due at this time would delete.
 fn overdue(reader: &dyn Reader, now: LogTime) -> Result<Overdue, StoreError> {
-    let (mut overdue, mut timers, mut rows_left) = (Overdue::default(), BTreeSet::new(), 100_000);
+    let mut overdue = Overdue::default();
+    let mut timers = BTreeSet::new();
+    let mut rows_left = 100_000;
     for table in [Table::HeldTimer, Table::Timer] {
         let end = Key::of(table).u64(now.as_millis().saturating_add(1));
         for row in reader.scan(&Key::of(table), Some(&end)) {

@@ -53,7 +53,8 @@ fn listed(items: impl Iterator<Item = String>, count: u64) -> String {
 }
 
 fn locks(report: &RestoreReport) -> Vec<String> {
-    let (left, ttl) = (span(report.lock_wait_left), span(report.longest_ttl));
+    let left = span(report.lock_wait_left);
+    let ttl = span(report.longest_ttl);
     let when = match (report.lock_wait_left, report.start_time) {
         (Some(_), None) => format!("for {left} after the start"),
         (Some(_), Some(_)) => format!("for another {left}"),

@@ -71,7 +71,9 @@ impl Delta {
         let check = |holds: bool, what| holds.then_some(()).ok_or(SnapshotError::Delta(what));
         let end = chunks.count().saturating_sub(1);
         check(end > 1 && is_delta(&chunks.read(0)?), "it is incomplete")?;
-        let (mut blocks, mut start, mut last) = (Vec::new(), 1, Bytes::new());
+        let mut blocks = Vec::new();
+        let mut start = 1;
+        let mut last = Bytes::new();
         let mut hash = Xxh3::new();
         hash.update(MAGIC);
         for number in 1..end {
@@ -94,7 +96,8 @@ impl Delta {
         let mut trailer = chunks.read(end)?;
         check(start == end && trailer.len() == 40, "it ends early")?;
         hash.update(&trailer[..24]);
-        let (base, state_hash) = (LogIndex::new(trailer.get_u64()), trailer.get_u128());
+        let base = LogIndex::new(trailer.get_u64());
+        let state_hash = trailer.get_u128();
         check(trailer.get_u128() == hash.digest128(), "the hash does not fit")?;
         Ok(Self { chunks: Arc::new(chunks), blocks: blocks.into(), base, state_hash })
     }
@@ -128,7 +131,8 @@ impl Delta {
     /// # Errors
     /// If the result differs, or reading fails.
     pub fn verify_result(&self, state: Arc<dyn Reader>) -> Result<Head, SnapshotError> {
-        let (result, mut hash) = (self.over(state), Xxh3::new());
+        let result = self.over(state);
+        let mut hash = Xxh3::new();
         for row in result.scan(&[], None) {
             let (key, value) = row?;
             update(&mut hash, &key, &value);
@@ -151,7 +155,8 @@ impl Delta {
     /// # Errors
     /// If the store or the chunks fail. The merge must then be repeated.
     pub fn merge(&self, store: &dyn Store, mut persisted: impl FnMut()) -> Result<(), StoreError> {
-        let (mut head, mut bytes) = (None, 0);
+        let mut head = None;
+        let mut bytes = 0;
         for (number, (_, chunks)) in self.blocks.iter().enumerate() {
             let changes = read_block(self.chunks.as_ref(), chunks.clone())?;
             bytes += changes.iter().map(|row| ROW_BYTES + row.encoded_len()).sum::<usize>();
@@ -178,7 +183,8 @@ impl Delta {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = Result<RowChange, StoreError>> + use<'a> {
-        let (start, end) = (Bytes::copy_from_slice(start), end.map(Bytes::copy_from_slice));
+        let start = Bytes::copy_from_slice(start);
+        let end = end.map(Bytes::copy_from_slice);
         let is_before_end = move |key: &Bytes| end.as_ref().is_none_or(|end| key < end);
         let from = self.blocks.partition_point(|(first, _)| *first <= start).saturating_sub(1);
         let to = self.blocks.partition_point(|(first, _)| is_before_end(first));
@@ -236,7 +242,8 @@ fn overlay<'a>(
     changes: impl Iterator<Item = Result<RowChange, StoreError>> + 'a,
     earlier: Ordering,
 ) -> Rows<'a> {
-    let (mut rows, mut changes) = (rows.peekable(), changes.peekable());
+    let mut rows = rows.peekable();
+    let mut changes = changes.peekable();
     Box::new(iter::from_fn(move || {
         loop {
             match (rows.peek(), changes.peek()) {

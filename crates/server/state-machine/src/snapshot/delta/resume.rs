@@ -109,7 +109,8 @@ fn complete_blocks(chunks: &dyn Chunks) -> Changes<'_> {
 
 /// Both lists of changes in the order of their keys; for the same key, only the later change.
 fn combine<'a>(earlier: &'a Delta, later: Changes<'a>) -> Changes<'a> {
-    let (mut earlier, mut later) = (earlier.changes(&[], None).peekable(), later.peekable());
+    let mut earlier = earlier.changes(&[], None).peekable();
+    let mut later = later.peekable();
     Box::new(iter::from_fn(move || {
         let order = match (earlier.peek(), later.peek()) {
             (Some(Ok(one)), Some(Ok(other))) => one.key.cmp(&other.key),
@@ -129,7 +130,8 @@ fn encode(
     changes: impl Iterator<Item = Result<RowChange, StoreError>>,
     state_hash: u128,
 ) -> impl Iterator<Item = Result<Bytes, StoreError>> {
-    let (mut changes, mut open) = (changes.fuse(), Some(Encoder::new()));
+    let mut changes = changes.fuse();
+    let mut open = Some(Encoder::new());
     iter::from_fn(move || {
         let encoder = open.as_mut()?;
         while !encoder.has_chunk() {

@@ -46,7 +46,9 @@ pub(super) fn take_bucket(
     rows: &mut Rows<'_>,
     request: &SummarizeStateRequest,
 ) -> Result<Option<(Bytes, u64, u32)>, StoreError> {
-    let (mut last, mut hash, mut taken) = (None, request.seed, 0);
+    let mut last = None;
+    let mut hash = request.seed;
+    let mut taken = 0;
     while taken < request.bucket_rows.clamp(1, BUCKET_ROWS_MAX)
         && let Some((key, value)) = rows.next().transpose()?
     {
@@ -67,7 +69,8 @@ pub fn summarize(
 ) -> Result<SummarizeStateResponse, StoreError> {
     let applied_index = head::load(reader)?.0.index.value();
     let mut summary = SummarizeStateResponse { applied_index, ..Default::default() };
-    let (mut before, mut read) = (Bytes::new(), 0);
+    let mut before = Bytes::new();
+    let mut read = 0;
     for Range { after, through } in request.ranges.iter().take(PAGE_ROWS as usize) {
         // Ranges with an end are parts of an earlier page, so they never reach their limit.
         let limit = if through.is_empty() { PAGE_ROWS } else { 2 * PAGE_ROWS };
@@ -79,7 +82,8 @@ pub fn summarize(
             summary.shared_bytes.push(shared as u32);
             summary.suffixes.push(last.slice(shared..));
             summary.hashes.push(hash);
-            (before, read) = (last, read + weight);
+            before = last;
+            read = read + weight;
         }
     }
     Ok(summary)
@@ -88,9 +92,12 @@ pub fn summarize(
 /// The buckets of a summary; `None` unless they cover exactly the requested ranges.
 pub(super) fn buckets(ranges: &[Range], summary: &SummarizeStateResponse) -> Option<Vec<Bucket>> {
     let mut parts = summary.shared_bytes.iter().zip(&summary.suffixes).zip(&summary.hashes);
-    let (mut buckets, mut last, mut read) = (Vec::new(), Bytes::new(), 0);
+    let mut buckets = Vec::new();
+    let mut last = Bytes::new();
+    let mut read = 0;
     for range in ranges {
-        let (mut after, is_open) = (range.after.clone(), range.through.is_empty());
+        let mut after = range.after.clone();
+        let is_open = range.through.is_empty();
         while is_open || after != range.through {
             let Some(((&shared, suffix), &hash)) = parts.next() else {
                 return is_open.then_some(buckets);

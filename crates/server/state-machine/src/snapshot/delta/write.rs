@@ -87,7 +87,8 @@ impl DeltaWriter {
                 return Ok(DeltaStep::Chunk(chunk));
             }
             if self.ended {
-                let (base, hash) = (self.base.unwrap_or_default(), self.state_hash.digest128());
+                let base = self.base.unwrap_or_default();
+                let hash = self.state_hash.digest128();
                 return Ok(DeltaStep::Last(self.encoder.trailer(base, hash)));
             }
             self.write_page()?;
@@ -158,7 +159,8 @@ impl DeltaWriter {
     /// Continues the page until there is a chunk or the page ends.
     fn write_page(&mut self) -> Result<(), StoreError> {
         assert!(self.request.ranges.is_empty(), "a page is compared before it is written");
-        let (reader, is_last) = (Arc::clone(&self.reader), self.page.through.is_empty());
+        let reader = Arc::clone(&self.reader);
+        let is_last = self.page.through.is_empty();
         for row in rows_in(reader.as_ref(), &self.page.after, &self.page.through) {
             let (key, value) = row?;
             update(&mut self.state_hash, &key, &value);

@@ -45,14 +45,17 @@ impl Engine {
         to_retain: Option<Vec<Saved>>,
         merges: Merges,
     ) -> Result<()> {
-        let (context, segment) = (&self.context, self.context.options.segment as u64);
+        let context = &self.context;
+        let segment = self.context.options.segment as u64;
         let free = context.space.file(|file| file.free_bytes())?;
         let thorough = merges == Merges::Thorough || free < RESERVE_SEGMENTS * segment;
         let mut tables = Tables::clone(&manifest.tables);
-        let (credits, mut changed) = (flush(context, &mut tables, &frozen)?, !frozen.is_empty());
+        let credits = flush(context, &mut tables, &frozen)?;
+        let mut changed = !frozen.is_empty();
         if merges == Merges::All {
             for run in tables.values_mut().flat_map(|table| table.runs.iter_mut().skip(1)) {
-                (run.is_stale, changed) = (true, true);
+                run.is_stale = true;
+                changed = true;
             }
         }
         self.publish(tables.clone().into());
@@ -61,7 +64,9 @@ impl Engine {
         if thorough && !manifest.retained.is_empty() {
             // The merges may need their space.
             self.save_retaining(manifest, &tables, Vec::new(), true)?;
-        } else if let Some(saved) = to_retain.filter(|_| !thorough) {
+        } else if let Some(saved) = to_retain
+            && !thorough
+        {
             let retained = saved
                 .into_iter()
                 .map(|saved| self.write_retained(&saved))
@@ -107,7 +112,8 @@ impl Engine {
         retained: Vec<Retained>,
         releases: bool,
     ) -> Result<()> {
-        let (mut tables, before) = (tables.clone(), Arc::clone(&manifest.tables));
+        let mut tables = tables.clone();
+        let before = Arc::clone(&manifest.tables);
         tables.retain(|_, table| table.segments().next().is_some());
         let tables = Arc::new(tables);
         self.publish(Arc::clone(&tables));
@@ -144,9 +150,12 @@ impl Engine {
         credits: BTreeMap<u8, u64>,
         thorough: bool,
     ) -> Result<bool> {
-        let (context, segment) = (&self.context, self.context.options.segment as u64);
+        let context = &self.context;
+        let segment = self.context.options.segment as u64;
         let max_bytes = MERGE_SEGMENTS.1 * segment;
-        let (step, mut unsaved, mut changed) = (CHECKPOINT_SEGMENTS * segment, 0, false);
+        let step = CHECKPOINT_SEGMENTS * segment;
+        let mut unsaved = 0;
+        let mut changed = false;
         for (id, credit) in credits {
             // Snapshots may keep what a merge replaces, so haste must not fill the disk.
             let reclaims = tables[&id].hidden_bytes() >= RECLAIM_FROM_SEGMENTS * segment
@@ -174,7 +183,8 @@ impl Engine {
                     let merged = tables.entry(id).or_default().merge(context, upper, budget);
                     let Some((work, gone)) = unless_damaged(merged)? else { break };
                     left = if gone { 0 } else { left.saturating_sub(work) };
-                    (unsaved, changed) = (unsaved + work, true);
+                    unsaved = unsaved + work;
+                    changed = true;
                     // Any persist may finish a merge of small new runs. That is no reason for another.
                     self.is_reclaiming.fetch_or(reclaims && (upper == 1 || !gone), Relaxed);
                 }

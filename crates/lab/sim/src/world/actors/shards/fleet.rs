@@ -46,7 +46,8 @@ pub(in crate::world) struct Fleet {
 
 impl Fleet {
     pub(in crate::world) fn new(mut rng: Rng, fastest_ppm: u64, has_failing_loads: bool) -> Self {
-        let (now, shard_count) = (Instant::ZERO, 7 + rng.below(11) as u32);
+        let now = Instant::ZERO;
+        let shard_count = 7 + rng.below(11) as u32;
         let defects = match has_failing_loads.then(|| rng.below(3)) {
             None => Defects::Unreported,
             Some(0) => Defects::Mended,
@@ -157,13 +158,15 @@ impl Fleet {
         let environment = &mut self.environment;
         let shard = environment.rng.below(self.shard_count.into()) as u32;
         let (id, _) = environment.one_of(&INSTANCES);
-        let (name, instance_id) = (SHARD_SET.to_owned(), id.to_owned());
+        let name = SHARD_SET.to_owned();
+        let instance_id = id.to_owned();
         match environment.rng.below(48) {
             0..3 => return Some(self.define(false)),
             3..7 => {
                 let instance_id = if environment.one_in(4) { String::new() } else { instance_id };
                 // Few shards are ever pinned, so that most count for the balance.
-                let (shard, request_id) = (shard % 3, String::new());
+                let shard = shard % 3;
+                let request_id = String::new();
                 return Some(Op::PinShard(PinRequest { name, shard, instance_id, request_id }));
             }
             7..10 => {
@@ -206,7 +209,8 @@ impl Fleet {
         };
         let Some(member) = self.members.iter_mut().find(is_chosen) else { return };
         let environment = &mut self.environment;
-        let (now, until) = (environment.now, environment.within(LATE_MS_MAX));
+        let now = environment.now;
+        let until = environment.within(LATE_MS_MAX);
         match environment.rng.below(16) {
             0..2 => member.order = Order::Ended,
             2..5 => member.order = Order::Suspend,

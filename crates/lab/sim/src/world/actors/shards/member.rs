@@ -139,8 +139,11 @@ impl Member {
         self.machine.observe(&self.assignment);
         self.run_callbacks(environment, model)?;
         self.report(environment, model)?;
-        let (now, session) = (environment.now, self.machine.session());
-        if let Some(session) = session.filter(|_| self.renew_at <= now) {
+        let now = environment.now;
+        let session = self.machine.session();
+        if let Some(session) = session
+            && self.renew_at <= now
+        {
             self.renew_at = now.after(PAUSE);
             let purpose = Purpose::Renew { sent: now, session };
             environment.send(Request::Renew(session), Some((self.number, purpose)));
@@ -179,7 +182,8 @@ impl Member {
 
     /// The request that brings its session and its instance closer to what it wants.
     fn next_request(&mut self, environment: &mut Environment) -> Option<(Op, Purpose)> {
-        let (now, session) = (environment.now, self.machine.session());
+        let now = environment.now;
+        let session = self.machine.session();
         let is_absent = self.present_at.after(ABSENCE_MAX) <= now;
         if self.is_replaced && (is_absent || session.is_none()) {
             self.order = Order::Suspend;
@@ -195,7 +199,8 @@ impl Member {
             Some(Health::Maintenance) => (InstanceState::Maintenance, Health::Passing),
             health => (InstanceState::Serving, health.unwrap_or(Health::Passing)),
         };
-        let (service, instance_id) = (SHARD_SERVICE.to_owned(), self.id.clone());
+        let service = SHARD_SERVICE.to_owned();
+        let instance_id = self.id.clone();
         if is_absent {
             let register = RegisterRequest {
                 service,
@@ -229,12 +234,15 @@ impl Member {
     }
 
     fn answered(&mut self, purpose: Purpose, answer: Answer, environment: &mut Environment) {
-        let (now, own) = (environment.now, self.machine.session());
+        let now = environment.now;
+        let own = self.machine.session();
         match (purpose, answer) {
             (Purpose::Open { sent, lease }, Answer::Opened(session)) if own.is_none() => {
-                (self.lease, self.valid_until) = (lease, sent.after(lease));
+                self.lease = lease;
+                self.valid_until = sent.after(lease);
                 self.machine.opened(&self.id, session, self.valid_until);
-                (self.present_at, self.request_at) = (Instant::ZERO, now);
+                self.present_at = Instant::ZERO;
+                self.request_at = now;
             }
             (Purpose::Renew { sent, session }, Answer::Done) if own == Some(session) => {
                 self.valid_until = self.valid_until.max(sent.after(self.lease));

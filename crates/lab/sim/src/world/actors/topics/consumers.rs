@@ -79,7 +79,8 @@ impl Consumers {
     pub(in crate::world) fn new() -> Self {
         let mut members: Vec<Member> = (0..MEMBERS).map(|_| Member::default()).collect();
         members[0].identity.instance_id = Some("static".to_owned());
-        let (hosts, answers) = (Default::default(), Vec::new());
+        let hosts = Default::default();
+        let answers = Vec::new();
         Self { members, hosts, current: 0, rival_until: Instant::ZERO, answers }
     }
 
@@ -98,7 +99,8 @@ impl Consumers {
         read: &dyn Fn(&mut Outbox) -> Option<(Group, u64)>,
     ) -> Result<(), Broken> {
         if outbox.fails(200) {
-            (self.current, self.rival_until) = (1 - self.current, outbox.within(LATE_MS_MAX));
+            self.current = 1 - self.current;
+            self.rival_until = outbox.within(LATE_MS_MAX);
         }
         for at in 0..self.hosts.len() {
             let is_late =
@@ -116,7 +118,9 @@ impl Consumers {
         }
         for (ticket, answer) in mem::take(&mut self.answers) {
             let member = self.members.iter_mut().find(|member| member.ticket == ticket);
-            if let Some(member) = member.filter(|_| !outbox.fails(100)) {
+            if let Some(member) = member
+                && !outbox.fails(100)
+            {
                 member.answered(answer, outbox, model)?;
             }
         }
@@ -185,7 +189,8 @@ impl Host {
                 delivered.extend(answers);
                 continue;
             };
-            let (number, until) = (outbox.number(), outbox.now.after(limit(outbox, 1_500)));
+            let number = outbox.number();
+            let until = outbox.now.after(limit(outbox, 1_500));
             outbox.send(Op::SaveKafkaGroup(save), Some(Purpose::Save { number }));
             self.saving = Some(Saving { number, until, answers });
             return;
@@ -195,16 +200,19 @@ impl Host {
 
 impl Member {
     fn request(&mut self, number: usize, outbox: &mut Outbox) -> Input {
-        (self.ticket, self.due) = (outbox.number(), outbox.now.after(limit(outbox, 2_000)));
+        self.ticket = outbox.number();
+        self.due = outbox.now.after(limit(outbox, 2_000));
         if outbox.fails(60) {
             // It restarts, with or without leaving.
             let former = self.identity.clone();
-            (self.identity.member_id, self.stage) = (String::new(), Stage::Joining);
+            self.identity.member_id = String::new();
+            self.stage = Stage::Joining;
             if outbox.one_in(2) {
                 return Input::Leave(vec![former]);
             }
         }
-        let (identity, generation) = (self.identity.clone(), self.generation);
+        let identity = self.identity.clone();
+        let generation = self.generation;
         match &self.stage {
             Stage::Joining => Input::Join(Join {
                 identity,
@@ -241,11 +249,13 @@ impl Member {
     ) -> Result<(), Broken> {
         let pause = if answer == GroupResponse::Alive { 600 } else { 40 };
         let pause = if outbox.fails(40) { LATE_MS_MAX } else { pause };
-        (self.ticket, self.due) = (0, outbox.within(pause));
+        self.ticket = 0;
+        self.due = outbox.within(pause);
         let id = &mut self.identity.member_id;
         match answer {
             GroupResponse::Joined(joined) => {
-                (*id, self.generation) = (joined.member_id, joined.generation);
+                *id = joined.member_id;
+                self.generation = joined.generation;
                 let assign = |(member, _): (Identity, Bytes)| {
                     (member.member_id, Bytes::from(outbox.number().to_string()))
                 };

@@ -106,7 +106,8 @@ fn recent(stream: &str, outbox: &mut Outbox, model: &Topics) -> u64 {
 }
 
 fn on_topics(outbox: &mut Outbox, model: &Topics) -> Op {
-    let ((name, partition), partitions) = (outbox.partition(), outbox.pick(&[1, 1, 2]));
+    let (name, partition) = outbox.partition();
+    let partitions = outbox.pick(&[1, 1, 2]);
     let stream = partition_stream(&name, partition, partitions as usize);
     let group = outbox.pick(&KAFKA_GROUPS).to_owned();
     let setting = match (group == KAFKA_GROUPS[0], partition) {
@@ -151,7 +152,8 @@ fn on_topics(outbox: &mut Outbox, model: &Topics) -> Op {
         68..80 => {
             let events = outbox.events(&[""]);
             // Each record counts as one byte.
-            let (topic, sent_bytes) = (name, events.len() as u32);
+            let topic = name;
+            let sent_bytes = events.len() as u32;
             let codec = sent_bytes % 5;
             let batch = ProduceRequest { topic, partition, events, ..Default::default() };
             Op::Produce(ProduceRequest { sent_bytes, codec, ..batch })
@@ -178,11 +180,14 @@ fn on_topics(outbox: &mut Outbox, model: &Topics) -> Op {
 
 /// A command for the streams that a rule compacts, or for their consumer groups.
 fn on_compacted(outbox: &mut Outbox, model: &Topics, readers: &Groups) -> Op {
-    let (stream, group) = (outbox.pick(&COMPACTED).to_owned(), outbox.pick(&["x", "y"]).to_owned());
-    let (version, given) = (recent(&stream, outbox, model), readers.deliveries());
+    let stream = outbox.pick(&COMPACTED).to_owned();
+    let group = outbox.pick(&["x", "y"]).to_owned();
+    let version = recent(&stream, outbox, model);
+    let given = readers.deliveries();
     match outbox.rng.below(200) {
         0..10 => {
-            let (prefix, limits) = (COMPACTED_PREFIX.to_owned(), limits(outbox));
+            let prefix = COMPACTED_PREFIX.to_owned();
+            let limits = limits(outbox);
             Op::SetPrefixLimits(SetPrefixLimitsRequest { prefix, limits, ..Default::default() })
         }
         10..20 => {

@@ -98,8 +98,10 @@ impl Outbox {
 
     pub(super) fn offsets(&mut self) -> Vec<Offset> {
         let offset = |_| {
-            let ((topic, partition), number) = (self.partition(), self.number());
-            let (offset, metadata) = (number.cast_signed(), number.to_string());
+            let (topic, partition) = self.partition();
+            let number = self.number();
+            let offset = number.cast_signed();
+            let metadata = number.to_string();
             Offset { topic, partition, offset, metadata, leader_epoch: None }
         };
         (0..2).map(offset).collect()

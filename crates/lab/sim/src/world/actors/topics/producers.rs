@@ -27,7 +27,8 @@ pub(in crate::world) struct Producer {
 
 impl Producer {
     pub(in crate::world) fn new(number: usize) -> Self {
-        let (target, open) = ((String::new(), 0), VecDeque::new());
+        let target = (String::new(), 0);
+        let open = VecDeque::new();
         Self { number, next: None, target, open, retry_at: Instant::ZERO }
     }
 
@@ -49,7 +50,8 @@ impl Producer {
             self.target = outbox.partition();
         }
         for _ in 0..outbox.pick(&[1, 1, 3]).min(IN_FLIGHT_MAX - self.open.len()) {
-            let ((topic, partition), events) = (self.target.clone(), outbox.events(&["", "", "T"]));
+            let (topic, partition) = self.target.clone();
+            let events = outbox.events(&["", "", "T"]);
             let sequence = Some(next);
             next.first_sequence += events.len() as u32;
             self.open.push_back(ProduceRequest {
@@ -66,7 +68,8 @@ impl Producer {
 
     fn send(&self, index: usize, outbox: &mut Outbox) {
         let batch = self.open[index].clone();
-        let (producer, sequence) = (self.number, batch.sequence.unwrap_or_default());
+        let producer = self.number;
+        let sequence = batch.sequence.unwrap_or_default();
         let purpose = Purpose::Batch { producer, sequence, is_oldest: index == 0 };
         outbox.send(Op::Produce(batch), Some(purpose));
     }

@@ -83,7 +83,8 @@ impl Application {
         turn: u64,
         ledger: &mut Ledger,
     ) -> Result<(), Broken> {
-        let (process, environment) = (&mut self.processes[program], &mut self.environment);
+        let process = &mut self.processes[program];
+        let environment = &mut self.environment;
         if process.turn != turn {
             return Ok(());
         }

@@ -98,10 +98,12 @@ impl Client {
         ledger: &mut Ledger,
     ) -> Result<Input, Broken> {
         let mut request = request(id, environment);
-        let (mut branches, mut input) = (Vec::new(), Input::Commit);
+        let mut branches = Vec::new();
+        let mut input = Input::Commit;
         let used: [&[usize]; 8] = [&[], &[0], &[1], &[1, 1], &[0, 1], &[0, 1], &[0, 1], &[0, 1]];
         for (number, &at) in (0..).zip(environment.one_of(&used)) {
-            let (has_failed, is_read_only) = (environment.one_in(24), environment.one_in(8));
+            let has_failed = environment.one_in(24);
+            let is_read_only = environment.one_in(8);
             let database = &mut environment.databases[at];
             // The driver for MariaDB remembers an error that the application ignores.
             if has_failed && database.is_mariadb {
@@ -157,7 +159,8 @@ impl Client {
         };
         open.close(environment);
         let id = open.id;
-        (self.open, self.session) = (None, self.session.filter(|_| !retire_session));
+        self.open = None;
+        self.session = self.session.filter(|_| !retire_session);
         ledger.client_ended(id, &outcome)?;
         if finished.is_empty() {
             return Ok(Next::Pause(environment.up_to(400)));
@@ -191,7 +194,8 @@ impl Open {
 
     /// The result of the last action.
     fn input(&mut self, replies: Vec<Reply>, environment: &mut Environment) -> Input {
-        let (executing, mut replies) = (mem::take(&mut self.executing), replies.into_iter());
+        let executing = mem::take(&mut self.executing);
+        let mut replies = replies.into_iter();
         if environment.fails(50) {
             self.close(environment);
             return Input::Cancelled;

@@ -48,7 +48,8 @@ impl Database {
     pub(in crate::world) fn kill(&mut self, down_until: Instant) {
         self.down_until = down_until;
         self.branches.retain(|_, branch| {
-            (branch.connection, branch.is_hidden) = (Connection::Closed, false);
+            branch.connection = Connection::Closed;
+            branch.is_hidden = false;
             branch.is_prepared
         });
     }

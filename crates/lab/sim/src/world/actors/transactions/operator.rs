@@ -90,7 +90,8 @@ impl Operator {
     /// Some starts repeat the previous id.
     fn start(&mut self, environment: &mut Environment) -> Op {
         self.sagas += u64::from(!environment.one_in(8));
-        let (count, is_tcc) = (1 + environment.rng.below(3), environment.one_in(3));
+        let count = 1 + environment.rng.below(3);
+        let is_tcc = environment.one_in(3);
         let steps = (0..count).map(|number| {
             let mut step = Step::new(number.to_string(), URL).timeout(STEP_TIMEOUT);
             step.compensation = (!environment.one_in(8)).then(|| URL.to_owned());

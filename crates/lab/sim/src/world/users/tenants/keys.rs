@@ -40,7 +40,8 @@ impl Draw<'_> {
     }
 
     fn delete(&mut self) -> kv::DeleteRangeRequest {
-        let ((key, range_end), prev_kv) = (self.range(), self.one_in(2));
+        let (key, range_end) = self.range();
+        let prev_kv = self.one_in(2);
         with!(kv::DeleteRangeRequest { key, range_end, prev_kv })
     }
 
@@ -61,10 +62,12 @@ impl Draw<'_> {
         }
         match self.rng.below(10) {
             0..4 => {
-                let (session, number) = (self.session(), self.number);
-                let request_id = match session > 0 && self.one_in(4) {
-                    true => format!("{session}:{number}:{number}"),
-                    false => self.request_id(),
+                let session = self.session();
+                let number = self.number;
+                let request_id = if session > 0 && self.one_in(4) {
+                    format!("{session}:{number}:{number}")
+                } else {
+                    self.request_id()
                 };
                 Op::Put(kv::PutRequest { request_id, ..self.put() })
             }
@@ -103,7 +106,8 @@ impl Draw<'_> {
     }
 
     fn lease_or_history(&mut self) -> Op {
-        let (lease_id, newest) = (self.pick(&LEASE_IDS), self.model.head().kv_revision().value());
+        let lease_id = self.pick(&LEASE_IDS);
+        let newest = self.model.head().kv_revision().value();
         match self.rng.below(8) {
             0..4 => {
                 Op::OpenSession(with!(session::OpenSessionRequest { ttl: span(4_000), lease_id }))

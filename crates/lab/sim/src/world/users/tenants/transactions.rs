@@ -13,9 +13,11 @@ use quorate_types::{SessionId, TransactionId};
 
 impl Draw<'_> {
     pub(super) fn transactions(&mut self) -> Op {
-        let (name, resource_id) = (self.prefix() + "x", Uuid::from_u128(1).to_string());
+        let name = self.prefix() + "x";
+        let resource_id = Uuid::from_u128(1).to_string();
         let resource = Some(transaction::Resource { name: name.clone(), resource_id });
-        let (session, number) = (SessionId::new(self.session()), self.rng.below(3));
+        let session = SessionId::new(self.session());
+        let number = self.rng.below(3);
         let cluster = self.model.view().cluster_id().expect("memory is readable");
         let Some(cluster) = cluster.filter(|_| session.value() > 0) else { return self.write() };
         let transaction_id = TransactionId { cluster, session, number }.to_string();
@@ -24,7 +26,8 @@ impl Draw<'_> {
         match self.rng.below(16) {
             0..3 => Op::RegisterResource(transaction::RegisterResourceRequest { resource }),
             3 | 4 => {
-                let (force, request_id) = (self.one_in(2), self.request_id());
+                let force = self.one_in(2);
+                let request_id = self.request_id();
                 Op::DeleteResource(transaction::DeleteResourceRequest { name, force, request_id })
             }
             5 | 6 => Op::ReportScan(with!(transaction::ReportRequest { resource, branches })),
@@ -54,7 +57,8 @@ impl Draw<'_> {
     }
 
     fn write(&mut self) -> Op {
-        let (keys, stream) = (kv::TxnRequest { failure: Vec::new(), ..self.txn() }, self.name());
+        let keys = kv::TxnRequest { failure: Vec::new(), ..self.txn() };
+        let stream = self.name();
         Op::Write(transaction::WriteRequest {
             keys: Some(Box::new(keys)),
             events: self.one_in(2).then(|| Box::new(self.append(stream))),

@@ -30,7 +30,8 @@ impl WriteBuffer<'_> {
         }
         // The copies keep no command or block in the feed.
         let copy = |bound: &Bytes| Bytes::copy_from_slice(bound);
-        let (start, end) = (copy(&range.start), range.end.as_ref().map(copy));
+        let start = copy(&range.start);
+        let end = range.end.as_ref().map(copy);
         let session = session.value();
         let deletion =
             Deletion { revision: revision.value(), first, next: first, start, end, session };

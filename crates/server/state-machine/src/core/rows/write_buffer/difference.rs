@@ -8,7 +8,8 @@ use quorate_store::StoreError;
 impl WriteBuffer<'_> {
     /// Whether the unit has changed anything. A row that it has written as it was does not count.
     pub(crate) fn has_changed(&self) -> Result<bool, StoreError> {
-        let (unit, head) = (&self.unit, &self.head);
+        let unit = &self.unit;
+        let head = &self.head;
         if (unit.revision, unit.compact_revision) != (head.revision, head.compact_revision)
             || (unit.kv, unit.position, unit.auth) != (head.kv, head.position, head.auth)
             || (unit.time_offset, unit.counters) != (head.time_offset, self.counters)

@@ -62,9 +62,10 @@ impl Overlay {
         end: Option<&[u8]>,
         back: bool,
     ) -> Rows<'a> {
-        let (from, limit) = match back {
-            true => (end.map_or(Bound::Unbounded, Bound::Excluded), Some(start)),
-            false => (Bound::Included(start), end),
+        let (from, limit) = if back {
+            (end.map_or(Bound::Unbounded, Bound::Excluded), Some(start))
+        } else {
+            (Bound::Included(start), end)
         };
         let inside = move |key: &[u8], limit: Option<&[u8]>| {
             limit.is_none_or(|limit| (key >= limit) == back)
@@ -73,7 +74,8 @@ impl Overlay {
         if !changes.change().is_some_and(|(key, _)| inside(key, limit)) {
             return rows;
         }
-        let (limit, mut rows) = (limit.map(<[u8]>::to_vec), rows.fuse().peekable());
+        let limit = limit.map(<[u8]>::to_vec);
+        let mut rows = rows.fuse().peekable();
         Box::new(iter::from_fn(move || {
             while let Some((key, _)) =
                 changes.change().filter(|(key, _)| inside(key, limit.as_deref()))

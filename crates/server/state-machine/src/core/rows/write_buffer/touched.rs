@@ -30,7 +30,8 @@ impl Touched {
     }
 
     pub(super) fn clear(&mut self) {
-        (self.first, self.reserved) = (None, 0);
+        self.first = None;
+        self.reserved = 0;
         self.first_key.clear();
         if !self.more.is_empty() {
             self.more.clear();
