@@ -134,7 +134,7 @@ impl Context {
         )?)
     }
 
-    /// The same for a client that also finds the other nodes, so that it outlives its endpoints.
+    /// Like `client_of`, but the client also finds the other nodes, so it outlives its endpoints.
     pub(crate) fn following(&self, endpoints: &[String]) -> Result<Client, Error> {
         Ok(dial(endpoints, self.client.timeout(), self.reconnect_timeout, &self.credentials, true)?)
     }
@@ -173,7 +173,12 @@ impl File {
                 .map_err(|_| format!("`{name}` is no output format; `quorate --help` lists them"))
         };
         Ok(Self {
-            timeout: settings.timeout.as_deref().map(parse_duration).transpose()?,
+            timeout: settings
+                .timeout
+                .as_deref()
+                .map(parse_duration)
+                .transpose()
+                .map_err(|error| error.to_string())?,
             reconnect_timeout: settings
                 .reconnect_timeout
                 .as_deref()

@@ -112,7 +112,7 @@ impl UpArgs {
         let program = std::env::current_exe()
             .map_err(|error| Error::failed(format!("cannot find this program: {error}")))?;
         let typed_as = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
-        let existing = up::founders(&self.data_dir).filter(|_| !self.ephemeral);
+        let existing = if self.ephemeral { None } else { up::founders(&self.data_dir) };
         let backup = match &self.restore {
             Some(input) => Some(encryption::readable(input, self.identity.as_deref()).await?),
             None => None,

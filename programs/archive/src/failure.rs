@@ -30,7 +30,7 @@ impl Failure {
 }
 
 impl Display for Failure {
-    /// It hides secret keys, which get here if one is given in place of another value.
+    /// Hides secret keys, which get here if one is given in place of another value.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hidden = |word: &str| word.contains("AGE-SECRET-KEY-") && word.len() > 40;
         let words = self.message.split(' ').map(|word| if hidden(word) { "<KEY>" } else { word });

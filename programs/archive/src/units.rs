@@ -9,12 +9,12 @@ use quorate_types::parse_bytes;
 
 /// Parses a duration above zero, such as `250ms` or `1.5s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text, 3_650)
+    parse_duration(text, 3_650).map_err(|error| error.to_string())
 }
 
 /// Parses a number of bytes above zero, such as `512MiB`.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
-    match parse_bytes(text)? {
+    match parse_bytes(text).map_err(|error| error.to_string())? {
         0 => Err(format!("`{text}` is no size above zero, such as 512MiB")),
         bytes => Ok(bytes),
     }

@@ -173,5 +173,5 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 
 /// Parses a duration above zero and up to a year, such as `250ms` or `1.5s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text, 365)
+    parse_duration(text, 365).map_err(|error| error.to_string())
 }

@@ -74,26 +74,13 @@ impl<'a> Actor<'a> {
             Action::PublishCa => self.write_admin([(CA, ca())]).await?,
             Action::StageToken => self.write_admin([(NEXT_TOKEN, new_token())]).await?,
             Action::RegisterToken => nodes?.register_next_token(VALIDITY).await?,
-            Action::PromoteToken => {
-                let mut secret = snapshot.admin.clone().context("the Secret is missing")?;
-                let data = secret.data.get_or_insert_default();
-                let next = data.remove(NEXT_TOKEN).context("the Secret has no next token")?;
-                data.insert(TOKEN.to_owned(), next);
-                write(snapshot.api(), secret).await?;
-            }
+            Action::PromoteToken => self.promote_token().await?,
             Action::Assign { index, member } => {
                 let mut claim = self.claim(index)?;
                 claim.annotations_mut().insert(MEMBER.to_owned(), member.to_string());
                 write(snapshot.api(), claim).await?;
             }
-            Action::Expand { index } => {
-                let mut claim = self.claim(index)?;
-                let resources =
-                    claim.spec.get_or_insert_default().resources.get_or_insert_default();
-                let size = Quantity(self.manifests.spec.storage.size.clone());
-                resources.requests.get_or_insert_default().insert("storage".to_owned(), size);
-                write(snapshot.api(), claim).await?;
-            }
+            Action::Expand { index } => self.expand_claim(index).await?,
             Action::Own { object, owned } => match object {
                 Retained::Claim(index) => self.own(snapshot.claims.get(&index), owned).await?,
                 Retained::Tls => self.own(snapshot.tls.as_ref(), owned).await?,
@@ -123,6 +110,22 @@ impl<'a> Actor<'a> {
             Action::Unbind(ref binding) => accounts::unbind(&nodes?.client, binding).await?,
         }
         Ok(())
+    }
+
+    async fn promote_token(&self) -> Result<()> {
+        let mut secret = self.snapshot.admin.clone().context("the Secret is missing")?;
+        let data = secret.data.get_or_insert_default();
+        let next = data.remove(NEXT_TOKEN).context("the Secret has no next token")?;
+        data.insert(TOKEN.to_owned(), next);
+        write(self.snapshot.api(), secret).await
+    }
+
+    async fn expand_claim(&self, index: u32) -> Result<()> {
+        let mut claim = self.claim(index)?;
+        let resources = claim.spec.get_or_insert_default().resources.get_or_insert_default();
+        let size = Quantity(self.manifests.spec.storage.size.clone());
+        resources.requests.get_or_insert_default().insert("storage".to_owned(), size);
+        write(self.snapshot.api(), claim).await
     }
 
     async fn apply(&self, object: &Object) -> Result<()> {
@@ -188,7 +191,8 @@ impl<'a> Actor<'a> {
         let earlier = old.and_then(|secret| serde_json::from_str(annotation(secret, ISSUED)).ok());
         let keeps_ca =
             earlier.is_some_and(|issued: Certificate| issued.ca_issued == plan.ca_issued);
-        let kept = Kept { ca_key: text(old, CA_KEY), ca: text(old, CA).filter(|_| keeps_ca) };
+        let ca = if keeps_ca { text(old, CA) } else { None };
+        let kept = Kept { ca_key: text(old, CA_KEY), ca };
         let mut secret = self.secret(old, names.tls(), certificate::issue(names, plan, kept)?);
         secret.annotations_mut().insert(ISSUED.to_owned(), serde_json::to_string(plan)?);
         write(self.snapshot.api(), secret).await

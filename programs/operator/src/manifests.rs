@@ -265,7 +265,7 @@ impl Manifests<'_> {
         all.into()
     }
 
-    /// It has only the user's labels, so that no Service or budget of the operator selects it.
+    /// The pod has only the user's labels, so that no Service or budget of the operator selects it.
     fn backup_pod(&self, backup: &Backup, template: &Template, image: &str) -> Value {
         let mut args = vec![
             "backup".to_owned(),
@@ -292,7 +292,7 @@ impl Manifests<'_> {
         json!({ "metadata": metadata, "spec": pod })
     }
 
-    /// It lacks the label of the nodes too, and gets only its own token.
+    /// The pod lacks the label of the nodes, and gets only its own token.
     fn archiver_pod(
         &self,
         archive: &Archive,

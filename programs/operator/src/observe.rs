@@ -222,8 +222,9 @@ impl Snapshot {
         let applied = annotation(object, APPLIED).strip_suffix(&self.applied_by());
         // An object that has lost its owner, or that was scaled by hand, is applied again.
         let applied = applied.and_then(|applied| applied.strip_suffix(&replicas(object)));
+        let digest = if self.names.owns(&object.metadata) { applied } else { None };
         plan::Existing {
-            digest: applied.filter(|_| self.names.owns(&object.metadata)).unwrap_or("").to_owned(),
+            digest: digest.unwrap_or("").to_owned(),
             settled: observed >= object.metadata.generation,
         }
     }

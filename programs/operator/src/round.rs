@@ -124,15 +124,7 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
             Err(error) if is_conflict(&error) => return Err(error),
             Err(error) => {
                 let message = format!("{} failed: {}", doing.message, describe(&error));
-                // A refusal may last, and must not hide a fault of the cluster.
-                let (reason, message) = match status
-                    .condition("Degraded")
-                    .filter(|condition| is_warning(condition))
-                {
-                    Some(fault) => (fault.reason.clone(), format!("{}; {message}", fault.message)),
-                    None => ("ActionFailed".to_owned(), message),
-                };
-                status.set("Degraded", true, &reason, &message);
+                report_failure(&mut status, &message);
                 if matches!(
                     action,
                     Action::Expand { .. }
@@ -159,6 +151,16 @@ async fn round(cached: &Watched, context: &Context) -> Result<Duration> {
         }
     }
     Ok(pause)
+}
+
+/// Reports a failed action. A refusal may last, so it must not hide a fault of the cluster.
+fn report_failure(status: &mut Status, message: &str) {
+    match status.condition("Degraded").cloned() {
+        Some(fault) if is_warning(&fault) => {
+            status.set("Degraded", true, &fault.reason, &format!("{}; {message}", fault.message));
+        }
+        _ => status.set("Degraded", true, "ActionFailed", message),
+    }
 }
 
 fn title(resource: &impl ResourceExt) -> String {

@@ -132,7 +132,7 @@ async fn init(context: &Context, mode: Mode, expiry: &Expiry) -> Result<(), Erro
         InitRequest { secret: Some(token.secret()), ttl: Some(expiry.ttl()?), mode: mode.into() };
     match context.client.auth().init(request).await {
         Ok(answer) => token::print(context, "admin", &token, &answer.token.unwrap_or_default())?,
-        // It may be the only token of the only administrator.
+        // This may be the only token of the only administrator.
         Err(error) if error.outcome_unknown() => {
             context.show.line(token.expose())?;
             let hint = "keep the printed token: `quorate auth status` shows whether it is valid";

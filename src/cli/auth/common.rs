@@ -48,7 +48,10 @@ pub(super) fn about_user(name: &str, error: impl Into<Error>) -> Error {
     let is_about_name = matches!(&error, Error::Call(call)
         if matches!(call.code(), Code::NotFound | Code::InvalidArgument)
             && call.message().contains("user \""));
-    let Some((issuer, _)) = name.split_once(':').filter(|_| is_about_name) else { return error };
+    if !is_about_name {
+        return error;
+    }
+    let Some((issuer, _)) = name.split_once(':') else { return error };
     let what = format!("{name:?} is not a user; such a name logs in through the issuer {issuer:?}");
     let hint = format!(
         "`quorate issuer bindings {issuer}` shows the roles. Remove a person at the provider; the \

@@ -86,11 +86,11 @@ pub(crate) struct Setup {
 /// The end of all processes of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It ended without being stopped.
+    /// CMD ended without being stopped.
     Ended(Status),
-    /// It could not start; the status is that of a shell.
+    /// CMD could not start; the status is that of a shell.
     NotStarted(Status),
-    /// It was stopped because of its lock, its deadline or an order.
+    /// CMD was stopped because of its lock, its deadline or an order.
     Stopped,
 }
 

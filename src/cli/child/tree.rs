@@ -30,7 +30,7 @@ const LISTING_TIME: Duration = Duration::from_millis(200);
 pub(super) struct Tree {
     /// CMD's first process, until it has ended.
     running: Option<Pid>,
-    /// The same, also after its end. If it starts a session, that is no daemon's.
+    /// Like `running`, but kept after CMD's end. A session that CMD starts is no daemon's.
     command: Option<Pid>,
     /// The process group that it started in.
     group: Option<Pid>,
@@ -44,9 +44,9 @@ pub(super) struct Tree {
 /// Which processes get a signal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Receivers {
-    /// Those in the process group that CMD started in.
+    /// The processes in the process group that CMD started in.
     pub(super) group: bool,
-    /// Those that have left it. CMD's first process gets the signal even without this.
+    /// The processes that have left that group. CMD's first one gets the signal even without this.
     pub(super) others: bool,
 }
 

@@ -205,7 +205,7 @@ impl Watch {
                 return Report::Ended(self.tree.status.expect("CMD is a child of this process"));
             }
             // Only a status from before the SIGTERM is CMD's own.
-            let own = self.tree.status.filter(|_| self.start.stops_leftovers);
+            let own = if self.start.stops_leftovers { self.tree.status } else { None };
             if must_stop || self.is_overdue() || (own.is_some() && is_reported) {
                 self.tree.stop(self.start.grace);
                 return own.map_or(Report::Stopped, Report::Ended);

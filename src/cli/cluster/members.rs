@@ -160,13 +160,7 @@ impl MembersCommand {
                     .promote_member(PromoteMemberRequest { node_id: id, request_id })
                     .await?;
                 if !no_wait {
-                    let waits = |member: &Member| {
-                        member.node_id == id && member.state() != MemberState::Voter
-                    };
-                    let members = wait_while(context, &list, waits).await?.members;
-                    let member = members.into_iter().find(|member| member.node_id == id);
-                    let removed = || Error::failed(format!("node {id} was removed meanwhile"));
-                    answer.member = Some(member.ok_or_else(removed)?);
+                    answer.member = Some(wait_until_voter(context, &list, id).await?);
                 }
                 show.answer(&answer, |done| {
                     Shown::Lines(done.member.iter().map(sentence).collect())
@@ -180,6 +174,17 @@ impl MembersCommand {
             }
         }
     }
+}
+
+async fn wait_until_voter(
+    context: &Context,
+    list: &ListMembersResponse,
+    id: u64,
+) -> Result<Member, Error> {
+    let waits = |member: &Member| member.node_id == id && member.state() != MemberState::Voter;
+    let members = wait_while(context, list, waits).await?.members;
+    let member = members.into_iter().find(|member| member.node_id == id);
+    member.ok_or_else(|| Error::failed(format!("node {id} was removed meanwhile")))
 }
 
 /// Waits until no member is `pending`. Asks all members, because the endpoints may be leaving.

@@ -31,10 +31,12 @@ pub(super) fn show(context: &Context, list: &ListProblemsResponse) -> Result<(),
     let show = &context.show;
     let is_table = show.format == OutputFormat::Table;
     // A script that discards the output still logs what does not change the exit code.
-    for problem in list.problems.iter().filter(|_| !is_table || !show.terminal) {
-        let is_notice = problem.scope() == ProblemScope::Cluster && !is_urgent(problem);
-        if is_notice || show.format == OutputFormat::Csv {
-            say(&format!("warning: {}", printable(&problem.summary)));
+    if !is_table || !show.terminal {
+        for problem in &list.problems {
+            let is_notice = problem.scope() == ProblemScope::Cluster && !is_urgent(problem);
+            if is_notice || show.format == OutputFormat::Csv {
+                say(&format!("warning: {}", printable(&problem.summary)));
+            }
         }
     }
     if !is_table {

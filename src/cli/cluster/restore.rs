@@ -48,7 +48,8 @@ pub struct ReleaseArgs {
 }
 
 fn parse_wait(text: &str) -> Result<prost_types::Duration, String> {
-    let wait = Some(parse_duration(text)?).filter(|wait| *wait <= RESTORE_WAIT_MAX);
+    let wait = parse_duration(text).map_err(|error| error.to_string())?;
+    let wait = Some(wait).filter(|wait| *wait <= RESTORE_WAIT_MAX);
     wait.and_then(|wait| wait.try_into().ok()).ok_or_else(|| "it must be at most 7d".to_owned())
 }
 

@@ -21,10 +21,7 @@ use crate::cli::{
 use quorate_proto::AUDIT_STREAM;
 use quorate_runtime::private;
 use quorate_state_machine::{Salvaged, Skipped};
-use quorate_storage::{
-    backup::{DamagedMember, StoppedError},
-    without_advice,
-};
+use quorate_storage::backup::{DamagedMember, StoppedError};
 use quorate_types::LogIndex;
 
 /// How many skipped parts are also printed.
@@ -105,7 +102,7 @@ impl<E: Into<StoppedError>> From<E> for Failure {
             StoppedError::OutOfRange { .. } => "omit --until",
             _ => "try the directory of another member, or restore a backup",
         };
-        Self(Error::with_hint(without_advice(&error), hint))
+        Self(Error::with_hint(error.without_advice(), hint))
     }
 }
 
@@ -154,7 +151,8 @@ impl SalvageArgs {
 fn export(member: &DamagedMember, directory: &Path) -> Result<Summary, Error> {
     private::create_dir_all(directory).map_err(|error| write_error(directory, &error))?;
     let create = |name| Lines::create(directory, name);
-    let (mut keys, mut session_keys) = (create("keys.jsonl")?, create("session-keys.jsonl")?);
+    let mut keys = create("keys.jsonl")?;
+    let mut session_keys = create("session-keys.jsonl")?;
     let mut events = create("events.jsonl")?;
     let mut audit_events = create("audit.jsonl")?;
     let mut skipped = create("skipped.jsonl")?;

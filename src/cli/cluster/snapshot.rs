@@ -74,7 +74,7 @@ pub struct SaveArgs {
     /// Encrypt it for this public key of age; repeat it for several. `quorate archive keygen` makes one
     #[arg(long, value_name = "KEY")]
     encrypt_to: Vec<String>,
-    /// Those keys, once they are checked.
+    /// The keys of `encrypt_to`, once they are checked.
     #[arg(skip)]
     recipients: Option<Recipients>,
     /// Save the node's local state without asking a majority; for a node that is cut off

@@ -132,22 +132,32 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
             set(&mut values, advertise, address);
         }
     }
-    let voters = others.iter().filter(|voter| voter.state() == MemberState::Voter);
-    let peers = voters.map(|voter| &*voter.peer_address).filter(|address| !address.is_empty());
-    set(&mut values, "join", Vec::from_iter(peers).join(","));
+    set(&mut values, "join", voter_addresses(&others));
 
     if file.is_some() && !of_model("zone").is_empty() {
         set(&mut values, "zone", String::new());
     }
 
+    inherit_flags(&mut values, model);
+    values
+}
+
+/// The peer addresses of the voters, separated by commas.
+fn voter_addresses(members: &[&Member]) -> String {
+    let voters = members.iter().filter(|member| member.state() == MemberState::Voter);
+    let peers = voters.map(|voter| &*voter.peer_address).filter(|address| !address.is_empty());
+    Vec::from_iter(peers).join(",")
+}
+
+/// Copies the settings that the model has from flags or variables, except those of one node only.
+fn inherit_flags(values: &mut Values, model: &[Setting]) {
     for Setting { name, value, source, .. } in model {
         let is_flag = source == "flag" || source.starts_with("variable ");
         let is_own = OWN.contains(&&**name) || values.iter().any(|(known, _)| known == name);
         if is_flag && !is_own && value != "false" {
-            set(&mut values, name, value.clone());
+            set(values, name, value.clone());
         }
     }
-    values
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ impl StatusArgs {
         if !self.watch {
             let (answer, list) = problems::read(context).await?;
             let roster = Roster::read(context).await;
-            self.show(context, (&answer, &list), &roster).or_else(Error::unless_closed)?;
+            self.show(context, &answer, &list, &roster).or_else(Error::unless_closed)?;
             return problems::verdict(&list, self.strict);
         }
         let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);
@@ -61,7 +61,7 @@ impl StatusArgs {
                 context.show.bytes(CLEAR)?;
             }
             match answer {
-                Ok((answer, list)) => self.show(context, (&answer, &list), &roster)?,
+                Ok((answer, list)) => self.show(context, &answer, &list, &roster)?,
                 Err(error) => say(&format!("error: {error}")),
             }
         }
@@ -70,11 +70,12 @@ impl StatusArgs {
     fn show(
         &self,
         context: &Context,
-        (answer, list): (&StatusResponse, &ListProblemsResponse),
+        answer: &StatusResponse,
+        list: &ListProblemsResponse,
         roster: &Roster,
     ) -> Result<(), Error> {
         if context.show.is_json() {
-            context.show.joined((answer, list), self.watch)?;
+            context.show.joined(answer, list, self.watch)?;
         } else {
             context.show.built(|| table(answer, roster).into())?;
         }

@@ -17,12 +17,14 @@ pub(crate) fn whoami() -> String {
 
 /// Parses the address of an instance.
 pub(crate) fn parse_address(text: &str) -> Result<String, String> {
-    quorate_types::check_address(text).map(|()| text.to_owned())
+    quorate_types::check_address(text).map_err(|error| error.to_string())?;
+    Ok(text.to_owned())
 }
 
 /// Parses the address of a member, which the other members must be able to reach.
 pub(crate) fn parse_peer_address(text: &str) -> Result<String, String> {
-    quorate_types::check_advertised(text).map(|()| text.to_owned())
+    quorate_types::check_advertised(text).map_err(|error| error.to_string())?;
+    Ok(text.to_owned())
 }
 
 /// What a list shows. The prefix may also stand without its flag.
@@ -94,7 +96,8 @@ impl Fence {
 
 /// Parses a duration for a field of a request.
 pub(crate) fn parse_proto_duration(text: &str) -> Result<prost_types::Duration, String> {
-    parse_duration(text)?.try_into().map_err(|_| format!("`{text}` is too long"))
+    let span = parse_duration(text).map_err(|error| error.to_string())?;
+    span.try_into().map_err(|_| format!("`{text}` is too long"))
 }
 
 #[cfg(test)]

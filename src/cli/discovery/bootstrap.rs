@@ -110,8 +110,10 @@ pub(super) async fn bootstrap(context: &Context, args: BootstrapArgs) -> Result<
 
 /// Parses an address or a URI into a server URI.
 fn server(text: &str) -> Result<String, String> {
-    let address =
-        text.rsplit_once('/').filter(|_| text.contains("://")).map_or(text, |(_, end)| end);
+    let address = match text.rsplit_once('/') {
+        Some((_, end)) if text.contains("://") => end,
+        _ => text,
+    };
     // gRPC also takes schemes without slashes, and lists.
     let lists = ["", "dns:", "ipv4:", "ipv6:"].map(|scheme| address.strip_prefix(scheme));
     let is_valid =

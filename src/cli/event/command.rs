@@ -322,7 +322,7 @@ async fn streams(context: &Context, request: ListStreamsRequest) -> Result<(), E
         return context.show.answer(&all, people);
     }
     let topics = ListTopicsRequest { prefix, stale, ..Default::default() };
-    show_both(context, (&all, !all.streams.is_empty(), people), topics).await
+    show_both(context, &all, !all.streams.is_empty(), people, topics).await
 }
 
 async fn describe(context: &Context, stream: String, stale: bool) -> Result<(), Error> {

@@ -251,7 +251,7 @@ impl Export {
         let Some((file, bytes, last)) = opened else {
             return Err(self.refused("does not end with an exported event"));
         };
-        let checkpoint = Checkpoint::load(&self.output, bytes).filter(|_| existed);
+        let checkpoint = if existed { Checkpoint::load(&self.output, bytes) } else { None };
         let is_new = checkpoint.is_none() && last.is_none();
         if is_new {
             self.begin();

@@ -222,7 +222,7 @@ async fn list(context: &Context, prefix: String, only_kafka: bool) -> Result<(),
         }
         table.into()
     };
-    show_both(context, (&all, !all.groups.is_empty(), people), kafka).await
+    show_both(context, &all, !all.groups.is_empty(), people, kafka).await
 }
 
 /// Reports what the numbers of a group do not show.

@@ -110,7 +110,9 @@ fn warn(group: &KafkaGroup) {
 /// Prints a native list, and after it the list that `request` returns.
 pub(super) async fn show_both<M: Name + Default, R: Paged<Response: Listing>>(
     context: &Context,
-    (native, has_native, people): (&M, bool, impl FnOnce(&M) -> Shown),
+    native: &M,
+    has_native: bool,
+    people: impl FnOnce(&M) -> Shown,
     request: R,
 ) -> Result<(), Error> {
     let kafka = context.client.all_pages(request).await?;

@@ -41,7 +41,7 @@ pub(crate) enum Existing {
     WholeBatches,
     /// Each one is passed over. The events are copies, perhaps of Kafka's records.
     Any,
-    /// The same if it has the same event time, and also if an expected version includes it.
+    /// Like `Any` if it has the same event time, and also if an expected version includes it.
     Rows,
     /// Each one with the same event time is passed over. An id depends on all earlier events.
     Prefix,
@@ -343,8 +343,10 @@ impl Sender<'_> {
 
 /// The version of the event whose id made an append fail.
 fn version_of_id(error: &quorate_client::Error) -> Option<u64> {
-    let version = error.fact("version")?.parse().ok();
-    version.filter(|_| error.reason() == Some(Reason::EventIdExists))
+    if error.reason() != Some(Reason::EventIdExists) {
+        return None;
+    }
+    error.fact("version")?.parse().ok()
 }
 
 /// The error for a row that is stored differently.

@@ -24,7 +24,7 @@ pub(crate) fn parse_from(text: &str) -> Result<Start, String> {
     }
 }
 
-/// The same for a read, which has nothing after the end.
+/// Like `parse_from`, but for a read, which has nothing after the end.
 pub(crate) fn parse_read_from(text: &str) -> Result<Start, String> {
     if text == "end" {
         return Err("no event follows the end; --backwards reads the newest events".to_owned());

@@ -31,7 +31,7 @@ pub(super) async fn delete_in_batches(
                 return Err(Error::Call(error).hinting(hint));
             }
         };
-        total.deleted = total.deleted + answer.deleted;
+        total.deleted += answer.deleted;
         total.revision = answer.revision;
         on_batch(&answer)?;
         match next_key {

@@ -18,8 +18,11 @@ pub struct LimitsArgs {
 }
 
 fn parse_size(text: &str) -> Result<u64, String> {
-    let bytes = Some(parse_bytes(text)?).filter(|bytes| (4 << 20..=4 << 30).contains(bytes));
-    bytes.ok_or_else(|| "it must be from 4MiB to 4GiB".to_owned())
+    let bytes = parse_bytes(text).map_err(|error| error.to_string())?;
+    if !(4 << 20..=4 << 30).contains(&bytes) {
+        return Err("it must be from 4MiB to 4GiB".to_owned());
+    }
+    Ok(bytes)
 }
 
 pub(super) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {

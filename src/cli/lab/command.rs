@@ -210,7 +210,8 @@ impl Target {
 
 /// A duration with an optional sign, in milliseconds.
 fn parse_offset(text: &str) -> Result<i64, String> {
-    let span = parse_duration(text.strip_prefix(['-', '+']).unwrap_or(text))?;
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let span = parse_duration(unsigned).map_err(|error| error.to_string())?;
     let millis = i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
     Ok(if text.starts_with('-') { -millis } else { millis })
 }

@@ -67,7 +67,7 @@ struct Run {
     variant: Variant,
     steps: Vec<Step>,
     verdict: Verdict,
-    /// Those that the verdict names.
+    /// The operations that the verdict names.
     operations: Vec<Op>,
 }
 
@@ -169,16 +169,7 @@ impl RunArgs {
                 item(&format!("{:>9.3}s  ", step.t / 1_000.0), &step.text)?;
                 wait();
             }
-            let word = match run.verdict.held {
-                Some(true) => "HELD",
-                Some(false) => "VIOLATED",
-                None => "UNDECIDED",
-            };
-            heading(&wrapped(&format!("{word:>10}  "), &run.verdict.text))?;
-            for op in &run.operations {
-                let text = format!("operation {} of {}: {}", op.id, op.client, op.text);
-                item(&format!("{:>9.3}s  ", op.since / 1_000.0), &text)?;
-            }
+            print_verdict(run, show)?;
         }
         if let Some(Experiment { name, .. }) = original {
             heading("Result")?;
@@ -208,6 +199,21 @@ impl RunArgs {
             item("    ", &reference.url)
         })
     }
+}
+
+fn print_verdict(run: &Run, show: Show) -> Result<(), Error> {
+    let word = match run.verdict.held {
+        Some(true) => "HELD",
+        Some(false) => "VIOLATED",
+        None => "UNDECIDED",
+    };
+    let verdict = wrapped(&format!("{word:>10}  "), &run.verdict.text);
+    show.line(&format!("\n{}", show.bold(&verdict)))?;
+    for op in &run.operations {
+        let text = format!("operation {} of {}: {}", op.id, op.client, op.text);
+        show.line(&wrapped(&format!("{:>9.3}s  ", op.since / 1_000.0), &text))?;
+    }
+    Ok(())
 }
 
 impl Run {

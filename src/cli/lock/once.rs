@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const AHEAD_MAX: Duration = Duration::from_secs(60);
 
 pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
-    let period = parse_duration(text)?;
+    let period = parse_duration(text).map_err(|error| error.to_string())?;
     if period < Duration::from_secs(1) {
         return Err(format!("`{text}` is less than 1s"));
     }

@@ -95,7 +95,8 @@ impl Show {
     /// Prints the fields of two messages as one object of JSON; in a stream, on one line.
     pub(crate) fn joined<A: Name + Default, B: Name + Default>(
         &self,
-        (first, second): (&A, &B),
+        first: &A,
+        second: &B,
         is_stream: bool,
     ) -> Result<(), Error> {
         #[derive(Serialize)]

@@ -64,10 +64,10 @@ pub(super) fn program() -> Command {
 
 fn with_aliases(mut parent: Command) -> Command {
     let nouns = NOUNS.iter().flat_map(|&[one, many]| [(one, many), (many, one)]);
-    let verbs = VERBS.iter().flat_map(|&(verb, words)| words.iter().map(move |&word| (verb, word)));
     // The commands of `bench` load a cluster, whatever their names.
-    let has_verbs = parent.get_name() != "bench";
-    for (known, word) in nouns.chain(verbs.filter(|_| has_verbs)) {
+    let verbs = if parent.get_name() == "bench" { [].as_slice() } else { VERBS };
+    let verbs = verbs.iter().flat_map(|&(verb, words)| words.iter().map(move |&word| (verb, word)));
+    for (known, word) in nouns.chain(verbs) {
         let Some(name) = parent.find_subcommand(known).map(Command::get_name) else { continue };
         let name = name.to_owned();
         if parent.find_subcommand(word).is_none() && hints::special(&parent, word).is_none() {

@@ -28,7 +28,8 @@ pub(super) struct LiveRows {
 impl LiveRows {
     pub(super) fn apply(&mut self, kind: ChangeKind, json: &str) {
         let json = Arc::<str>::from(json);
-        let vacant = self.vacant.take().filter(|_| kind == ChangeKind::UpdateAfter);
+        let vacant = self.vacant.take();
+        let vacant = if kind == ChangeKind::UpdateAfter { vacant } else { None };
         self.changes += 1;
         if matches!(kind, ChangeKind::UpdateBefore | ChangeKind::Delete) {
             self.count = self.count.saturating_sub(1);

@@ -210,9 +210,10 @@ impl Printer {
         if self.is_continuous() {
             self.flush()?;
         }
-        let mut lines = self.live_lines(size);
+        let (width, height) = size;
+        let mut lines = self.live_lines(width, height);
         lines.extend(
-            [self.counts(), state + "; Ctrl-C ends the query"].map(|line| cut(&line, size.0)),
+            [self.counts(), state + "; Ctrl-C ends the query"].map(|line| cut(&line, width)),
         );
         self.write(&lines.join("\n"))?;
         self.drawn = lines.len();
@@ -221,7 +222,7 @@ impl Printer {
     }
 
     /// The table of an updating result, with the last rows that fit.
-    fn live_lines(&mut self, (width, height): (usize, usize)) -> Vec<String> {
+    fn live_lines(&mut self, width: usize, height: usize) -> Vec<String> {
         let Some(live) = &self.live else { return Vec::new() };
         let fit = height.saturating_sub(5).max(1);
         let rows: Vec<_> = live.last(fit).map(|json| self.grid.cells(json)).collect();
@@ -245,7 +246,8 @@ impl Printer {
             self.drawn = self.drawn.max(1);
         }
         self.flush()?;
-        let mut lines = self.live_lines(window());
+        let (width, height) = window();
+        let mut lines = self.live_lines(width, height);
         let has_read =
             self.rows > 0 || self.progress.as_ref().is_some_and(|progress| progress.events > 0);
         let is_table = self.style == Style::Table && self.header.is_some() && (has_read || !failed);

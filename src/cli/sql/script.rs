@@ -74,8 +74,8 @@ impl Runner<'_> {
                     let place = number("line").zip(number("column"));
                     // Among several statements, an error without a place points to its statement.
                     let start = (pieces.len() > 1 && error.reason().is_some()).then_some((1, 1));
-                    let Some(place) = place.or(start) else { return Err(error.into()) };
-                    say(&pointed(file, script, piece, place, error.message()));
+                    let Some((line, column)) = place.or(start) else { return Err(error.into()) };
+                    say(&pointed(file, script, piece, line, column, error.message()));
                     let error = Error::Call(error);
                     if let Some(hint) = error.hint() {
                         say(&format!("hint: {hint}"));
@@ -134,7 +134,8 @@ fn pointed(
     file: Option<&str>,
     script: &str,
     piece: &Piece<'_>,
-    (line, column): (usize, usize),
+    line: usize,
+    column: usize,
     message: &str,
 ) -> String {
     let message = message.trim_start_matches(&format!("line {line}, column {column}: "));

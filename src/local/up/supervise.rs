@@ -469,7 +469,7 @@ async fn first_end(nodes: &mut [(NodeSpec, Option<NodeProcess>)]) -> (u64, io::R
     (nodes[at].0.id, how)
 }
 
-/// The same, but ignores nodes that exit with success, as removed ones do.
+/// Like `first_end`, but ignores nodes that exit with success, as removed ones do.
 async fn first_failure(
     nodes: &mut [(NodeSpec, Option<NodeProcess>)],
 ) -> (u64, io::Result<ExitStatus>) {

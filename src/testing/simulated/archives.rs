@@ -141,7 +141,7 @@ fn an_erasure_gives_a_running_archiver_no_gap_and_ends_without_a_stopped_one() {
         world.leader(&[]).await;
         let mut last = catch_up(&mut client.cluster().follow_log("", 0), 0).await;
         report(&client, 1, last).await;
-        // It keeps no stream open, so only the members' logs have what it lacks.
+        // The archiver keeps no stream open, so only the members' logs have what it lacks.
         let archiver = async {
             loop {
                 pause(Duration::from_secs(2)).await;

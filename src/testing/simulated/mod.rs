@@ -115,7 +115,7 @@ where
     simulate_beside(setup, |_| Vec::new(), scenario)
 }
 
-/// The same, with additional hosts for clients that faults can affect separately.
+/// Like `simulate`, with additional hosts for clients that faults can affect separately.
 fn simulate_beside<Fut>(
     setup: Setup<'_>,
     beside: impl FnOnce(&World) -> Vec<Beside>,

@@ -194,7 +194,7 @@ async fn count_to_live_end(mut next: impl AsyncFnMut() -> (usize, bool)) -> usiz
     let mut caught_up = false;
     while !caught_up {
         let (more, end) = next().await;
-        count = count + more;
+        count += more;
         caught_up = end;
     }
     count

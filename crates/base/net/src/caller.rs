@@ -191,12 +191,7 @@ impl Caller {
     /// Whether the connection may use the login token with this hash now: before its expiry, or within
     /// `idle_ms` of its last use on this connection. The times are in milliseconds.
     #[must_use]
-    pub fn uses_login(
-        &self,
-        (hash, expires_ms): ([u8; 32], u64),
-        now_ms: u64,
-        idle_ms: u64,
-    ) -> bool {
+    pub fn uses_login(&self, hash: [u8; 32], expires_ms: u64, now_ms: u64, idle_ms: u64) -> bool {
         let mut last = lock(&self.0.login);
         let is_in_use = last.is_some_and(|(known, until_ms)| known == hash && now_ms < until_ms);
         let is_valid = is_in_use || now_ms < expires_ms;

@@ -238,7 +238,7 @@ impl Tls {
             let apart = Counterpart { other: Arc::downgrade(other), turn: Arc::clone(&turn) };
             tls.apart.set(apart).expect("two listeners are paired once");
         }
-        check_apart((peers, &peers.current.load()), (clients, &clients.current.load()))
+        check_apart(peers, &peers.current.load(), clients, &clients.current.load())
     }
 
     /// The configuration for a new incoming connection.
@@ -365,9 +365,9 @@ impl Tls {
         }
         match self.apart.get().and_then(|apart| apart.other.upgrade()) {
             Some(other) if purpose.mutual => {
-                check_apart((self, &new), (&other, &other.current.load()))?;
+                check_apart(self, &new, &other, &other.current.load())?;
             }
-            Some(other) => check_apart((&other, &other.current.load()), (self, &new))?,
+            Some(other) => check_apart(&other, &other.current.load(), self, &new)?,
             None => {}
         }
         self.current.store(Arc::new(new));
@@ -376,10 +376,7 @@ impl Tls {
 }
 
 /// Checks that the listeners trust no common CA.
-fn check_apart(
-    (peers, ours): (&Tls, &Configs),
-    (clients, theirs): (&Tls, &Configs),
-) -> Result<(), Error> {
+fn check_apart(peers: &Tls, ours: &Configs, clients: &Tls, theirs: &Configs) -> Result<(), Error> {
     let (Some(our_roots), Some(their_roots)) = (&ours.trusted, &theirs.trusted) else {
         return Ok(());
     };
@@ -452,10 +449,14 @@ impl Purpose {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.time_provider = Arc::new(crate::validity::TlsClock);
-        let client = trusted.as_ref().filter(|_| self.mutual).map(|trusted| {
-            client_config_of(Arc::clone(&trusted.roots), Some(own.identity())).map_err(unfit)
-        });
-        Ok(Configs { server: Arc::new(server), client: client.transpose()?, own, trusted })
+        let client = match &trusted {
+            Some(trusted) if self.mutual => {
+                let roots = Arc::clone(&trusted.roots);
+                Some(client_config_of(roots, Some(own.identity())).map_err(unfit)?)
+            }
+            _ => None,
+        };
+        Ok(Configs { server: Arc::new(server), client, own, trusted })
     }
 
     /// Checks this side's certificate as peers would, when they accept and when they connect.

@@ -13,25 +13,41 @@ const LABEL_MAX: usize = 63;
 
 const NOT_UNICAST: &str = "no connection can go to a multicast or broadcast address";
 
+/// Why nothing can connect to an address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidAddress {
+    /// The text is not the `HOST:PORT` of one machine.
+    #[error(
+        "`{}` is not HOST:PORT, such as 10.0.0.1:80, db.internal:80 or [::1]:80: {fault}",
+        text.escape_debug()
+    )]
+    Malformed {
+        /// The given text.
+        text: String,
+        /// The rule that the text breaks.
+        fault: &'static str,
+    },
+    /// An advertised address has the host `0.0.0.0` or `[::]`.
+    #[error("`{0}` is not an address that others can connect to")]
+    Unspecified(String),
+}
+
 /// Checks `HOST:PORT`. The host is a name, an IPv4 address, or an IPv6 address in brackets.
 ///
 /// # Errors
-/// A message with the text, its fault, and the right form.
-pub fn check_address(text: &str) -> Result<(), String> {
+/// If no connection to the address can ever work.
+pub fn check_address(text: &str) -> Result<(), InvalidAddress> {
     let Some(fault) = fault(text) else { return Ok(()) };
-    Err(format!(
-        "`{}` is not HOST:PORT, such as 10.0.0.1:80, db.internal:80 or [::1]:80: {fault}",
-        text.escape_debug()
-    ))
+    Err(InvalidAddress::Malformed { text: text.to_owned(), fault })
 }
 
 /// Checks an address that other machines will connect to, which cannot be `0.0.0.0` or `[::]`.
 ///
 /// # Errors
 /// As [`check_address`].
-pub fn check_advertised(text: &str) -> Result<(), String> {
+pub fn check_advertised(text: &str) -> Result<(), InvalidAddress> {
     if text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
-        return Err(format!("`{text}` is not an address that others can connect to"));
+        return Err(InvalidAddress::Unspecified(text.to_owned()));
     }
     check_address(text)
 }
@@ -44,8 +60,9 @@ fn fault(text: &str) -> Option<&'static str> {
     } else if text.contains('/') {
         return Some("leave out the path or the network mask");
     }
-    let Some((host, port)) = text.rsplit_once(':').filter(|_| !text.ends_with(']')) else {
-        return Some("the port is missing");
+    let (host, port) = match text.rsplit_once(':') {
+        Some(parts) if !text.ends_with(']') => parts,
+        _ => return Some("the port is missing"),
     };
     if !is_number(port) || !matches!(port.parse::<u16>(), Ok(1..)) {
         return Some("the port must be from 1 to 65535");
@@ -79,7 +96,10 @@ fn fault(text: &str) -> Option<&'static str> {
 
 /// As `inet_aton`: in a short form such as 127.1, the last number fills the remaining bytes.
 fn ipv4(numbers: &[&str]) -> Option<Ipv4Addr> {
-    let (last, first) = numbers.split_last().filter(|_| numbers.len() <= 4)?;
+    if numbers.len() > 4 {
+        return None;
+    }
+    let (last, first) = numbers.split_last()?;
     let mut bits = last.parse().ok().filter(|last| *last <= u32::MAX >> (8 * first.len()))?;
     for (number, shift) in first.iter().zip([24, 16, 8]) {
         bits |= u32::from(number.parse::<u8>().ok()?) << shift;
@@ -131,7 +151,7 @@ mod tests {
             ("at most 63", &[&format!("{}:80", "a".repeat(64))]),
         ] {
             for text in texts {
-                let message = check_address(text).unwrap_err();
+                let message = check_address(text).unwrap_err().to_string();
                 assert!(message.contains(text) && message.contains(fault), "{message}");
             }
         }

@@ -10,7 +10,8 @@ use crate::Duration;
 /// ```
 /// use quorate_types::{Duration, backoff::doubled};
 ///
-/// let (first, max) = (Duration::from_millis(10), Duration::from_millis(50));
+/// let first = Duration::from_millis(10);
+/// let max = Duration::from_millis(50);
 /// let pauses = [0, 1, 2, 3, u32::MAX].map(|times| doubled(first, times, max).as_millis());
 /// assert_eq!(pauses, [10, 20, 40, 50, 50]);
 /// ```

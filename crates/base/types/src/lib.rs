@@ -18,7 +18,7 @@ mod transaction;
 mod units;
 mod weak_map;
 
-pub use address::{check_address, check_advertised};
+pub use address::{InvalidAddress, check_address, check_advertised};
 pub use ids::{
     ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
 };
@@ -30,5 +30,5 @@ pub use range::KeyRange;
 pub use rng::Rng;
 pub use time::{Duration, Instant, LogTime};
 pub use transaction::{InvalidTransactionId, TransactionId};
-pub use units::{parse_bytes, parse_duration};
+pub use units::{InvalidBytes, InvalidDuration, parse_bytes, parse_duration};
 pub use weak_map::WeakMap;

@@ -58,7 +58,8 @@ fn parse(text: &str) -> Option<TransactionId> {
         return None;
     }
     let number = |digits: &str| {
-        u64::from_str_radix(digits, 16).ok().filter(|_| digits == "0" || !digits.starts_with('0'))
+        let has_leading_zero = digits != "0" && digits.starts_with('0');
+        if has_leading_zero { None } else { u64::from_str_radix(digits, 16).ok() }
     };
     let (cluster, rest) = text.split_once('-').filter(|(cluster, _)| cluster.len() == 32)?;
     let (session, own) = rest.split_once('-')?;

@@ -2,12 +2,22 @@
 
 use crate::Duration;
 
+/// A text that [`parse_duration`] refuses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not a duration such as 250ms, 5s, 2m or 1h")]
+pub struct InvalidDuration(String);
+
+/// A text that [`parse_bytes`] refuses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{0}` is not a number of bytes such as 65536, 64KiB or 10GiB")]
+pub struct InvalidBytes(String);
+
 /// Parses a duration such as `250ms`, `5s`, `1.5s`, `2m` or `1h`. `0` needs no unit.
 ///
 /// # Errors
-/// A message with the text and the valid units.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let refuse = || format!("`{text}` is not a duration such as 250ms, 5s, 2m or 1h");
+/// If the number or the unit is invalid, or the value is out of range.
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
+    let refuse = || InvalidDuration(text.to_owned());
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -30,9 +40,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Parses a number of bytes such as `65536`, `64KiB`, `512MiB`, `10GiB` or `2TiB`.
 ///
 /// # Errors
-/// A message with the text and the valid units.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let refuse = || format!("`{text}` is not a number of bytes such as 65536, 64KiB or 10GiB");
+/// If the number or the unit is invalid, or the value is out of range.
+pub fn parse_bytes(text: &str) -> Result<u64, InvalidBytes> {
+    let refuse = || InvalidBytes(text.to_owned());
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
     let number: u64 = number.parse().map_err(|_| refuse())?;

@@ -99,7 +99,7 @@ struct ScenarioTable {
 struct VariantTable {
     text: String,
     planted: Option<String>,
-    /// They replace those of the scenario.
+    /// Parameters that replace those of the scenario.
     #[serde(flatten)]
     parameters: Table,
 }

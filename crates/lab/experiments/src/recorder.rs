@@ -183,7 +183,7 @@ impl Recorder {
         self.add(What::Sample(Sample { chart: chart.to_owned(), unit: unit.to_owned(), values }));
     }
 
-    /// The same for whole numbers.
+    /// Like `sample`, but for whole numbers.
     pub(crate) fn chart(&mut self, chart: &str, unit: &str, lines: &[(impl AsRef<str>, u64)]) {
         self.sample(chart, unit, lines.iter().map(|(line, y)| (line.as_ref(), *y as f64)));
     }

@@ -25,9 +25,9 @@ pub(crate) enum Event {
     Await,
     /// The member restarts without its unsynced writes.
     Crash,
-    /// The same, and the state machine, which never syncs, is empty again. Not after `Purge`.
+    /// The node crashes, and the state machine, which never syncs, is empty again. Not after `Purge`.
     PowerLoss,
-    /// The same, and the log loses its last entry although that was synced.
+    /// Like `PowerLoss`, and the log loses its last entry although that was synced.
     LoseEnd,
     /// A leader is asked for these voters, and no learners.
     Change(&'static [u64]),
@@ -73,7 +73,7 @@ pub struct Configuration {
     pub(crate) has_heartbeats: bool,
     /// At these members each sync is a step. The others sync at once.
     pub(crate) slow_disks: &'static [u64],
-    /// The same for applying entries.
+    /// Like `slow_disks`, but for applying entries.
     pub(crate) slow_appliers: &'static [u64],
     /// What must happen in some order after the script, so that the bounds are not too tight.
     pub(crate) goals: &'static [&'static str],

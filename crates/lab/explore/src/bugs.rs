@@ -10,9 +10,9 @@ use quorate_types::Planted;
 pub enum Detection {
     /// The named configuration finds a violation of the named property.
     Violates(&'static str, &'static str),
-    /// It breaks only liveness, but the named configuration no longer reaches the named goal.
+    /// The bug breaks only liveness, but the named configuration no longer reaches the named goal.
     Misses(&'static str, &'static str),
-    /// It only delays or disturbs elections, which the exploration does not judge.
+    /// The bug only delays or disturbs elections, which the exploration does not judge.
     Liveness,
     /// This bound hides it.
     Hidden(&'static str),

@@ -285,7 +285,8 @@ pub const LARGE: &[Configuration] = &[
     },
 ];
 
-/// It fails: a second timeout ends the wait for the only member with the entry (decision 33).
+/// This configuration fails: a second timeout ends the wait for the only member with the entry
+/// (decision 33).
 pub const LOST_END_UNREACHABLE: Configuration = Configuration {
     name: "lost-end-unreachable",
     events: &[(1, Propose, &[1]), (2, Timeout, ALL), (1, LoseEnd, &[2])],

@@ -153,7 +153,8 @@ impl<'a> World<'a> {
 
     pub(crate) fn happen(&mut self, state: State, at: u64, event: Event) -> Option<Move> {
         let committed = self.histories[state.history].committed.keys().next_back();
-        let ticket = committed.filter(|_| event == Event::Read).map_or(0, |index| index.value());
+        let ticket =
+            if event == Event::Read { committed.map_or(0, |index| index.value()) } else { 0 };
         self.react(state, at, Stimulus::Event(event, Ticket(ticket)))
     }
 

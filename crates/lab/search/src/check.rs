@@ -33,7 +33,7 @@ pub fn check(log: &Log) -> Result<(), Failure> {
     check_for(log, FREEING_RULE)
 }
 
-/// The same, but it omits slow checks that cannot violate this rule.
+/// Like `check`, but it omits slow checks that cannot violate this rule.
 pub(crate) fn check_for(log: &Log, rule: &str) -> Result<(), Failure> {
     if let Some(attack) = log.attack {
         return oracle::check(log, attack);
@@ -141,7 +141,7 @@ impl Checker {
             return Ok(());
         }
         self.erasure = None;
-        self.erasures_checked = self.erasures_checked + 1;
+        self.erasures_checked += 1;
         // A query that is still there may write the stream again at once.
         if view.stream_bounds(PERSONAL_STREAM)?.exists {
             return Ok(());

@@ -248,10 +248,12 @@ impl Explorer {
 
     fn next_step(&mut self) -> Step {
         let rng = &mut self.rng;
-        let elapsed_ms = match chance(rng, self.pace) {
-            true if chance(rng, 15) => pick(rng, JUMPS_MS),
-            true => pick(rng, &[1, 5, 10, 10]),
-            false => 0,
+        let elapsed_ms = if !chance(rng, self.pace) {
+            0
+        } else if chance(rng, 15) {
+            pick(rng, JUMPS_MS)
+        } else {
+            pick(rng, &[1, 5, 10, 10])
         };
         let starts_term = chance(rng, 1);
         let sends_snapshot = chance(rng, 2);
@@ -508,9 +510,12 @@ impl Explorer {
             if needed <= level && new_level <= self.level {
                 let actor = self.actor(&op);
                 let tenant = self.actors.iter().skip(1).position(|tenant| Some(*tenant) == actor);
-                let tenant = tenant.filter(|_| chance(&mut self.rng, 15));
-                let jwt = tenant
-                    .and_then(|tenant| subjects::identity(&self.checker.leader.view(), tenant));
+                let jwt = match tenant {
+                    Some(tenant) if chance(&mut self.rng, 15) => {
+                        subjects::identity(&self.checker.leader.view(), tenant)
+                    }
+                    _ => None,
+                };
                 return Command { actor, jwt, op: Some(op), ..Command::default() };
             }
         }

@@ -52,7 +52,7 @@ pub(crate) fn check(member: &Member, step: &Step, freed: &mut Freed) -> Result<(
     let frees = |member: &Member| -> Result<bool, Error> {
         let view = member.view();
         let rights = Arc::new(
-            view.rights_of_caller((command.actor.unwrap_or_default(), command.jwt.as_ref()))?,
+            view.rights_of_caller(command.actor.unwrap_or_default(), command.jwt.as_ref())?,
         );
         Ok(view.frees(op, rights, member.machine.head().time)?)
     };
@@ -148,7 +148,7 @@ fn may_free_again(op: &Op) -> bool {
         Op::DeleteTopic(_) | Op::Txn(_) | Op::Write(_) | Op::LimitedDeletion(_) => true,
         // An administrator finds the lease of the next user.
         Op::CloseSession(request) => request.lease_id != 0,
-        // It finds its own event there.
+        // The command finds its own event there.
         _ => policy(op).subject == AUDIT_STREAM.as_bytes(),
     }
 }
@@ -171,7 +171,7 @@ fn above_quotas(member: &Member) -> Result<Member, Error> {
         ops.push(creation.into());
         ops.push(UpdateNamespaceRequest { name, quotas, ..Default::default() }.into());
     }
-    // Those that find their object are refused.
+    // Commands that find their object are refused.
     for op in ops {
         let command = Command { version: COMMAND_VERSION, op: Some(op), ..Command::default() };
         member.follow(&Step { command: command.encode_to_vec().into(), ..Step::default() })?;

@@ -172,7 +172,7 @@ fn stamp(log: &mut Log) -> Result<Features, Error> {
                 }
                 !fired.is_empty()
             }
-            // It only returns the number of its entry.
+            // This command only returns the number of its entry.
             Some(Op::InitProducer(_)) => true,
             Some(_) => without.is_some_and(|without| differs(&member, &without)),
         };

@@ -4,7 +4,7 @@
 //! requests with the client library.
 
 use crate::{
-    history::{Answer, Call, Change, Contention, Event, Held, Versioned},
+    history::{self, Answer, Call, Change, Contention, Event, Held, Versioned},
     invariants::{ACK_TIMEOUT_MS, ONCE, SECOND, second_event},
 };
 use quorate_proto::{
@@ -71,14 +71,7 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
             Op::Txn(TxnRequest { compare, success, failure: Vec::new(), request_id })
         }
         Call::Txn { compares, changes, reads } => {
-            let compare = compares.into_iter().map(|c| compare(&c.key, c.value)).collect();
-            let changes = changes.into_iter().map(|Change { key, value }| match value {
-                Some(value) => put(&key, value),
-                None => delete(&key),
-            });
-            let failure: Vec<RequestOp> = reads.iter().map(|key| range(key)).collect();
-            let success = changes.chain(failure.iter().cloned()).collect();
-            Op::Txn(TxnRequest { compare, success, failure, request_id })
+            Op::Txn(TxnRequest { request_id, ..txn(compares, changes, &reads) })
         }
         Call::OpenSession { ttl_ms } => {
             let ttl = span(ttl_ms);
@@ -89,7 +82,7 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
         }
         Call::Acquire { lock, owner, ttl_ms, wait_ms, session } => Op::Acquire(AcquireRequest {
             name: lock,
-            ttl: span(ttl_ms).filter(|_| session.is_none()),
+            ttl: if session.is_none() { span(ttl_ms) } else { None },
             wait: span(wait_ms),
             session_id: session.unwrap_or(0),
             owner,
@@ -117,59 +110,13 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
             ..DeregisterRequest::default()
         }),
         Call::Append { stream, data, expected_version, once } => {
-            let second = second_event(&data).filter(|_| once.is_some());
-            let mut tags = once.map(|tag| vec![format!("{ONCE}{tag}")]).unwrap_or_default();
-            let filter = EventFilter { tags: tags.clone(), ..EventFilter::default() };
-            let condition =
-                (!tags.is_empty()).then(|| AppendCondition { none_match: vec![filter], after: 0 });
-            let events = data.into_iter().map(|data| NewEvent {
-                r#type: if data.len() % 2 == 0 { "t".into() } else { "u".into() },
-                tags: core::mem::take(&mut tags),
-                data: Some(data.into()),
-                ..NewEvent::default()
-            });
-            let expected = expected_version.map(|version| match version {
-                0 => Expected::ExpectedState(ExpectedState::NoStream.into()),
-                version => Expected::ExpectedVersion(version),
-            });
-            let second = second.map(|data| NewEvent {
-                r#type: "t".into(),
-                stream: SECOND.to_owned(),
-                data: Some(data.into()),
-                ..NewEvent::default()
-            });
-            let events = events.chain(second).collect();
-            Op::Append(AppendRequest {
-                stream,
-                events,
-                expected,
-                condition,
-                request_id,
-                ..AppendRequest::default()
-            })
+            append(stream, data, expected_version, once, request_id)
         }
         Call::Compact { revision } => {
             Op::Compact(CompactRequest { revision, request_id, coordination: false })
         }
-        Call::Bind { session, keys } => {
-            let put = |key: String| {
-                let put =
-                    PutRequest { key: key.into(), session_id: session, ..PutRequest::default() };
-                RequestOp { request: Some(request_op::Request::Put(put)) }
-            };
-            let success = keys.into_iter().map(put).collect();
-            Op::Txn(TxnRequest { success, request_id, ..TxnRequest::default() })
-        }
-        Call::Clear { prefix } => {
-            let range = KeyRange::prefix(prefix.as_bytes());
-            Op::DeleteRange(DeleteRangeRequest {
-                key: range.start,
-                range_end: range.end.unwrap_or_default(),
-                prev_kv: true,
-                request_id,
-                ..DeleteRangeRequest::default()
-            })
-        }
+        Call::Bind { session, keys } => bind(session, keys, request_id),
+        Call::Clear { prefix } => clear(&prefix, request_id),
         Call::Publish { document, content, schema, checked } => Op::PublishConfig(PublishConfig {
             request: Some(PublishRequest {
                 schema,
@@ -191,32 +138,13 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
         Call::DeleteDocument { document: name } => {
             Op::DeleteConfig(DeleteRequest { name, expected_version: None, request_id })
         }
-        Call::CreateGroup { group } => {
-            let strategy =
-                if group.ends_with('o') { Strategy::OrderedByStream } else { Strategy::RoundRobin };
-            let settings = Group {
-                name: group,
-                strategy: strategy.into(),
-                ack_timeout: span(ACK_TIMEOUT_MS),
-                max_attempts: 3,
-                ..Group::default()
-            };
-            let group = Some(settings);
-            Op::CreateGroup(CreateRequest { group, request_id, ..CreateRequest::default() })
-        }
+        Call::CreateGroup { group } => create_group(group, request_id),
         Call::Fetch { group, consumer } => {
             Op::Fetch(FetchRequest { group, consumer, max: 3, wait: None })
         }
         Call::Settle { group, events, acknowledge } => {
             let action = if acknowledge { Action::Acknowledge } else { Action::Retry };
-            let settlement = |(position, delivery_id)| Settlement {
-                position,
-                delivery_id,
-                action: action.into(),
-                ..Settlement::default()
-            };
-            let settlements = events.into_iter().map(settlement).collect();
-            Op::Settle(SettleRequest { group, settlements, request_id })
+            settle(group, events, action, request_id)
         }
         Call::Get { .. }
         | Call::RenewSession { .. }
@@ -228,6 +156,103 @@ pub fn op(call: &Call, request_id: &str) -> Option<Op> {
         | Call::Resolve { .. }
         | Call::ReadStream { .. } => return None,
     })
+}
+
+fn txn(compares: Vec<history::Compare>, changes: Vec<Change>, reads: &[String]) -> TxnRequest {
+    let compare = compares.into_iter().map(|c| compare(&c.key, c.value)).collect();
+    let changes = changes.into_iter().map(|Change { key, value }| match value {
+        Some(value) => put(&key, value),
+        None => delete(&key),
+    });
+    let failure: Vec<RequestOp> = reads.iter().map(|key| range(key)).collect();
+    let success = changes.chain(failure.iter().cloned()).collect();
+    TxnRequest { compare, success, failure, ..TxnRequest::default() }
+}
+
+/// With `once`, the append requires that no event has this tag, and also writes to a second stream.
+fn append(
+    stream: String,
+    data: Vec<String>,
+    expected_version: Option<u64>,
+    once: Option<String>,
+    request_id: String,
+) -> Op {
+    let second = if once.is_some() { second_event(&data) } else { None };
+    let mut tags = once.map(|tag| vec![format!("{ONCE}{tag}")]).unwrap_or_default();
+    let filter = EventFilter { tags: tags.clone(), ..EventFilter::default() };
+    let condition =
+        (!tags.is_empty()).then(|| AppendCondition { none_match: vec![filter], after: 0 });
+    let events = data.into_iter().map(|data| NewEvent {
+        r#type: if data.len() % 2 == 0 { "t".into() } else { "u".into() },
+        tags: core::mem::take(&mut tags),
+        data: Some(data.into()),
+        ..NewEvent::default()
+    });
+    let expected = expected_version.map(|version| match version {
+        0 => Expected::ExpectedState(ExpectedState::NoStream.into()),
+        version => Expected::ExpectedVersion(version),
+    });
+    let second = second.map(|data| NewEvent {
+        r#type: "t".into(),
+        stream: SECOND.to_owned(),
+        data: Some(data.into()),
+        ..NewEvent::default()
+    });
+    let events = events.chain(second).collect();
+    Op::Append(AppendRequest {
+        stream,
+        events,
+        expected,
+        condition,
+        request_id,
+        ..AppendRequest::default()
+    })
+}
+
+/// Writes keys that belong to a session.
+fn bind(session: u64, keys: Vec<String>, request_id: String) -> Op {
+    let put = |key: String| {
+        let put = PutRequest { key: key.into(), session_id: session, ..PutRequest::default() };
+        RequestOp { request: Some(request_op::Request::Put(put)) }
+    };
+    let success = keys.into_iter().map(put).collect();
+    Op::Txn(TxnRequest { success, request_id, ..TxnRequest::default() })
+}
+
+fn clear(prefix: &str, request_id: String) -> Op {
+    let range = KeyRange::prefix(prefix.as_bytes());
+    Op::DeleteRange(DeleteRangeRequest {
+        key: range.start,
+        range_end: range.end.unwrap_or_default(),
+        prev_kv: true,
+        request_id,
+        ..DeleteRangeRequest::default()
+    })
+}
+
+fn create_group(group: String, request_id: String) -> Op {
+    let strategy =
+        if group.ends_with('o') { Strategy::OrderedByStream } else { Strategy::RoundRobin };
+    let settings = Group {
+        name: group,
+        strategy: strategy.into(),
+        ack_timeout: span(ACK_TIMEOUT_MS),
+        max_attempts: 3,
+        ..Group::default()
+    };
+    let group = Some(settings);
+    Op::CreateGroup(CreateRequest { group, request_id, ..CreateRequest::default() })
+}
+
+fn settle(group: String, events: Vec<(u64, u64)>, action: Action, request_id: String) -> Op {
+    let settlement = |(position, delivery_id)| Settlement {
+        position,
+        delivery_id,
+        action: action.into(),
+        ..Settlement::default()
+    };
+    let settlements = events.into_iter().map(settlement).collect();
+    Op::Settle(SettleRequest { group, settlements, request_id })
 }
 
 /// A span of time in the format of requests.

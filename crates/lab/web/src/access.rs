@@ -107,7 +107,7 @@ impl FromStr for Login {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let line = text.trim_end_matches(['\r', '\n']);
-        let parts = line.split_once(':').filter(|_| !line.contains(char::is_control));
+        let parts = if line.contains(char::is_control) { None } else { line.split_once(':') };
         let (_, password) = parts.ok_or("expected one line USER:PASSWORD")?;
         if password.chars().count() < PASSWORD_CHARS_MIN {
             return Err(format!("the password has fewer than {PASSWORD_CHARS_MIN} characters"));

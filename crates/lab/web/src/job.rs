@@ -18,7 +18,7 @@ const MEMORY_BYTES_MAX: u64 = 2 << 30;
 #[must_use]
 pub fn main() -> u8 {
     for (resource, most) in [(Resource::Data, MEMORY_BYTES_MAX), (Resource::Core, 0)] {
-        // It fails if the limit is already lower.
+        // The call fails if the limit is already lower.
         let _ = setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
     }
     let line = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();

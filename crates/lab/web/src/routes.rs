@@ -160,8 +160,10 @@ fn tail(uri: &Uri) -> &str {
 }
 
 async fn asset(method: Method, uri: Uri) -> Answer {
-    let found = assets::find(uri.path()).filter(|_| matches!(method, Method::GET | Method::HEAD));
-    let (media_type, content) = found.ok_or_else(|| not_found(&uri))?;
+    if !matches!(method, Method::GET | Method::HEAD) {
+        return Err(not_found(&uri));
+    }
+    let (media_type, content) = assets::find(uri.path()).ok_or_else(|| not_found(&uri))?;
     Ok(([(CONTENT_TYPE, media_type)], content).into_response())
 }
 

@@ -123,8 +123,9 @@ impl Listener {
         let denials = DenialLog::default();
         while let Some(Ok(connection)) = connections.next().await {
             while tasks.try_join_next().is_some() {}
-            let log = (denials.clone(), connection.caller().address());
-            tasks.spawn(boxed(converse(connection, self.access.clone(), routes.clone(), log)));
+            let from = connection.caller().address();
+            let access = self.access.clone();
+            tasks.spawn(boxed(converse(connection, access, routes.clone(), denials.clone(), from)));
         }
     }
 }
@@ -150,7 +151,8 @@ async fn converse(
     io: impl AsyncRead + AsyncWrite + Unpin,
     access: Access,
     routes: Router,
-    (denials, from): (DenialLog, Option<IpAddr>),
+    denials: DenialLog,
+    from: Option<IpAddr>,
 ) {
     let service = service_fn(move |request: Request<Incoming>| {
         let refusal = access.intercept(request.method(), request.uri(), request.headers());
@@ -257,7 +259,7 @@ mod tests {
             let (mut client, server) = duplex(4096);
             client.write_all(sent.as_bytes()).await.unwrap();
             let mut served =
-                tokio::spawn(converse(server, Access::default(), routes, Default::default()));
+                tokio::spawn(converse(server, Access::default(), routes, Default::default(), None));
             timeout(IO_TIMEOUT / 2, &mut served).await.expect_err(sent);
             assert_eq!(slots.take().is_err(), holds_slot, "{sent}");
             timeout(IO_TIMEOUT * 2, served).await.expect(sent).unwrap();

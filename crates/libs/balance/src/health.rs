@@ -19,7 +19,7 @@ use crate::{BoxFuture, CallError, Connection, member::Health};
 use quorate_types::Duration;
 
 /// The pause before a broken watch is opened again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// An endpoint that has not reported its health after this time counts as not serving, so that calls
 /// do not wait for it.
@@ -60,7 +60,7 @@ pub(crate) async fn watch<F>(
             return;
         }
         reported(Health::NotServing).await;
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 

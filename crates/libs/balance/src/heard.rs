@@ -27,12 +27,12 @@ const GOAWAY: u8 = 7;
 pub(crate) struct Heard {
     first: Arc<Mutex<Vec<u8>>>,
     /// Cancelled when the first bytes arrive.
-    spoken: CancellationToken,
+    has_read: CancellationToken,
     clock: Clock,
     /// The time of the last read, in nanoseconds of the clock.
     last: Arc<AtomicU64>,
     /// The send time of the first call after which nothing was read.
-    asked: Arc<AtomicU64>,
+    unanswered_since: Arc<AtomicU64>,
 }
 
 impl Heard {
@@ -42,41 +42,41 @@ impl Heard {
         io: T,
     ) -> InspectReader<T, impl FnMut(&[u8]) + Send + use<T>> {
         let heard = self.clone();
-        let mut is_whole = false;
-        InspectReader::new(io, move |said| {
-            if !said.is_empty() {
+        let mut has_enough = false;
+        InspectReader::new(io, move |bytes| {
+            if !bytes.is_empty() {
                 heard.last.store(heard.clock.now().as_nanos(), Relaxed);
-                is_whole = is_whole || heard.keep(said);
+                has_enough = has_enough || heard.keep(bytes);
             }
         })
     }
 
     /// Records bytes. Returns whether enough are kept.
-    fn keep(&self, said: &[u8]) -> bool {
+    fn keep(&self, bytes: &[u8]) -> bool {
         let mut first = self.lock();
         let available = HEARD_BYTES_MAX - first.len();
-        first.extend_from_slice(&said[..said.len().min(available)]);
-        self.spoken.cancel();
+        first.extend_from_slice(&bytes[..bytes.len().min(available)]);
+        self.has_read.cancel();
         first.len() == HEARD_BYTES_MAX
     }
 
     /// Resolves when the first bytes have arrived.
-    pub(crate) async fn spoken(&self) {
-        self.spoken.cancelled().await;
+    pub(crate) async fn first_bytes(&self) {
+        self.has_read.cancelled().await;
     }
 
     /// Records that a call is sent.
-    pub(crate) fn asked(&self) {
+    pub(crate) fn record_call(&self) {
         if self.unanswered_for().is_none() {
-            self.asked.store(self.clock.now().as_nanos(), Relaxed);
+            self.unanswered_since.store(self.clock.now().as_nanos(), Relaxed);
         }
     }
 
     /// How long the other side has sent nothing since a call was sent; `None` if it has.
     pub(crate) fn unanswered_for(&self) -> Option<Duration> {
-        let asked = self.asked.load(Relaxed);
-        let is_open = asked > self.last.load(Relaxed);
-        is_open.then(|| self.clock.now().since(Instant::from_nanos(asked)))
+        let unanswered_since = self.unanswered_since.load(Relaxed);
+        let is_open = unanswered_since > self.last.load(Relaxed);
+        is_open.then(|| self.clock.now().since(Instant::from_nanos(unanswered_since)))
     }
 
     /// How long the other side has sent nothing.
@@ -89,7 +89,7 @@ impl Heard {
     }
 
     /// The reason in a GOAWAY among the first frames.
-    pub(crate) fn farewell(&self) -> Option<h2::Reason> {
+    pub(crate) fn goaway_reason(&self) -> Option<h2::Reason> {
         let heard = self.lock();
         let mut rest = heard.as_slice();
         while let [one, two, three, kind, ..] = *rest {
@@ -115,15 +115,15 @@ mod tests {
         let settings = [0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 100];
         let goaway = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12];
         let heard = Heard::default();
-        assert_eq!(heard.farewell(), None);
+        assert_eq!(heard.goaway_reason(), None);
         heard.lock().extend_from_slice(&settings);
-        assert_eq!(heard.farewell(), None);
+        assert_eq!(heard.goaway_reason(), None);
         heard.lock().extend_from_slice(&goaway);
-        assert_eq!(heard.farewell(), Some(h2::Reason::INADEQUATE_SECURITY));
+        assert_eq!(heard.goaway_reason(), Some(h2::Reason::INADEQUATE_SECURITY));
         let last = heard.lock().len() - 1;
         heard.lock()[last] = 0;
-        assert_eq!(heard.farewell(), None, "it only ended");
+        assert_eq!(heard.goaway_reason(), None, "it only ended");
         heard.lock().truncate(20);
-        assert_eq!(heard.farewell(), None, "half a frame");
+        assert_eq!(heard.goaway_reason(), None, "half a frame");
     }
 }

@@ -69,7 +69,7 @@ const HOP_BY_HOP: [HeaderName; 5] = [
 const AT_ONCE_BYTES: usize = 64 << 10;
 
 /// Drives a connection until it ends or the other side stops responding.
-async fn carry<T>(
+async fn drive<T>(
     mut connection: client::Connection<T>,
     dropped: oneshot::Receiver<Infallible>,
     silent: impl Future<Output = ()>,
@@ -215,7 +215,7 @@ impl Calls {
         };
         let ends = closed.clone().drop_guard();
         tokio::spawn(async move {
-            carry(connection, dropped, silence, keep_alive.as_ref()).await;
+            drive(connection, dropped, silence, keep_alive.as_ref()).await;
             drop(ends);
         });
         let calls = Self {
@@ -231,7 +231,7 @@ impl Calls {
         // SETTINGS.
         tokio::select! {
             biased;
-            () = calls.heard.spoken() => {}
+            () = calls.heard.first_bytes() => {}
             () = calls.closed.cancelled() => return Err("closed before the first message".into()),
         }
         Ok(calls)
@@ -244,7 +244,7 @@ impl Calls {
         let heard = self.heard.clone();
         async move {
             closed.cancelled().await;
-            heard.farewell().map(|reason| h2::Error::from(reason).into())
+            heard.goaway_reason().map(|reason| h2::Error::from(reason).into())
         }
     }
 
@@ -326,7 +326,7 @@ impl Calls {
             head.headers.remove(name);
         }
         let begun = sender.send_request(Request::from_parts(head, ()), body.is_end_stream());
-        self.heard.asked();
+        self.heard.record_call();
         // Fails if the connection has just ended, or if a header is not valid in HTTP/2.
         let (answer, stream) =
             begun.map_err(|error| CallError::Broken(self.status_of(error).into()))?;

@@ -58,9 +58,10 @@ pub struct Load {
     latency_buckets: [AtomicU64; LATENCY_BOUNDS.len() + 1],
     latency_sum_micros: AtomicU64,
     pub(crate) tally: Arc<Tally>,
-    /// Whether calls were sent on the current connection without a response so far.
-    asked: AtomicBool,
-    spoke: AtomicBool,
+    /// Whether a call was sent on the current connection.
+    has_sent: AtomicBool,
+    /// Whether a response has arrived on the current connection.
+    has_response: AtomicBool,
     monitor: Arc<Monitor>,
     /// The number of calls in the latest series of cancellations, and its end in nanoseconds.
     cancelled: AtomicU32,
@@ -89,8 +90,8 @@ impl Load {
             latency_buckets: Default::default(),
             latency_sum_micros: AtomicU64::new(0),
             tally,
-            asked: AtomicBool::new(false),
-            spoke: AtomicBool::new(false),
+            has_sent: AtomicBool::new(false),
+            has_response: AtomicBool::new(false),
             monitor: Arc::new(Monitor::new(hang, clock)),
             cancelled: AtomicU32::new(0),
             cancelled_at: AtomicU64::new(0),
@@ -179,9 +180,9 @@ impl Load {
     /// How the connection that was opened `since` then was used until `now`.
     pub(crate) fn usage(&self, since: Instant, now: Instant) -> Usage {
         let is_provoked = self.has_burst(now) && self.cancelled_at() >= since;
-        if is_provoked || self.spoke.load(Ordering::Relaxed) {
+        if is_provoked || self.has_response.load(Ordering::Relaxed) {
             Usage::Worked
-        } else if self.asked.load(Ordering::Relaxed) {
+        } else if self.has_sent.load(Ordering::Relaxed) {
             Usage::Unanswered
         } else {
             Usage::Unused
@@ -206,9 +207,10 @@ impl Load {
             && now.since(self.cancelled_at()) <= BURST_GAP
     }
 
-    pub(crate) fn mended(&self) {
-        self.asked.store(false, Ordering::Relaxed);
-        self.spoke.store(false, Ordering::Relaxed);
+    /// Forgets how the previous connection was used, and why it broke.
+    pub(crate) fn reset_connection(&self) {
+        self.has_sent.store(false, Ordering::Relaxed);
+        self.has_response.store(false, Ordering::Relaxed);
         self.broke.store(None);
     }
 

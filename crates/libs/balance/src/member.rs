@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    BoxError, Connection, Connectivity, Endpoint, Load, policy::Backend, snapshot::Known,
+    BoxError, Connection, Connectivity, Endpoint, Load, policy::Backend, snapshot::MemberStatus,
     subchannel::Subchannel,
 };
 use quorate_types::Instant;
@@ -136,8 +136,8 @@ impl Member {
         Arc::clone(self.backend.get_or_insert_with(make))
     }
 
-    pub(crate) fn known(&self, ejected: bool) -> Known {
-        Known {
+    pub(crate) fn status(&self, ejected: bool) -> MemberStatus {
+        MemberStatus {
             endpoint: self.endpoint.clone(),
             load: Arc::clone(&self.load),
             state: self.state(),

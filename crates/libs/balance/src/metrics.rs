@@ -13,7 +13,7 @@ use prometheus_client::{
 use crate::{
     Balancer, Connectivity,
     load::LATENCY_BOUNDS,
-    snapshot::{Known, Snapshot},
+    snapshot::{MemberStatus, Snapshot},
 };
 
 /// A label and its value.
@@ -45,22 +45,23 @@ impl Balancer {
 }
 
 impl Metrics {
-    fn labels<'a>(&'a self, known: &'a Known) -> [Label<'a>; 2] {
-        [("target", &self.target), ("endpoint", known.endpoint.address())]
+    fn labels<'a>(&'a self, member: &'a MemberStatus) -> [Label<'a>; 2] {
+        [("target", &self.target), ("endpoint", member.endpoint.address())]
     }
 
     fn counter(
         &self,
         encoder: &mut DescriptorEncoder<'_>,
         snapshot: &Snapshot,
-        (name, help): (&str, &str),
-        count: impl Fn(&Known) -> u64,
+        name: &str,
+        help: &str,
+        count: impl Fn(&MemberStatus) -> u64,
     ) -> fmt::Result {
         let mut rows = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for known in &snapshot.members {
-            let labels = self.labels(known);
+        for member in &snapshot.members {
+            let labels = self.labels(member);
             rows.encode_family(&labels)?
-                .encode_counter::<NoLabelSet, _, u64>(&count(known), None)?;
+                .encode_counter::<NoLabelSet, _, u64>(&count(member), None)?;
         }
         Ok(())
     }
@@ -69,13 +70,14 @@ impl Metrics {
         &self,
         encoder: &mut DescriptorEncoder<'_>,
         snapshot: &Snapshot,
-        (name, help): (&str, &str),
-        value: impl Fn(&Known) -> f64,
+        name: &str,
+        help: &str,
+        value: impl Fn(&MemberStatus) -> f64,
     ) -> fmt::Result {
         let mut rows = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for known in &snapshot.members {
-            let labels = self.labels(known);
-            rows.encode_family(&labels)?.encode_gauge(&value(known))?;
+        for member in &snapshot.members {
+            let labels = self.labels(member);
+            rows.encode_family(&labels)?.encode_gauge(&value(member))?;
         }
         Ok(())
     }
@@ -84,9 +86,9 @@ impl Metrics {
         let name = "quorate_client_calls";
         let help = "Calls completed by an endpoint";
         let mut rows = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for known in &snapshot.members {
-            let [target, endpoint] = self.labels(known);
-            let ends = [("ok", known.load.successes()), ("failed", known.load.failures())];
+        for member in &snapshot.members {
+            let [target, endpoint] = self.labels(member);
+            let ends = [("ok", member.load.successes()), ("failed", member.load.failures())];
             for (result, count) in ends {
                 let labels = [target, endpoint, ("result", result)];
                 rows.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&count, None)?;
@@ -99,12 +101,12 @@ impl Metrics {
         let name = "quorate_client_endpoint_state";
         let help = "1 for the current connection state of an endpoint";
         let mut rows = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for known in &snapshot.members {
-            let [target, endpoint] = self.labels(known);
+        for member in &snapshot.members {
+            let [target, endpoint] = self.labels(member);
             for state in Connectivity::LIVING {
                 let name = state.to_string();
                 let labels = [target, endpoint, ("state", name.as_str())];
-                let value = u32::from(known.state == state);
+                let value = u32::from(member.state == state);
                 rows.encode_family(&labels)?.encode_gauge(&value)?;
             }
         }
@@ -115,9 +117,9 @@ impl Metrics {
         let name = "quorate_client_latency_seconds";
         let help = "Time to the first byte of a response";
         let mut rows = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for known in &snapshot.members {
-            let labels = self.labels(known);
-            let (counts, sum) = known.load.latencies();
+        for member in &snapshot.members {
+            let labels = self.labels(member);
+            let (counts, sum) = member.load.latencies();
             let bounds = LATENCY_BOUNDS.iter().map(std::time::Duration::as_secs_f64);
             let buckets: Vec<_> = bounds.chain([f64::MAX]).zip(counts).collect();
             let all = counts.iter().sum();
@@ -135,15 +137,21 @@ impl Metrics {
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let snapshot = self.balance.snapshot();
-        let picks = ("quorate_client_picks", "Calls for which an endpoint was chosen");
-        self.counter(&mut encoder, &snapshot, picks, |known| known.load.picks())?;
+        let name = "quorate_client_picks";
+        let help = "Calls for which an endpoint was chosen";
+        self.counter(&mut encoder, &snapshot, name, help, |member| member.load.picks())?;
         self.calls(&mut encoder, &snapshot)?;
-        let ejections = ("quorate_client_ejections", "Ejections of an endpoint");
-        self.counter(&mut encoder, &snapshot, ejections, |known| known.ejections)?;
-        let in_flight = ("quorate_client_in_flight", "Calls in flight at an endpoint");
-        self.gauge(&mut encoder, &snapshot, in_flight, |known| known.load.in_flight().into())?;
-        let ejected = ("quorate_client_ejected", "1 while an endpoint is ejected");
-        self.gauge(&mut encoder, &snapshot, ejected, |known| f64::from(u8::from(known.ejected)))?;
+        let name = "quorate_client_ejections";
+        let help = "Ejections of an endpoint";
+        self.counter(&mut encoder, &snapshot, name, help, |member| member.ejections)?;
+        let name = "quorate_client_in_flight";
+        let help = "Calls in flight at an endpoint";
+        self.gauge(&mut encoder, &snapshot, name, help, |member| member.load.in_flight().into())?;
+        let name = "quorate_client_ejected";
+        let help = "1 while an endpoint is ejected";
+        self.gauge(&mut encoder, &snapshot, name, help, |member| {
+            f64::from(u8::from(member.ejected))
+        })?;
         self.state(&mut encoder, &snapshot)?;
         self.latency(&mut encoder, &snapshot)
     }

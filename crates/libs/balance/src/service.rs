@@ -78,7 +78,7 @@ impl Shared {
         self.published.send_replace(());
     }
 
-    fn asked(&self, hints: &Hints<'_>) -> PickInfo {
+    fn pick_info(&self, hints: &Hints<'_>) -> PickInfo {
         PickInfo {
             key: hints.key,
             chance: mix(self.tickets.fetch_add(1, Ordering::Relaxed)),
@@ -89,38 +89,39 @@ impl Shared {
     /// Chooses among the available endpoints.
     fn choose(&self, hints: &Hints<'_>) -> Option<Picked> {
         let snapshot = self.snapshot.load();
-        Some(self.picked(&snapshot, self.place(&snapshot, hints)?))
+        Some(self.picked(&snapshot, self.choose_index(&snapshot, hints)?))
     }
 
-    fn picked(&self, snapshot: &Snapshot, place: usize) -> Picked {
+    fn picked(&self, snapshot: &Snapshot, index: usize) -> Picked {
         Picked {
-            backend: Arc::clone(&snapshot.ready[place]),
-            connection: Arc::clone(&snapshot.connections[place]),
+            backend: Arc::clone(&snapshot.ready[index]),
+            connection: Arc::clone(&snapshot.connections[index]),
             clock: self.clock,
             attempt: 1,
         }
     }
 
-    fn place(&self, snapshot: &Snapshot, hints: &Hints<'_>) -> Option<usize> {
+    fn choose_index(&self, snapshot: &Snapshot, hints: &Hints<'_>) -> Option<usize> {
         if let Some(address) = hints.prefer {
             let at = |backend: &Arc<Backend>| backend.endpoint().address() == address;
             let preferred = snapshot.ready.iter().position(at);
-            if let Some(place) = preferred.filter(|place| !snapshot.is_full(*place)) {
-                return Some(place);
+            if let Some(index) = preferred.filter(|index| !snapshot.is_full(*index)) {
+                return Some(index);
             }
         }
-        let asked = self.asked(hints);
-        let slow_start = self.options.slow_start.filter(|_| self.options.policy.warms_up());
+        let call = self.pick_info(hints);
+        let slow_start =
+            if self.options.policy.warms_up() { self.options.slow_start } else { None };
         // Uses separate random bits, because the policy used the call's.
-        let roll = || (mix(asked.chance) >> 32) as f64 / f64::from(u32::MAX);
-        snapshot.pick(asked, |place, is_first| {
-            let backend = &snapshot.ready[place];
+        let roll = || (mix(call.chance) >> 32) as f64 / f64::from(u32::MAX);
+        snapshot.pick(call, |index, is_first| {
+            let backend = &snapshot.ready[index];
             let address = backend.endpoint().address();
-            if hints.avoid.iter().any(|avoided| **avoided == *address) || snapshot.is_full(place) {
+            if hints.avoid.iter().any(|avoided| **avoided == *address) || snapshot.is_full(index) {
                 return false;
             }
             slow_start.is_none_or(|slow| {
-                let share = slow.share(backend.ready_for(asked.now));
+                let share = slow.share(backend.ready_for(call.now));
                 // Only for the first choice: with repeated attempts, a warming endpoint with few
                 // calls would be chosen in the end.
                 share >= 1.0 || (is_first && roll() < share)
@@ -136,6 +137,20 @@ impl Shared {
         }
     }
 
+    /// Fails if the balancer was shut down, or if all endpoints have failed and the call does not wait.
+    fn check_may_wait(&self, wait_for_ready: bool) -> Result<(), Status> {
+        let snapshot = self.snapshot.load();
+        let is_shut_down = snapshot.state == Connectivity::Shutdown;
+        let fails_fast = snapshot.state == Connectivity::TransientFailure && !wait_for_ready;
+        if !is_shut_down && !fails_fast {
+            return Ok(());
+        }
+        match snapshot.failure.clone() {
+            Some(failure) => Err(NotSent::status(failure.message, failure.cause)),
+            None => Err(NotSent::status("no endpoint is available".into(), None)),
+        }
+    }
+
     async fn wait_and_choose(&self, hints: &Hints<'_>) -> Result<Picked, Status> {
         let waits = hints.wait_for_ready.unwrap_or(self.options.wait_for_ready);
         let mut published = self.published.subscribe();
@@ -144,17 +159,7 @@ impl Shared {
             if let Some(picked) = self.choose(hints) {
                 return Ok(picked);
             }
-            let failed = {
-                let snapshot = self.snapshot.load();
-                let over = snapshot.state == Connectivity::Shutdown;
-                let fails = snapshot.state == Connectivity::TransientFailure && !waits;
-                (over || fails).then(|| snapshot.failure.clone())
-            };
-            if let Some(failure) = failed {
-                let (message, cause) =
-                    failure.unwrap_or_else(|| ("no endpoint is available".into(), None));
-                return Err(NotSent::status(message, cause));
-            }
+            self.check_may_wait(waits)?;
             if published.changed().await.is_err() {
                 return Err(NotSent::status("the balancer was shut down".into(), None));
             }
@@ -223,9 +228,9 @@ impl Balancer {
         let mut published = self.shared.published.subscribe();
         loop {
             let snapshot = self.snapshot();
-            if let Some(place) = snapshot.ready.iter().position(|ready| ready.endpoint().id() == id)
+            if let Some(index) = snapshot.ready.iter().position(|ready| ready.endpoint().id() == id)
             {
-                return Ok(self.shared.picked(&snapshot, place));
+                return Ok(self.shared.picked(&snapshot, index));
             }
             let is_over = snapshot.state == Connectivity::Shutdown;
             drop(snapshot);

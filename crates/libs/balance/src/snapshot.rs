@@ -20,18 +20,25 @@ pub(crate) struct Snapshot {
     pub(crate) picker: Option<Arc<dyn Picker>>,
     /// The combined state of all endpoints.
     pub(crate) state: Connectivity,
-    /// Why no endpoint is available, as text and as the last cause.
-    pub(crate) failure: Option<(Arc<str>, Option<Arc<BoxError>>)>,
+    pub(crate) failure: Option<Failure>,
     /// The error of the resolver, if it failed last.
     pub(crate) resolver_error: Option<Arc<str>>,
     /// Whether too many endpoints are excluded, so that those get calls as well.
     pub(crate) panics: bool,
-    pub(crate) members: Vec<Known>,
+    pub(crate) members: Vec<MemberStatus>,
+}
+
+/// Why no endpoint is available.
+#[derive(Clone)]
+pub(crate) struct Failure {
+    pub(crate) message: Arc<str>,
+    /// The error of one of the connections.
+    pub(crate) cause: Option<Arc<BoxError>>,
 }
 
 /// An endpoint, for status queries.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct MemberStatus {
     pub(crate) endpoint: Endpoint,
     pub(crate) load: Arc<Load>,
     pub(crate) state: Connectivity,
@@ -65,17 +72,17 @@ impl Snapshot {
     /// first one; if all are rejected, the first choice is used.
     pub(crate) fn pick(
         &self,
-        mut asked: PickInfo,
+        mut call: PickInfo,
         suits: impl Fn(usize, bool) -> bool,
     ) -> Option<usize> {
         let picker = self.picker.as_ref()?;
-        let first = picker.pick(&self.ready, &asked);
+        let first = picker.pick(&self.ready, &call);
         if suits(first, true) {
             return Some(first);
         }
         for _ in 1..CHOICES_MAX {
-            asked.chance = mix(asked.chance);
-            let again = picker.pick(&self.ready, &asked);
+            call.chance = mix(call.chance);
+            let again = picker.pick(&self.ready, &call);
             if suits(again, false) {
                 return Some(again);
             }

@@ -80,7 +80,7 @@ pub(crate) struct Subchannel {
     ready_since: Instant,
     /// The pause after a first failure: an unused connection must last longer than this to count as
     /// a success.
-    proof: Duration,
+    stable_after: Duration,
 }
 
 impl Subchannel {
@@ -90,7 +90,7 @@ impl Subchannel {
             state: Connectivity::Idle,
             begun_at: Instant::ZERO,
             retry_at: Instant::ZERO,
-            proof: backoff.pause(),
+            stable_after: backoff.pause(),
             backoff,
             ready_since: Instant::ZERO,
         }
@@ -112,16 +112,16 @@ impl Subchannel {
 
     /// Sets whether a connection is wanted. Returns whether to connect now.
     pub(crate) fn want(&mut self, wanted: bool, now: Instant) -> bool {
-        let rested = match self.state {
+        let may_connect = match self.state {
             Connectivity::Idle => true,
             Connectivity::TransientFailure => now >= self.retry_at,
             _ => return false,
         };
-        if rested {
+        if may_connect {
             self.begun_at = now;
             self.state = if wanted { Connectivity::Connecting } else { Connectivity::Idle };
         }
-        rested && wanted
+        may_connect && wanted
     }
 
     /// Records that the connection was opened.
@@ -143,7 +143,7 @@ impl Subchannel {
     /// be opened again and again without a pause.
     pub(crate) fn closed(&mut self, usage: Usage, now: Instant, rng: &mut Rng) {
         assert_eq!(self.state, Connectivity::Ready, "only what was made is closed");
-        let has_lasted = now.since(self.ready_since) >= self.proof;
+        let has_lasted = now.since(self.ready_since) >= self.stable_after;
         if usage == Usage::Worked || (usage == Usage::Unused && has_lasted) {
             self.backoff.reset();
             self.state = Connectivity::Idle;

@@ -3,7 +3,7 @@
 use crate::{
     Load,
     options::Options,
-    snapshot::{Known, Snapshot},
+    snapshot::{MemberStatus, Snapshot},
 };
 use quorate_types::Instant;
 
@@ -70,8 +70,8 @@ impl BalancerView {
         error: Option<&str>,
         now: Instant,
     ) -> Self {
-        let endpoint = |known: &Known| {
-            let Known { endpoint, load, state, healthy, ejected, ejections, error } = known;
+        let endpoint = |member: &MemberStatus| {
+            let MemberStatus { endpoint, load, state, healthy, ejected, ejections, error } = member;
             let load: &Load = load;
             EndpointView {
                 id: endpoint.id().to_owned(),

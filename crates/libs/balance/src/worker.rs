@@ -15,7 +15,7 @@ use crate::{
     panics,
     policy::{Backend, Candidates, Connects, Picker},
     service::Shared,
-    snapshot::Snapshot,
+    snapshot::{Failure, Snapshot},
     subchannel::{Subchannel, Usage},
 };
 use quorate_net::Fault;
@@ -46,7 +46,7 @@ struct Report {
 }
 
 /// The output of discovery: a change or an error.
-type Heard<D> = Result<Change<<D as Discover>::Key, Endpoint>, <D as Discover>::Error>;
+type Discovery<D> = Result<Change<<D as Discover>::Key, Endpoint>, <D as Discover>::Error>;
 
 pub(crate) struct Worker<D> {
     shared: Arc<Shared>,
@@ -57,7 +57,7 @@ pub(crate) struct Worker<D> {
     resolved: bool,
     /// The members in the resolver's order.
     members: Vec<Member>,
-    numbers: u64,
+    last_number: u64,
     detector: Detector<u64>,
     suspicion: Arc<Notify>,
     events: mpsc::Receiver<Report>,
@@ -84,7 +84,7 @@ where
             resolver_error: None,
             resolved: false,
             members: Vec::new(),
-            numbers: 0,
+            last_number: 0,
             suspicion: Arc::default(),
             events,
             reports,
@@ -129,16 +129,16 @@ where
 
     fn next_deadline(&self) -> Option<tokio::time::Instant> {
         let retries = self.members.iter().filter_map(|member| member.subchannel.next_deadline());
-        let one = self.shared.options.policy.connects() == Connects::One;
+        let connects_one = self.shared.options.policy.connects() == Connects::One;
         let now = self.now();
         let slow = self.members.iter().filter_map(|member| member.subchannel.slow_at());
-        let slow = slow.filter(|at| one && *at > now);
-        let sweep = self.detector.next_deadline().filter(|_| !self.members.is_empty());
+        let slow = slow.filter(|at| connects_one && *at > now);
+        let sweep = if self.members.is_empty() { None } else { self.detector.next_deadline() };
         retries.chain(slow).chain(sweep).min().map(|at| self.shared.clock.at(at))
     }
 
     /// Processes a change and all others that are available.
-    async fn take_changes(&mut self, first: Option<Heard<D>>) {
+    async fn take_changes(&mut self, first: Option<Discovery<D>>) {
         let mut next = first;
         for taken in 1.. {
             match next {
@@ -175,7 +175,7 @@ where
 
     fn insert(&mut self, key: &str, endpoint: Endpoint) {
         let endpoint = if endpoint.id() == key { endpoint } else { endpoint.with_id(key) };
-        let mut place = self.members.len();
+        let mut index = self.members.len();
         if let Some(at) = self.members.iter().position(|member| member.endpoint.id() == key) {
             let member = &mut self.members[at];
             if member.endpoint.address() == endpoint.address() {
@@ -184,19 +184,19 @@ where
                 if !is_out || member.endpoint.generation() == endpoint.generation() {
                     return member.update(endpoint);
                 }
-                place = at;
+                index = at;
             } else {
-                place -= 1;
+                index -= 1;
             }
             self.remove(key);
         }
         tracing::debug!(endpoint = endpoint.address(), "endpoint added");
-        self.numbers += 1;
-        let tally = self.detector.insert(self.numbers);
+        self.last_number += 1;
+        let tally = self.detector.insert(self.last_number);
         let Shared { options, clock, .. } = &*self.shared;
         let load = Arc::new(Load::new(tally, Arc::clone(&self.suspicion), options.hang, *clock));
         let subchannel = Subchannel::new(self.shared.options.backoff);
-        self.members.insert(place, Member::new(self.numbers, endpoint, load, subchannel));
+        self.members.insert(index, Member::new(self.last_number, endpoint, load, subchannel));
     }
 
     /// Removes an endpoint. Its calls in flight continue: the connection closes after the last one.
@@ -220,7 +220,7 @@ where
 
     fn take_event(&mut self, Report { number, attempt, event }: Report) {
         let now = self.now();
-        let asks = self.shared.options.health.is_some();
+        let checks_health = self.shared.options.health.is_some();
         let Some(member) = self.members.iter_mut().find(|member| member.number == number) else {
             return;
         };
@@ -231,25 +231,25 @@ where
         match event {
             Event::Connected(connection) => {
                 tracing::debug!(endpoint = address, "connected");
-                let health = if asks { Health::Unknown } else { Health::Serving };
-                member.load.mended();
+                let health = if checks_health { Health::Unknown } else { Health::Serving };
+                member.load.reset_connection();
                 member.connected(connection, health, now);
             }
             Event::Failed(error) => {
                 tracing::debug!(endpoint = address, %error, "connecting failed");
                 member.subchannel.failed(now, &mut self.rng);
-                let words = last_cause(&*error).to_string();
-                member.disconnected(words.into(), Some(Arc::new(error)));
+                let message = root_cause(&*error).to_string();
+                member.disconnected(message.into(), Some(Arc::new(error)));
             }
             Event::Closed(error) => {
                 tracing::debug!(endpoint = address, "connection closed");
                 let usage = member.load.usage(member.ready_since, now);
                 member.subchannel.closed(usage, now, &mut self.rng);
-                let words = match &error {
-                    Some(error) => format!("the connection was closed: {}", last_cause(&**error)),
+                let message = match &error {
+                    Some(error) => format!("the connection was closed: {}", root_cause(&**error)),
                     None => "the connection was closed".to_owned(),
                 };
-                member.disconnected(words.into(), error.map(Arc::new));
+                member.disconnected(message.into(), error.map(Arc::new));
             }
             Event::Panicked(panic) => {
                 match member.subchannel.state() {
@@ -296,8 +296,8 @@ where
     /// Opens the connections that are needed now.
     fn connect(&mut self) {
         let now = self.now();
-        let one = self.shared.options.policy.connects() == Connects::One;
-        let wanted = self.wanted(one, now);
+        let connects_one = self.shared.options.policy.connects() == Connects::One;
+        let wanted = self.wanted(connects_one, now);
         for (member, wanted) in self.members.iter_mut().zip(wanted) {
             if !member.subchannel.want(wanted, now) {
                 continue;
@@ -305,7 +305,8 @@ where
             let (attempt, token) = member.begin();
             let reporter =
                 Reporter { number: member.number, attempt, reports: self.reports.clone() };
-            let work = keep(Arc::clone(&self.shared), member.endpoint.clone(), reporter.clone());
+            let work =
+                run_connection(Arc::clone(&self.shared), member.endpoint.clone(), reporter.clone());
             tokio::spawn(token.run_until_cancelled_owned(async move {
                 if let Err(panic) = panics::catch("the connection's task", work).await {
                     reporter.report(Event::Panicked(panic)).await;
@@ -325,9 +326,9 @@ where
     }
 
     /// The members that should be connected.
-    fn wanted(&self, one: bool, now: Instant) -> Vec<bool> {
+    fn wanted(&self, connects_one: bool, now: Instant) -> Vec<bool> {
         let serves = self.serving();
-        if !one {
+        if !connects_one {
             return self.members.iter().map(&serves).collect();
         }
         let usable = |member: &&Member| {
@@ -337,12 +338,12 @@ where
         };
         let chosen =
             self.members.iter().filter(usable).find(|member| member.is_ready()).or_else(|| {
-                let rests = |member: &&Member| {
+                let is_eligible = |member: &&Member| {
                     let Member { subchannel, .. } = member;
                     subchannel.next_deadline().is_none_or(|at| now >= at)
                         && subchannel.slow_at().is_none_or(|at| now < at)
                 };
-                self.members.iter().filter(usable).find(rests)
+                self.members.iter().filter(usable).find(is_eligible)
             });
         let chosen = chosen.map(|member| member.number);
         self.members.iter().map(|member| Some(member.number) == chosen).collect()
@@ -351,8 +352,8 @@ where
     /// Publishes a new snapshot.
     fn publish(&mut self) {
         let policy = Arc::clone(&self.shared.options.policy);
-        let one = policy.connects() == Connects::One;
-        let (chosen, panics) = self.candidates(one);
+        let connects_one = policy.connects() == Connects::One;
+        let (chosen, panics) = self.candidates(connects_one);
         let mut ready: Vec<Arc<Backend>> = Vec::with_capacity(chosen.len());
         let mut connections = Vec::with_capacity(chosen.len());
         for at in chosen {
@@ -369,7 +370,7 @@ where
             .map(|member| member.endpoint.clone())
             .collect();
         let candidates = Candidates { ready: &ready, all: &all };
-        let picker = (!ready.is_empty()).then(|| match self.picker_before(&candidates) {
+        let picker = (!ready.is_empty()).then(|| match self.reusable_picker(&candidates) {
             Some(picker) => picker,
             None => policy.picker(&candidates).into(),
         });
@@ -381,7 +382,7 @@ where
         };
         let failure = ready.is_empty().then(|| self.failure());
         let members =
-            self.members.iter().map(|m| m.known(self.detector.is_ejected(&m.number))).collect();
+            self.members.iter().map(|m| m.status(self.detector.is_ejected(&m.number))).collect();
         self.all = all;
         self.shared.publish(Snapshot {
             ready,
@@ -396,20 +397,19 @@ where
     }
 
     /// The current picker, if nothing relevant for it has changed.
-    fn picker_before(&self, now: &Candidates<'_>) -> Option<Arc<dyn Picker>> {
+    fn reusable_picker(&self, now: &Candidates<'_>) -> Option<Arc<dyn Picker>> {
         let before = self.shared.snapshot.load();
-        let same = |(one, other): (&Arc<Backend>, &Arc<Backend>)| Arc::ptr_eq(one, other);
         let unchanged = before.ready.len() == now.ready.len()
-            && before.ready.iter().zip(now.ready).all(same)
+            && before.ready.iter().zip(now.ready).all(|(old, new)| Arc::ptr_eq(old, new))
             && self.all == now.all;
-        before.picker.clone().filter(|_| unchanged)
+        if unchanged { before.picker.clone() } else { None }
     }
 
     /// The indexes of the members that can get calls, and whether those include excluded ones.
     ///
     /// A member that reports NOT_SERVING may be draining, so unlike an ejected one it gets no calls
     /// while another serves, or may be about to.
-    fn candidates(&self, one: bool) -> (Vec<usize>, bool) {
+    fn candidates(&self, connects_one: bool) -> (Vec<usize>, bool) {
         let serves = self.serving();
         let with = |health| -> Vec<usize> {
             let is =
@@ -420,7 +420,7 @@ where
         let is_admitted = |at: &usize| !self.detector.is_ejected(&self.members[*at].number);
         let mut chosen: Vec<usize> = serving.iter().copied().filter(is_admitted).collect();
         // A policy with one connection switches to the next endpoint instead.
-        if one {
+        if connects_one {
             chosen.truncate(1);
             return (chosen, false);
         }
@@ -431,9 +431,9 @@ where
         let is_pending =
             |member: &Member| serves(member) && !member.is_ready() && !member.has_failed;
         if serving.is_empty() && threshold > 0.0 && !self.members.iter().any(is_pending) {
-            let sick = with(Health::NotServing);
-            let panics = !sick.is_empty();
-            return (sick, panics);
+            let not_serving = with(Health::NotServing);
+            let panics = !not_serving.is_empty();
+            return (not_serving, panics);
         }
         (chosen, false)
     }
@@ -441,14 +441,14 @@ where
     /// gRPC's combined state if no endpoint is available: failed once all of them have failed.
     fn idle_state(&self) -> Connectivity {
         let serves = self.serving();
-        let hopeful = |member: &Member| {
+        let may_become_ready = |member: &Member| {
             serves(member)
                 && !member.has_failed
                 && member.health != Health::NotServing
                 && !self.detector.is_ejected(&member.number)
         };
         let waits = !self.resolved && self.resolver_error.is_none();
-        if waits || self.members.iter().any(hopeful) {
+        if waits || self.members.iter().any(may_become_ready) {
             Connectivity::Connecting
         } else {
             Connectivity::TransientFailure
@@ -456,10 +456,11 @@ where
     }
 
     /// Why no endpoint is available, per endpoint.
-    fn failure(&self) -> (Arc<str>, Option<Arc<BoxError>>) {
+    fn failure(&self) -> Failure {
         if self.members.is_empty() {
             let cause = self.resolver_error.as_deref().unwrap_or("no endpoints known");
-            return (format!("no endpoint is available: {cause}").into(), None);
+            let message = format!("no endpoint is available: {cause}").into();
+            return Failure { message, cause: None };
         }
         let mut reasons = Vec::new();
         for member in &self.members {
@@ -478,17 +479,23 @@ where
             .rev()
             .filter_map(|member| member.cause.clone().or_else(|| member.load.why_broken()));
         // Temporary causes are more useful than permanent ones, because the call may succeed later.
-        let passes = |cause: &Arc<BoxError>| !Fault::behind(&***cause).is_some_and(Fault::stays);
-        let (passing, staying): (Vec<_>, Vec<_>) = causes.partition(passes);
-        let cause = passing.into_iter().chain(staying).next();
-        (format!("no endpoint is available: {}", reasons.join(", ")).into(), cause)
+        let is_transient =
+            |cause: &Arc<BoxError>| !Fault::behind(&***cause).is_some_and(Fault::stays);
+        let (transient, permanent): (Vec<_>, Vec<_>) = causes.partition(is_transient);
+        let cause = transient.into_iter().chain(permanent).next();
+        let message = format!("no endpoint is available: {}", reasons.join(", ")).into();
+        Failure { message, cause }
     }
 }
 
 /// Notifies waiting callers when the task has ended, for whatever reason.
 impl<D> Drop for Worker<D> {
     fn drop(&mut self) {
-        let failure = self.shared.fatal.get().map(|panic| (Arc::clone(panic), None));
+        let failure = self
+            .shared
+            .fatal
+            .get()
+            .map(|panic| Failure { message: Arc::clone(panic), cause: None });
         self.shared.publish(Snapshot {
             state: Connectivity::Shutdown,
             failure,
@@ -514,7 +521,7 @@ impl Reporter {
 }
 
 /// Connects, and waits until the connection is closed.
-async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
+async fn run_connection(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
     let connection = match shared.options.connect.connect(&endpoint).await {
         Ok(connection) => shared.options.interceptors.over(connection),
         Err(error) => return reporter.report(Event::Failed(error)).await,
@@ -549,7 +556,7 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
 }
 
 /// The root cause of an error.
-fn last_cause<'a>(
+fn root_cause<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> &'a (dyn std::error::Error + 'static) {
     let mut last = error;

@@ -14,16 +14,20 @@ use quorate_proto::auth::v1 as pb;
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), quorate_client::Error> {
 /// # let cluster = quorate::testing::Cluster::builder(1).auth().start().await;
-/// # let (admin, endpoints) = (cluster.client(), cluster.endpoints());
+/// # let admin = cluster.client();
+/// # let endpoints = cluster.endpoints();
 /// use quorate_client::pb::auth::v1::{CreateNamespaceRequest, CreateTokenRequest, CreateUserRequest};
 /// use quorate_client::{Client, Token};
 ///
-/// let (auth, token) = (admin.auth(), Token::generate());
+/// let auth = admin.auth();
+/// let token = Token::generate();
 /// let name = "shop".to_owned();
 /// auth.create_namespace(CreateNamespaceRequest { name, ..Default::default() }).await?;
-/// let (name, roles) = ("shop/web".to_owned(), vec!["shop/writer".to_owned()]);
+/// let name = "shop/web".to_owned();
+/// let roles = vec!["shop/writer".to_owned()];
 /// auth.create_user(CreateUserRequest { name, roles, ..Default::default() }).await?;
-/// let (user, secret) = ("shop/web".to_owned(), Some(token.secret()));
+/// let user = "shop/web".to_owned();
+/// let secret = Some(token.secret());
 /// auth.create_token(CreateTokenRequest { user, secret, ..Default::default() }).await?;
 ///
 /// let web = Client::builder().endpoints(endpoints).token(token).build()?;

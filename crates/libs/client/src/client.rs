@@ -136,7 +136,8 @@ impl Client {
     /// use quorate_client::Append;
     ///
     /// let appended = client.events().append(Append::to("order-1").event("Placed", "{}")).await?;
-    /// let (cluster_id, version) = (client.cluster_id().unwrap_or_default(), appended.last_version);
+    /// let cluster_id = client.cluster_id().unwrap_or_default();
+    /// let version = appended.last_version;
     /// // Later, perhaps in another program:
     /// let paid = Append::to("order-1").event("Paid", "{}").expected_version(version);
     /// client.with_cluster_id(&cluster_id).events().append(paid).await?;
@@ -165,7 +166,7 @@ impl Client {
 
     /// The clusters that the numbers of a request may come from; `None` if there is nothing to check.
     pub(super) fn origins(&self, request: &dyn Any) -> Option<Arc<str>> {
-        self.checks_history.then(|| self.history.origins(request))?
+        if self.checks_history { self.history.origins(request) } else { None }
     }
 
     /// The same client, whose requests name these clusters.

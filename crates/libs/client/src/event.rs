@@ -3,8 +3,6 @@
 #[cfg(feature = "serde")]
 pub mod cloudevents;
 
-use std::mem;
-
 use crate::{
     Client, Error, Resuming,
     call::{
@@ -111,8 +109,9 @@ impl Events {
         } else if request.from_end {
             request.from = self.end_of(&request.stream).await? + 1;
         }
-        let cluster = mem::take(&mut request.from_end).then(|| self.client.history.latest());
-        Ok(Resuming::new(self.client.clone(), request).starting_in(cluster.flatten()))
+        let cluster = if request.from_end { self.client.history.latest() } else { None };
+        request.from_end = false;
+        Ok(Resuming::new(self.client.clone(), request).starting_in(cluster))
     }
 
     /// Lists one page of the streams.
@@ -360,8 +359,7 @@ impl Resume for SubscribeRequest {
         // A reader that has reached the end of a stream has a position in it, even without events.
         let passed = if self.stream.is_empty() { response.position } else { response.version };
         let reached = passed > 0 || (response.caught_up && !self.stream.is_empty());
-        let passed =
-            reached.then_some(passed + 1).or_else(|| after(&self.stream, &response.events));
+        let passed = if reached { Some(passed + 1) } else { after(&self.stream, &response.events) };
         if let Some(next) = passed {
             if !self.stream.is_empty() && (response.caught_up || !response.events.is_empty()) {
                 let last = response.events.last().map_or(0, |event| event.position);

@@ -156,7 +156,7 @@ impl ShardWatch {
                 return Ok(ShardUpdate { is_snapshot: false, events, revision });
             };
             snapshot.append(&mut events);
-            if let Some(events) = self.snapshot.take_if(|_| caught_up) {
+            if caught_up && let Some(events) = self.snapshot.take() {
                 return Ok(ShardUpdate { is_snapshot: true, events, revision });
             }
         }

@@ -230,7 +230,7 @@ impl Execution {
         let responses = if let Some(Part::Header(header)) = &first.part {
             self.0.inferred.clone_from(&header.inferred);
             self.0.resume_token.clone_from(&first.resume_token);
-            Some(Box::new(Resuming::opened(client.clone(), self, (at, cluster), responses)))
+            Some(Box::new(Resuming::opened(client.clone(), self, at, cluster, responses)))
         } else {
             None
         };

@@ -65,7 +65,8 @@ impl Document {
         while let Some(response) = watch.next().await? {
             for event in response.events {
                 exists = !event.deleted;
-                report(self.layer(event.document.filter(|_| exists)));
+                let document = if exists { event.document } else { None };
+                report(self.layer(document));
             }
             // A deletion before this watch began has no event.
             if response.caught_up && !exists {

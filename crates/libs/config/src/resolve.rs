@@ -152,9 +152,11 @@ impl Draft {
         let float = strings.into_iter().find_map(|(path, value)| {
             let is_new = self.floats.iter().all(|(known, _)| *known != path);
             let is_refused = is_new && self.refusal(&path, value, trace).is_some();
-            Some((path, non_finite(value).filter(|_| is_refused)?))
+            if is_refused { Some((path, non_finite(value)?)) } else { None }
         });
-        float.map(|float| self.floats.push(float)).is_some()
+        let Some(float) = float else { return false };
+        self.floats.push(float);
+        true
     }
 
     fn probe_at(&self, path: &[String]) -> Trace {
@@ -191,14 +193,18 @@ impl Draft {
         let refused =
             self.refused_variable(trace).filter(|refused| refused.fault.reason == fault.reason);
         refused.unwrap_or_else(|| {
-            self.error(last_with(&self.layers, &keys).filter(|_| !is_general), fault)
+            let layer = if is_general { None } else { last_with(&self.layers, &keys) };
+            self.error(layer, fault)
         })
     }
 
     /// Fails if a variable belongs to a part that serde has discarded, such as an incomplete
     /// flattened `Option`. An invalid value in its place then causes no further error.
     fn check_effects(&self, trace: &Trace) -> Result<(), Error> {
-        for (index, _, keys) in self.effective().filter(|_| !trace.errors.is_empty()) {
+        if trace.errors.is_empty() {
+            return Ok(());
+        }
+        for (index, _, keys) in self.effective() {
             let probed = self.probe_at(&keys);
             if let Some(refusal) = probed.refusals().first()
                 && !probed.has_failed

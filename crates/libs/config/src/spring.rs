@@ -13,7 +13,7 @@ use crate::error::Fault;
 use part::Budget;
 
 pub use part::{Part, Property};
-pub use profiles::check_profile;
+pub use profiles::{InvalidProfile, check_profile};
 
 /// The endings of the files that are read, the one with the lowest precedence first.
 pub const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".properties"];

@@ -51,7 +51,7 @@ pub(crate) struct Miss {
 pub(crate) fn strip_prefix<'a>(prefix: &str, name: &'a str) -> Option<&'a str> {
     let (start, rest) = name.split_at_checked(prefix.len())?;
     let separator = if prefix.ends_with(char::is_alphanumeric) { "_" } else { "" };
-    rest.strip_prefix(separator).filter(|_| start.eq_ignore_ascii_case(prefix))
+    if start.eq_ignore_ascii_case(prefix) { rest.strip_prefix(separator) } else { None }
 }
 
 impl Variable {

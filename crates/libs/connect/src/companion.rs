@@ -17,6 +17,36 @@ use serde_json::Value;
 use crate::target::{ENDPOINTS_FILE, Error, Settings, Target, token_variable};
 use quorate_client::ClientBuilder;
 
+/// Why a program cannot read its input or print its output.
+#[derive(Debug, thiserror::Error)]
+pub enum CompanionError {
+    /// The command line is invalid, for this reason.
+    #[error("{0}")]
+    Arguments(String),
+    /// The settings name an output format that the program does not have.
+    #[error("there is no output {0:?} here; use -o table or -o json")]
+    UnknownFormat(String),
+    /// A duration is malformed or out of range.
+    #[error("`{text}` is no duration from 1ms to {days_max}d, such as 30s")]
+    Duration {
+        /// The given text.
+        text: String,
+        /// The longest valid duration, in days.
+        days_max: u32,
+    },
+    /// A settings file cannot be read or parsed.
+    #[error("{}: {reason}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The fault, without the text of its line.
+        reason: String,
+    },
+    /// Standard output cannot be written.
+    #[error("cannot write to standard output: {0}")]
+    Output(io::Error),
+}
+
 /// The flags that name the cluster and the caller's credentials.
 #[derive(Args, Debug)]
 pub struct ClusterFlags {
@@ -77,10 +107,11 @@ impl Format {
     ///
     /// # Errors
     /// If the table names a format that only `quorate` has, or none at all.
-    pub fn choose(flag: Option<Self>, table: &Settings) -> Result<Self, String> {
+    pub fn choose(flag: Option<Self>, table: &Settings) -> Result<Self, CompanionError> {
         match (flag, &table.output) {
-            (None, Some(name)) => Self::from_str(name, false)
-                .map_err(|_| format!("there is no output {name:?} here; use -o table or -o json")),
+            (None, Some(name)) => {
+                Self::from_str(name, false).map_err(|_| CompanionError::UnknownFormat(name.clone()))
+            }
             (format, _) => Ok(format.unwrap_or(Self::Table)),
         }
     }
@@ -90,7 +121,7 @@ impl Format {
 ///
 /// # Errors
 /// What is wrong, in one line.
-pub fn parse_arguments<T: Parser>() -> Result<T, String> {
+pub fn parse_arguments<T: Parser>() -> Result<T, CompanionError> {
     T::try_parse().map_err(|error| {
         if !error.use_stderr()
             || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
@@ -99,19 +130,19 @@ pub fn parse_arguments<T: Parser>() -> Result<T, String> {
         }
         let text = error.to_string();
         let lines = text.trim_start_matches("error: ").lines().take_while(|line| !line.is_empty());
-        Vec::from_iter(lines.map(str::trim)).join(" ")
+        CompanionError::Arguments(Vec::from_iter(lines.map(str::trim)).join(" "))
     })
 }
 
 /// Parses a duration from a millisecond to `days_max` days, such as `250ms` or `1.5s`.
 ///
 /// # Errors
-/// A message with the text and the valid range.
-pub fn parse_duration(text: &str, days_max: u32) -> Result<Duration, String> {
+/// If the text is no duration in that range.
+pub fn parse_duration(text: &str, days_max: u32) -> Result<Duration, CompanionError> {
     let valid = Duration::from_millis(1)..=Duration::from_hours(24) * days_max;
     match quorate_types::parse_duration(text) {
         Ok(duration) if valid.contains(&duration) => Ok(duration),
-        _ => Err(format!("`{text}` is no duration from 1ms to {days_max}d, such as 30s")),
+        _ => Err(CompanionError::Duration { text: text.to_owned(), days_max }),
     }
 }
 
@@ -119,12 +150,16 @@ pub fn parse_duration(text: &str, days_max: u32) -> Result<Duration, String> {
 ///
 /// # Errors
 /// The path and what is wrong. It never quotes a line, which may contain a password.
-pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
-    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, CompanionError> {
+    let text = fs::read_to_string(path).map_err(|error| CompanionError::File {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    })?;
     toml::from_str(&text).map_err(|error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = before.filter(|byte| *byte == b'\n').count() + 1;
-        format!("{}: line {line}: {}", path.display(), error.message())
+        let reason = format!("line {line}: {}", error.message());
+        CompanionError::File { path: path.to_owned(), reason }
     })
 }
 
@@ -132,10 +167,10 @@ pub fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
 ///
 /// # Errors
 /// If it cannot be written. A reader that has left is no failure.
-pub fn print(text: &str) -> Result<(), String> {
+pub fn print(text: &str) -> Result<(), CompanionError> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(format!("cannot write to standard output: {error}"))
+            Err(CompanionError::Output(error))
         }
         _ => Ok(()),
     }

@@ -125,10 +125,10 @@ impl Target {
             Some(endpoints) => listed(endpoints.iter().map(String::as_str)),
             None => read_endpoints(saved)?,
         };
-        let up_dir = saved.parent().filter(|_| given.is_none() && saved.exists());
+        let up_dir = if given.is_none() && saved.exists() { saved.parent() } else { None };
         let found = |name| up_dir.map(|dir| dir.join(name)).filter(|path| path.exists());
         let named_ca = flags.tls_ca.as_ref().or(file.tls_ca.as_ref()).cloned();
-        let found_ca = found(CA_FILE).filter(|_| named_ca.is_none());
+        let found_ca = if named_ca.is_none() { found(CA_FILE) } else { None };
         let ca = named_ca.or(found_ca.clone());
         let tls = tls(flags, file, ca.as_deref())?;
         let fallback = file.token_file.clone().or(found(TOKEN_FILE));

@@ -111,7 +111,8 @@ impl<T> Change<T> {
         } else {
             (ChangeKind::Delete, ChangeKind::Insert)
         };
-        let change = |kind, row: Option<T>| row.filter(|_| differs).map(|row| Self { kind, row });
+        let change =
+            |kind, row: Option<T>| if differs { row.map(|row| Self { kind, row }) } else { None };
         change(remove, old).into_iter().chain(change(add, new))
     }
 }

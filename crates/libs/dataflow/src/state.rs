@@ -21,10 +21,10 @@ impl<T: Clone + Weigh + Serialize + DeserializeOwned> Data for T {}
 /// A checkpoint that does not fit the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    /// It cannot be decoded.
+    /// The checkpoint cannot be decoded.
     #[error("the checkpoint is damaged, or belongs to another operator")]
     Damaged,
-    /// It comes from an operator with other settings.
+    /// The checkpoint comes from an operator with other settings.
     #[error(
         "the checkpoint has the settings `{saved}`, but the operator has `{own}`; use the same \
          settings, or compute the state again from the events"

@@ -55,7 +55,7 @@ pub(crate) fn decode<E: DeserializeOwned>(event: &RecordedEvent) -> Result<E, Er
 /// The names of an enum's variants; none if the type is no enum.
 pub(crate) fn variants<E: DeserializeOwned>() -> &'static [&'static str] {
     let mut variants: &'static [&'static str] = &[];
-    // It always fails, because there is no value.
+    // Deserializing always fails, because there is no value.
     let _no_value = E::deserialize(Variants(&mut variants));
     variants
 }

@@ -32,11 +32,11 @@ pub(crate) struct Removal {
     pub(crate) stream: String,
     /// The last removed version.
     pub(crate) version: u64,
-    /// None of them had a later position.
+    /// No removed event had a later position.
     pub(crate) bound: u64,
-    /// Whether the last one had exactly that position.
+    /// Whether the last removed event had exactly the position `bound`.
     pub(crate) is_exact: bool,
-    /// Whether they were all events of the stream.
+    /// Whether all events of the stream were removed.
     pub(crate) is_total: bool,
 }
 
@@ -103,8 +103,8 @@ pub(crate) struct Survey {
     pub(crate) streams: usize,
 }
 
-/// The removals that may concern events after a position. Those up to `floor` are only of interest,
-/// so it is no gap if the store no longer knows them.
+/// The removals that may concern events after the position `after`. Events up to `floor` may be
+/// missing, so it is no gap if the store has forgotten their deletions.
 pub(crate) async fn survey(
     store: &dyn Store,
     prefixes: &[String],
@@ -162,8 +162,13 @@ async fn deleted(
     Ok(notices.into_iter().map(removal).collect())
 }
 
-/// The name of an aggregate, the prefixes of its query, and what that tolerates.
-type Reader = (&'static str, Vec<String>, Tolerance);
+/// The properties of a query that its gaps depend on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reader {
+    pub(crate) aggregate: &'static str,
+    pub(crate) prefixes: Vec<String>,
+    pub(crate) tolerance: Tolerance,
+}
 
 /// The results of [`find`] for the queries of a repository. Each holds until the next removal.
 #[derive(Debug, Default)]
@@ -175,14 +180,34 @@ pub(crate) struct Checks {
 
 #[derive(Clone, Debug)]
 struct Checked {
+    /// The stamp of the removals under each prefix, at the time of the check.
     stamps: Vec<u64>,
-    /// With the position up to which gaps were accepted then.
-    gap: Option<(Gap, u64)>,
+    gap: Option<Gap>,
+    /// The position up to which gaps were accepted at that time.
+    accepted: u64,
 }
 
 impl Checks {
     fn results(&self) -> MutexGuard<'_, BTreeMap<Reader, Checked>> {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a check has found no gap, and nothing was removed since.
+    fn is_known_complete(&self, key: &Reader, stamps: &[u64]) -> bool {
+        self.results()
+            .get(key)
+            .is_some_and(|checked| checked.stamps == stamps && checked.gap.is_none())
+    }
+
+    /// The gap that a check has found, if nothing was removed or accepted since.
+    fn known_gap(&self, key: &Reader, stamps: &[u64], accepted: u64) -> Option<Gap> {
+        let results = self.results();
+        let checked = results.get(key)?;
+        if checked.stamps == stamps && checked.accepted == accepted {
+            checked.gap.clone()
+        } else {
+            None
+        }
     }
 
     /// As [`find`], for the queries of an aggregate.
@@ -192,26 +217,20 @@ impl Checks {
         key: Reader,
         records: &Records,
     ) -> Result<Option<Gap>, StoreError> {
-        let (_, prefixes, tolerance) = &key;
+        let Reader { prefixes, tolerance, .. } = &key;
         let removals = try_join_all(prefixes.iter().map(|prefix| store.removals(prefix))).await?;
         let stamps: Option<Vec<u64>> =
             removals.into_iter().map(|removal| Some(removal?.stamp)).collect();
         let Some(stamps) = stamps else { return find(store, prefixes, *tolerance, records).await };
-        let known = || {
-            self.results()
-                .get(&key)
-                .filter(|cached| cached.stamps == stamps)
-                .map(|cached| cached.gap.clone())
-        };
-        if known() == Some(None) {
+        if self.is_known_complete(&key, &stamps) {
             return Ok(None);
         }
         let _listing = self.listing.lock().await;
-        if known() == Some(None) {
+        if self.is_known_complete(&key, &stamps) {
             return Ok(None);
         }
         let accepted = records.accepted().await?.position;
-        if let Some((gap, _)) = known().flatten().filter(|(_, then)| *then == accepted) {
+        if let Some(gap) = self.known_gap(&key, &stamps, accepted) {
             return Ok(Some(gap));
         }
         let gap = find(store, prefixes, *tolerance, records).await?;
@@ -219,8 +238,7 @@ impl Checks {
         if results.len() == CHECKS_MAX {
             results.clear();
         }
-        results
-            .insert(key.clone(), Checked { stamps, gap: gap.clone().map(|gap| (gap, accepted)) });
+        results.insert(key.clone(), Checked { stamps, gap: gap.clone(), accepted });
         Ok(gap)
     }
 }

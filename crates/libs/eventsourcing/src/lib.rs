@@ -51,7 +51,7 @@ pub use scenario::{Outcome, Scenario};
 pub use scope::Scope;
 pub use selection::Selection;
 pub use snapshot::Loaded;
-pub use status::RunStatus;
+pub use status::{RunStatus, Unhealthy};
 pub use store::{Batches, Store};
 
 /// For implementations of [`Store`] and [`Views`].

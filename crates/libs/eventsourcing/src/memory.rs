@@ -235,7 +235,9 @@ impl Store for MemoryStore {
     ) -> Result<bool, StoreError> {
         let snapshots = &mut self.log().snapshots;
         let is_unchanged = snapshots.get(key) == replaces.as_ref();
-        snapshots.extend(is_unchanged.then(|| (key.to_owned(), snapshot)));
+        if is_unchanged {
+            snapshots.insert(key.to_owned(), snapshot);
+        }
         Ok(is_unchanged)
     }
 }

@@ -33,7 +33,7 @@ pub struct Parked {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
-    /// Of a parked event, or of a view after a restore.
+    /// The position of a parked event, or of a view after a restore.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<u64>,
     /// How many events a consumer group has missed.
@@ -93,13 +93,17 @@ impl Records {
     }
 
     pub(crate) async fn parked(&self) -> Result<Vec<Parked>, StoreError> {
-        let parked = |(event, record): (Recorded, Record)| {
+        let mut parked = Vec::new();
+        for (event, record) in self.read().await? {
             // A mistyped position must not park an event of the future.
-            let position = record.position.filter(|position| *position < event.position())?;
-            let parked = Parked { position, reason: record.reason, time: event.time() };
-            (event.record().r#type == PARKED).then_some(parked)
-        };
-        Ok(self.read().await?.into_iter().filter_map(parked).collect())
+            if event.record().r#type == PARKED
+                && let Some(position) = record.position
+                && position < event.position()
+            {
+                parked.push(Parked { position, reason: record.reason, time: event.time() });
+            }
+        }
+        Ok(parked)
     }
 
     pub(crate) async fn is_parked(&self, position: u64) -> Result<bool, StoreError> {

@@ -164,10 +164,14 @@ impl Repository {
         once: Option<Once<'_>>,
     ) -> Outcome<A> {
         let _turn = queue::enter(self.store.location(), scope.queues::<A>()).await;
-        catch_panic_async(self.repeat::<A>(scope, command, once)).await.map_err(Error::from)?
+        catch_panic_async(self.run_with_retries::<A>(scope, command, once))
+            .await
+            .map_err(Error::from)?
     }
 
-    async fn repeat<A: Aggregate>(
+    /// Attempts a command until it has an outcome. A conflict is always retried, and an unknown outcome
+    /// only if the command's id prevents a second effect.
+    async fn run_with_retries<A: Aggregate>(
         &self,
         scope: &Scope,
         command: A::Command,
@@ -175,7 +179,7 @@ impl Repository {
     ) -> Outcome<A> {
         let stream = &scope.stream::<A>();
         let mut pauses = Backoff::new(pauses());
-        let mut unknown = false;
+        let mut in_doubt = false;
         let mut rng = Rng::new(quorate_runtime::seed());
         let mut last = String::new();
         for attempt in 0..self.attempts {
@@ -185,7 +189,7 @@ impl Repository {
                     && let Some(outcome) = self
                         .outcome::<A>(stream, once)
                         .await
-                        .map_err(|error| error.after(unknown))?
+                        .map_err(|error| error.after(in_doubt))?
                 {
                     return outcome;
                 }
@@ -194,30 +198,31 @@ impl Repository {
             match self.attempt::<A>(scope, command.clone(), once).await {
                 Err(CommandError::Failed(Error::Store(StoreError::Conflict(conflict)))) => {
                     last = conflict;
-                    unknown = false;
+                    in_doubt = false;
                 }
                 Err(CommandError::Failed(Error::Store(StoreError::Unknown(error))))
                     if once.is_some() =>
                 {
                     last = error.to_string();
-                    unknown = true;
+                    in_doubt = true;
                 }
-                Err(CommandError::Failed(error)) => return Err(error.after(unknown).into()),
+                Err(CommandError::Failed(error)) => return Err(error.after(in_doubt).into()),
                 outcome => return outcome,
             }
         }
         if let Some(once) = once
             && let Some(outcome) =
-                self.outcome::<A>(stream, once).await.map_err(|error| error.after(unknown))?
+                self.outcome::<A>(stream, once).await.map_err(|error| error.after(in_doubt))?
         {
             return outcome;
         }
-        if unknown {
+        if in_doubt {
             return Err(StoreError::Unknown(last.into()).into());
         }
         Err(Error::Contention { attempts: self.attempts, last }.into())
     }
 
+    /// Loads the aggregate, decides the command, and appends its events unless the state has changed.
     async fn attempt<A: Aggregate>(
         &self,
         scope: &Scope,
@@ -472,7 +477,7 @@ impl Repository {
         if scope.tolerance == Tolerance::All {
             return Ok(());
         }
-        let reader = (A::NAME, prefixes, scope.tolerance);
+        let reader = gaps::Reader { aggregate: A::NAME, prefixes, tolerance: scope.tolerance };
         let records = self.records::<A>();
         let gap = self.gap_checks.find(&*self.store, reader, &records).await?;
         gap.map_or(Ok(()), |gap| Err(gap.into()))

@@ -57,7 +57,7 @@ impl<A: Aggregate> Outcome<A>
 where
     A::Event: Debug,
 {
-    /// It causes exactly these events.
+    /// Asserts that the command causes exactly these events.
     ///
     /// # Panics
     /// If it does not, or if an event cannot be stored.
@@ -73,7 +73,7 @@ where
         }
     }
 
-    /// It is rejected for this reason.
+    /// Asserts that the command is rejected for this reason.
     ///
     /// # Panics
     /// If it is not, or for another reason.

@@ -29,6 +29,21 @@ struct State {
     failure: Option<(String, Instant)>,
 }
 
+/// Why a projector or a process manager does not work.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unhealthy {
+    /// `run` has not started, or was dropped.
+    #[error("not running")]
+    NotRunning,
+    /// `run` has stopped or is interrupted, for this reason.
+    #[error("{0}")]
+    Interrupted(String),
+    /// `run` continues, but a timer or an event has failed recently, for this reason.
+    #[error("{0}")]
+    Failing(String),
+}
+
 /// A call of `run` that has not ended.
 pub(crate) struct Run(RunStatus);
 
@@ -44,12 +59,12 @@ impl RunStatus {
     /// # Errors
     /// Why `run` has stopped or is interrupted; that it has not started or was dropped; or, for two
     /// minutes, that a timer or the fifth attempt of an event has failed.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Unhealthy> {
         match &*self.state() {
-            State { problem: Some(problem), .. } => Err(problem.clone()),
-            State { runs: 0, .. } => Err("not running".to_owned()),
+            State { problem: Some(problem), .. } => Err(Unhealthy::Interrupted(problem.clone())),
+            State { runs: 0, .. } => Err(Unhealthy::NotRunning),
             State { failure: Some((failure, until)), .. } if Instant::now() < *until => {
-                Err(failure.clone())
+                Err(Unhealthy::Failing(failure.clone()))
             }
             State { .. } => Ok(()),
         }

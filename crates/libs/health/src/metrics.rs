@@ -70,21 +70,28 @@ impl Collector for Health {
             }
         }
 
-        let runs = ("quorate_health_check_runs", "Results of a check");
-        per_check(&mut encoder, &snapshot, runs, |check| ConstCounter::new(check.runs))?;
-        let failures = ("quorate_health_check_failures", "Failed runs of a check");
-        per_check(&mut encoder, &snapshot, failures, |check| ConstCounter::new(check.failures))?;
-        let changes = ("quorate_health_check_changes", "Changes of the state of a check");
-        per_check(&mut encoder, &snapshot, changes, |check| ConstCounter::new(check.changes))?;
-        let took = ("quorate_health_check_duration_seconds", "Duration of the last run of a check");
-        per_check(&mut encoder, &snapshot, took, |check| ConstGauge::new(check.duration_seconds))
+        let name = "quorate_health_check_runs";
+        let help = "Results of a check";
+        per_check(&mut encoder, &snapshot, name, help, |check| ConstCounter::new(check.runs))?;
+        let name = "quorate_health_check_failures";
+        let help = "Failed runs of a check";
+        per_check(&mut encoder, &snapshot, name, help, |check| ConstCounter::new(check.failures))?;
+        let name = "quorate_health_check_changes";
+        let help = "Changes of the state of a check";
+        per_check(&mut encoder, &snapshot, name, help, |check| ConstCounter::new(check.changes))?;
+        let name = "quorate_health_check_duration_seconds";
+        let help = "Duration of the last run of a check";
+        per_check(&mut encoder, &snapshot, name, help, |check| {
+            ConstGauge::new(check.duration_seconds)
+        })
     }
 }
 
 fn per_check<M: EncodeMetric>(
     encoder: &mut DescriptorEncoder<'_>,
     snapshot: &Snapshot,
-    (name, help): (&str, &str),
+    name: &str,
+    help: &str,
     metric: fn(&CheckStatus) -> M,
 ) -> fmt::Result {
     let Some(first) = snapshot.checks.values().next() else { return Ok(()) };

@@ -71,7 +71,8 @@ impl Default for ValidConfig {
 /// ```
 /// use quorate_resilience::{backoff::Backoff, Duration, Instant, Rng};
 ///
-/// let (mut backoff, mut rng) = (Backoff::default(), Rng::new(7));
+/// let mut backoff = Backoff::default();
+/// let mut rng = Rng::new(7);
 /// let again = backoff.failed(Instant::ZERO, &mut rng);
 /// assert!(again.since(Instant::ZERO) >= Duration::from_millis(800));
 /// assert!(again.since(Instant::ZERO) <= Duration::from_millis(1_200));

@@ -141,7 +141,9 @@ impl ValidConfig {
     ///     Rng,
     /// };
     ///
-    /// let (config, mut rng, now) = (ValidConfig::default(), Rng::new(7), Instant::ZERO);
+    /// let config = ValidConfig::default();
+    /// let mut rng = Rng::new(7);
+    /// let now = Instant::ZERO;
     /// let failed = Failed {
     ///     attempts: 1,
     ///     may_repeat: true,

@@ -34,8 +34,9 @@ macro_rules! barrier {
         /// and answer with HTTP 500, so that the call is repeated.
         pub async fn enter(transaction: &mut $connection, call: &Call) -> sqlx::Result<Decision> {
             call.check().map_err(|error| sqlx::Error::Encode(error.into()))?;
-            let (queue, id, step) =
-                (call.queue.as_str(), call.saga_id.as_str(), call.step.as_str());
+            let queue = call.queue.as_str();
+            let id = call.saga_id.as_str();
+            let step = call.step.as_str();
             sqlx::query(LOCK).bind(queue).bind(id).bind(step).execute(&mut *transaction).await?;
             let read = sqlx::query_scalar(READ).bind(queue).bind(id).bind(step);
             let stored: String = read.fetch_one(&mut *transaction).await?;

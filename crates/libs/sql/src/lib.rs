@@ -31,7 +31,7 @@ pub use error::{SqlError, suggest};
 pub use expr::{Argument, write_row};
 pub use flink::Untranslatable;
 pub use infer::{Inspector, Sample};
-pub use lookup::{StoredView, ViewInput};
+pub use lookup::{KeyError, StoredView, ViewInput};
 pub use pace::{Pace, Usage};
 pub use parse::statement::{Object, defined_by, is_read_only, is_stored};
 pub use parse::{Piece, split};

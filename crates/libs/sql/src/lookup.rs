@@ -26,12 +26,34 @@ pub struct StoredView {
     pub key: Vec<String>,
 }
 
+/// Why values are not the start of a materialized view's key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// There are more values than the key has columns.
+    #[error("{given} values are given, but the key is ({key}); give fewer")]
+    TooManyValues {
+        /// The number of values.
+        given: usize,
+        /// The key's columns, separated by commas.
+        key: String,
+    },
+    /// A value does not fit its column.
+    #[error("the key's column `{column}`: {reason}")]
+    WrongValue {
+        /// The column's name.
+        column: String,
+        /// Why the value does not fit.
+        reason: String,
+    },
+    /// The stored view names an unknown column or type.
+    #[error("{0}")]
+    InvalidView(String),
+}
+
 impl StoredView {
-    /// Its columns with their types.
-    ///
-    /// # Errors
-    /// If the text of a type is not valid.
-    pub fn typed(&self) -> Result<Vec<Column>, String> {
+    /// The view's columns with their types. Fails if the text of a type is not valid.
+    fn typed(&self) -> Result<Vec<Column>, String> {
         let columns = self.columns.iter();
         columns.map(|(name, ty)| Ok(Column { name: name.clone(), ty: stored_type(ty)? })).collect()
     }
@@ -40,17 +62,20 @@ impl StoredView {
     ///
     /// # Errors
     /// If there are too many values, or one does not fit its column.
-    pub fn key_prefix(&self, values: &[Argument]) -> Result<Vec<u8>, String> {
+    pub fn key_prefix(&self, values: &[Argument]) -> Result<Vec<u8>, KeyError> {
         if values.len() > self.key.len() {
             let given = values.len();
             let key = self.key.join(", ");
-            return Err(format!("{given} values are given, but the key is ({key}); give fewer"));
+            return Err(KeyError::TooManyValues { given, key });
         }
         let values = values.iter().zip(&self.key).map(|(value, name)| {
-            let ty = stored_type(&self.columns[self.position(name)?].1)?;
-            value.to_value(&ty).map_err(|why| format!("the key's column `{name}`: {why}"))
+            let at = self.position(name).map_err(KeyError::InvalidView)?;
+            let ty = stored_type(&self.columns[at].1).map_err(KeyError::InvalidView)?;
+            value
+                .to_value(&ty)
+                .map_err(|reason| KeyError::WrongValue { column: name.clone(), reason })
         });
-        Ok(encode_values(&values.collect::<Result<Vec<_>, String>>()?))
+        Ok(encode_values(&values.collect::<Result<Vec<_>, KeyError>>()?))
     }
 
     fn position(&self, name: &str) -> Result<usize, String> {
@@ -69,7 +94,7 @@ impl StoredView {
 /// A materialized view that a query reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewInput {
-    /// That of its [`StoredView`].
+    /// The id of its [`StoredView`].
     pub id: u64,
     /// Its name.
     pub name: String,

@@ -471,15 +471,16 @@ impl JoinKind {
 pub(crate) enum Timing {
     /// All rows. Updating if an input is, or if the join is an outer join.
     Always,
-    /// Those with `lower <= right - left <= upper`. Both times remain time columns.
+    /// Rows with `lower <= right - left <= upper`. Both times remain time columns.
     Interval { times: (usize, usize), lower: i64, upper: i64 },
-    /// Those with equal `window_end`.
+    /// Rows with equal `window_end`.
     Window { ends: (usize, usize) },
     /// FOR SYSTEM_TIME AS OF event time; the keys are the primary key of the right input. Inner or left.
     AsOf { times: (usize, usize) },
     /// FOR SYSTEM_TIME AS OF PROCTIME(): as `AsOf`, but in the order of the log. The watermark is the left one.
     Latest,
-    /// The same for a table without a key: a left row meets all rows that the table has when it arrives.
+    /// Like `Latest`, for a table without a key: a left row meets all rows that the table has when
+    /// it arrives.
     Recorded,
 }
 

@@ -99,12 +99,12 @@ pub(crate) struct Field {
 /// What an event means for the rows of a source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// It adds a row.
+    /// The event adds a row.
     #[default]
     Json,
     Upsert,
     Debezium,
-    /// It is a result of a persistent query.
+    /// The event is a result of a persistent query.
     Changes,
 }
 

@@ -63,7 +63,7 @@ impl Database {
             _ if !found.problems.is_empty() => None,
             [] => Some(quorate_runtime::random()),
             [[id, stored, origin]] if adopt && *origin != found.origin => {
-                let kept = Uuid::try_parse(id).ok().filter(|_| stored == name);
+                let kept = if stored == name { Uuid::try_parse(id).ok() } else { None };
                 Some(kept.unwrap_or_else(quorate_runtime::random))
             }
             _ => None,

@@ -36,7 +36,7 @@ pub use mysql::{MySql, MySqlBranch};
 #[cfg(feature = "postgres")]
 pub use postgres::Postgres;
 pub use resolver::{Resolver, Round};
-pub use step::Step;
+pub use step::{Step, UnknownStep};
 pub use transaction::Transaction;
 
 pub use quorate_client as client;

@@ -275,7 +275,7 @@ impl Connection for MySqlBranch {
         })?;
         let xids = rows.iter().filter_map(|[format, length, _, data]| {
             let (transaction, qualifier) = data.split_at_checked(length.parse().ok()?)?;
-            Xid::parse(transaction, qualifier).filter(|_| format == FORMAT)
+            if format == FORMAT { Xid::parse(transaction, qualifier) } else { None }
         });
         Ok(xids.collect())
     }

@@ -158,7 +158,8 @@ impl Connection for PostgresConnection {
              LEFT JOIN pg_prepared_xacts ON database = current_database()"
         );
         let rows = self.rows::<3>(&sql).await.map_err(failed)?;
-        if let (Some([_, origin, is_standby]), Some(inspected)) = (rows.first(), &self.origin)
+        if let Some([_, origin, is_standby]) = rows.first()
+            && let Some(inspected) = &self.origin
             && (origin != inspected || is_standby == "t")
         {
             let why =

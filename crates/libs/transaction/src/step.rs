@@ -81,14 +81,22 @@ impl fmt::Display for Step {
     }
 }
 
-impl FromStr for Step {
-    type Err = String;
+/// A name that no [`Step`] has.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown step {name:?}; use one of {}", known.join(", "))]
+pub struct UnknownStep {
+    name: String,
+    known: Vec<&'static str>,
+}
 
-    fn from_str(name: &str) -> Result<Self, String> {
+impl FromStr for Step {
+    type Err = UnknownStep;
+
+    fn from_str(name: &str) -> Result<Self, UnknownStep> {
         let all = || Self::CLIENT.into_iter().chain(Self::RESOLVER);
-        all().find(|step| step.name() == name).ok_or_else(|| {
-            let known: Vec<&str> = all().map(Self::name).collect();
-            format!("unknown step {name:?}; use one of {}", known.join(", "))
+        all().find(|step| step.name() == name).ok_or_else(|| UnknownStep {
+            name: name.to_owned(),
+            known: all().map(Self::name).collect(),
         })
     }
 }

@@ -196,18 +196,18 @@ impl Api {
             let denial = refusal(Reason::Unauthenticated, message);
             return Err(self.auth.refused("", call.label(), denial));
         }
-        let find = || -> Result<Option<(Principal, Vec<u8>)>, Refusal> {
-            let secrets = self.node.view().secrets_of(user).map_err(to_refusal)?;
+        let find = |view: &View| -> Result<Option<(Principal, Vec<u8>)>, Refusal> {
+            let secrets = view.secrets_of(user).map_err(to_refusal)?;
             Ok(secrets.iter().find_map(|secret| {
                 let signature = proof.verify(secret.scram.as_ref()?)?;
                 Some((Principal::Token(secret.sha256[..].try_into().ok()?), signature))
             }))
         };
-        if self.node.read_intact(call.deadline, find).await?.is_none() {
+        if self.node.read(call.deadline, find).await?.is_none() {
             self.barrier(Some(Instant::now() + CATCH_UP_MAX)).await?;
         }
         // A wrong proof is refused like an unknown token.
-        let found = self.node.read_intact(call.deadline, find).await?;
+        let found = self.node.read(call.deadline, find).await?;
         let is_wrong = found.is_none();
         let (principal, signature) = found.unwrap_or((Principal::Token([0; 32]), Vec::new()));
         call.principal = principal;
@@ -239,9 +239,7 @@ impl Api {
         principal: &Principal,
         deadline: Option<Instant>,
     ) -> Result<Arc<Rights>, Refusal> {
-        self.node
-            .read_intact(deadline, || self.auth.rights(&self.node.view(), principal, None))
-            .await
+        self.node.read(deadline, |view| self.auth.rights(view, principal, None)).await
     }
 
     /// Authorizes a request of a call that nothing else serves, such as for metrics, on this node's
@@ -253,12 +251,13 @@ impl Api {
         &self,
         principal: &Principal,
         request: &dyn Requires,
-        (what, from): (&'static str, Option<IpAddr>),
+        what: &'static str,
+        from: Option<IpAddr>,
     ) -> Result<Arc<Rights>, Refusal> {
-        self.auth.check(&self.node.view(), (principal, None), request, Label::new(what, from))
+        self.auth.check(&self.node.view(), principal, None, request, Label::new(what, from))
     }
 
-    /// The same for a call that asks only whether it would be allowed.
+    /// Like [`Api::check`], for a call that asks only whether it would be allowed.
     ///
     /// # Errors
     /// As [`Api::check`].
@@ -267,9 +266,9 @@ impl Api {
         call: &Call,
         request: &(dyn Requires + Sync),
     ) -> Result<(), Refusal> {
-        let what = (call.operation.name, call.address());
-        let check = || self.check(&call.principal, request, what).map(drop);
-        self.node.read_intact(call.deadline, check).await
+        let label = Label::new(call.operation.name, call.address());
+        let check = |view: &View| self.auth.check(view, &call.principal, None, request, label);
+        self.node.read(call.deadline, check).await.map(drop)
     }
 
     /// Checks the credential of a connection without a call, and [recognizes](Api::recognize) it.
@@ -282,8 +281,10 @@ impl Api {
         what: &'static str,
         caller: &Caller,
     ) -> Result<(), Refusal> {
-        let check = || self.check(principal, &Permission::Credential, (what, caller.address()));
-        self.node.read_intact(None, check).await?;
+        let label = Label::new(what, caller.address());
+        let check =
+            |view: &View| self.auth.check(view, principal, None, &Permission::Credential, label);
+        self.node.read(None, check).await?;
         self.recognize(principal, caller);
         Ok(())
     }
@@ -296,9 +297,10 @@ impl Api {
         &self,
         user: &str,
         request: &dyn Requires,
-        what: (&'static str, Option<IpAddr>),
+        what: &'static str,
+        from: Option<IpAddr>,
     ) -> Result<Arc<Rights>, Refusal> {
-        self.check(&Principal::User(user.into()), request, what)
+        self.check(&Principal::User(user.into()), request, what, from)
     }
 
     /// Counts and logs a denial that a front end has decided itself, and returns it.
@@ -313,8 +315,8 @@ impl Api {
         call: &Call,
         request: &dyn Requires,
     ) -> Result<View, Refusal> {
-        let caller = (&call.principal, call.rights.as_ref());
-        let rights = self.auth.check(&view, caller, request, call.label())?;
+        let rights =
+            self.auth.check(&view, &call.principal, call.rights.as_ref(), request, call.label())?;
         Ok(view.for_viewer(rights))
     }
 
@@ -330,7 +332,7 @@ impl Api {
         call: &Call,
         request: &(dyn Requires + Sync),
     ) -> Result<Arc<Rights>, Refusal> {
-        self.node.run_intact(call.deadline, || self.try_authorize(call, request)).await
+        self.node.retry_after_repair(call.deadline, || self.try_authorize(call, request)).await
     }
 
     async fn try_authorize(

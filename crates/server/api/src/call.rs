@@ -109,7 +109,8 @@ impl Call {
     /// A header that is too long or no text stands for an unknown cluster.
     pub fn set_origins(&mut self, header: &[u8]) {
         let text = str::from_utf8(header).ok().filter(|text| text.len() <= ORIGINS_BYTES_MAX);
-        self.origins = Some(text.unwrap_or("unknown").into()).filter(|_| !header.is_empty());
+        self.origins =
+            if header.is_empty() { None } else { Some(text.unwrap_or("unknown").into()) };
     }
 
     /// Whether others cannot read the call: it uses TLS, or comes from this machine.

@@ -3,6 +3,8 @@
 //! A command is internal. It contains a public request, and may have further fields: what this node
 //! has determined about the request, or options that only another protocol offers (decision 2).
 
+use std::sync::Arc;
+
 use crate::{
     auth::guard::required_accesses,
     call::Call,
@@ -18,7 +20,7 @@ use quorate_runtime::boxed;
 use quorate_state_machine::{
     Limits, Precheck, Rights, Scans, View, may_wait, only_reads, policy, validate,
 };
-use quorate_types::{check_address, check_advertised};
+use quorate_types::{InvalidAddress, check_address, check_advertised};
 
 /// The work of a write is estimated on a thread for reads from this many keys on.
 const INLINE_WORK_MAX: u64 = 256;
@@ -70,10 +72,11 @@ pub(crate) fn result_lost(cause: &Refusal) -> Refusal {
 /// Refuses addresses that can never work. [`validate`] cannot: it also decides how old entries apply.
 fn check_addresses(op: &Op) -> Result<(), Refusal> {
     // `validate` has refused an empty address where one is required.
-    let check = |field: &str, address: &str, rule: fn(&str) -> Result<(), String>| match address {
-        "" => Ok(()),
-        _ => rule(address).map_err(|fault| invalid(format!("`{field}`: {fault}"))),
-    };
+    let check =
+        |field: &str, address: &str, rule: fn(&str) -> Result<(), InvalidAddress>| match address {
+            "" => Ok(()),
+            _ => rule(address).map_err(|fault| invalid(format!("`{field}`: {fault}"))),
+        };
     match op {
         Op::Register(request) => {
             let probed = request.probe.as_ref().map_or("", |probe| &probe.address);
@@ -105,9 +108,8 @@ impl Api {
     /// unknown.
     pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
         let precheck = policy(&op).precheck;
-        self.check_instance(precheck)?;
-        validate(&op)?;
-        check_addresses(&op)?;
+        self.check_command(&op, precheck)?;
+
         // The rare cases are boxed, so that the future of a put stays small.
         if self.may_be_lost(&op, &call) {
             boxed(self.check_history(&op, &call)).await?;
@@ -115,6 +117,7 @@ impl Api {
         if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
             return boxed(self.read_txn(op, &call)).await;
         }
+
         let rights = self.authorize(&call, &op).await?;
         if let Some(scans) = Scans::of(&op) {
             boxed(self.pace_scans(scans, &rights, &call)).await?;
@@ -129,19 +132,43 @@ impl Api {
             // The replica checks new keys, also for its own commands.
             Precheck::None | Precheck::Instance { .. } | Precheck::NewKeys(_) => {}
         }
-        if call.operation.kind != Kind::Wait {
-            return self.propose_allowed(op, &rights, &call).await;
+
+        if call.operation.kind == Kind::Wait {
+            boxed(self.propose_waiting(op, &rights, call)).await
+        } else {
+            self.propose_allowed(op, &rights, &call).await
         }
-        let guard =
-            may_wait(&op).then(|| self.guard(&call, Some(rights.clone()), required_accesses(&op)));
-        boxed(call.run_waiting(guard.is_some(), |call| async move {
-            let proposal = self.propose_allowed(op, &rights, &call);
+    }
+
+    /// Refuses a command that is invalid in any state.
+    fn check_command(&self, op: &Op, precheck: Precheck<'_>) -> Result<(), Refusal> {
+        self.check_instance(precheck)?;
+        validate(op)?;
+        check_addresses(op)
+    }
+
+    /// Proposes the command of an operation that may wait, such as for a lock. The wait ends if the
+    /// caller loses its permission.
+    async fn propose_waiting(
+        &self,
+        op: Op,
+        rights: &Arc<Rights>,
+        call: Call,
+    ) -> Result<outcome::Result, Refusal> {
+        let waits = may_wait(&op);
+        let guard = if waits {
+            Some(self.guard(&call, Some(Arc::clone(rights)), required_accesses(&op)))
+        } else {
+            None
+        };
+        let propose = |call: Call| async move {
+            let proposal = self.propose_allowed(op, rights, &call);
             match guard {
                 Some(guard) => guard.run(proposal).await,
                 None => proposal.await,
             }
-        }))
-        .await
+        };
+        call.run_waiting(waits, propose).await
     }
 
     /// Delays a write that visits more keys than an ordinary entry. Damaged rows make no delay: the

@@ -1,7 +1,7 @@
 //! [`Api`], and the steps that the operations of all areas are made of: proposing a command,
 //! getting a current view of the state, and renewing a session.
 
-use core::fmt;
+use core::{fmt, future::ready};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -59,7 +59,7 @@ pub trait ProbePolicy: fmt::Debug + Send + Sync + 'static {
     fn check(&self, address: &str, probe: &Probe) -> Result<(), String>;
 }
 
-/// What the request layer is built from.
+/// The parts and settings of the request layer.
 #[derive(Debug)]
 pub struct ApiOptions {
     /// The limits of calls.
@@ -210,14 +210,7 @@ impl Api {
         {
             self.node.admit_reserve()?;
         }
-        // Batches must enter the log in their order, so one that meets damage is refused at once.
-        let until = if matches!(op, command::Op::Produce(_)) {
-            Some(Instant::now())
-        } else {
-            call.deadline
-        };
-        let admit = || self.rates.admit(&self.node, rights, &op, rate);
-        let recalled = match self.node.read_intact(until, admit).await? {
+        let recalled = match self.charge_command(&op, rate, rights, call).await? {
             Some(limited) => {
                 boxed(self.beyond_rate(&op, limited, rights, call)).await.map_err(denied)?
             }
@@ -225,7 +218,7 @@ impl Api {
         };
         set_trace_subject(subject);
         if let command::Op::AbortTransaction(abort) = &mut op {
-            // Only the rate needs it, and a retry may have another value.
+            // Only the rate needs `prepared`, and a retry may have another value.
             abort.prepared = false;
         }
         let caller = Some((&**rights, call.address()));
@@ -240,6 +233,34 @@ impl Api {
             Some(result) => Ok(result),
             None => Err(refusal(Reason::Internal, "the state machine returned no result")),
         }
+    }
+
+    /// Counts a command against the rate of its namespace. Returns `None` if the rate allows it.
+    async fn charge_command(
+        &self,
+        op: &command::Op,
+        rate: Rate,
+        rights: &Arc<Rights>,
+        call: &Call,
+    ) -> Result<Option<RateLimited>, Refusal> {
+        // Batches must enter the log in their order, so one that meets damage is refused at once.
+        let deadline = match op {
+            command::Op::Produce(_) => Some(Instant::now()),
+            _ => call.deadline,
+        };
+        let admit = || ready(self.rates.admit(&self.node, rights, op, rate));
+        self.node.retry_after_repair(deadline, admit).await
+    }
+
+    /// As [`Api::charge_command`], for a batch of writes that is not a command yet.
+    pub(crate) async fn charge_batch(
+        &self,
+        batch: &(dyn Requires + Sync),
+        rights: &Arc<Rights>,
+        call: &Call,
+    ) -> Result<Option<RateLimited>, Refusal> {
+        let admit = || ready(self.rates.admit_batch(&self.node, rights, batch));
+        self.node.retry_after_repair(call.deadline, admit).await
     }
 
     /// Refuses a command beyond its rate, unless it ends or frees something. Returns when it may be
@@ -312,8 +333,8 @@ impl Api {
     /// # Errors
     /// If the state cannot be read.
     pub async fn pace(&self, names: &[&str]) -> Result<(), Refusal> {
-        let reserve = || self.rates.reserve(&self.node, names);
-        if let Some(until) = self.node.read_intact(None, reserve).await? {
+        let reserve = || ready(self.rates.reserve(&self.node, names));
+        if let Some(until) = self.node.retry_after_repair(None, reserve).await? {
             tokio::time::sleep_until(until).await;
         }
         Ok(())
@@ -337,7 +358,7 @@ impl Api {
         request: &(impl Requires + Sync),
         find: impl Fn(&View) -> Result<Option<SessionId>, StoreError> + Sync,
     ) -> Result<Renewed, Refusal> {
-        self.node.run_intact(call.deadline, || self.try_renew(call, request, &find)).await
+        self.node.retry_after_repair(call.deadline, || self.try_renew(call, request, &find)).await
     }
 
     async fn try_renew(
@@ -384,9 +405,9 @@ impl Api {
             return Err(self.auth.refused(user, call.label(), denial));
         }
         drop(view);
-        let renewed = match early.filter(|_| known == Some(session)) {
-            Some(renewed) => renewed,
-            None => self.node.renew(session, call.deadline).await,
+        let renewed = match early {
+            Some(renewed) if known == Some(session) => renewed,
+            _ => self.node.renew(session, call.deadline).await,
         };
         match renewed {
             Ok(ttl) => Ok(Renewed::For(ttl)),

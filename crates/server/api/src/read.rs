@@ -9,7 +9,6 @@ use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::time::Instant;
 
 use crate::{
     admission::Arrival,
@@ -237,7 +236,8 @@ impl Api {
             } else if reason == Reason::ViewBehind {
                 // The wait takes another permit.
                 call.permit = None;
-                let view = self.await_views(request.awaited_views(), &**request, &call).await?;
+                let (names, min_position) = request.awaited_views();
+                let view = self.await_views(names, min_position, &**request, &call).await?;
                 match request.run_short(&view) {
                     Some(result) => result.map(|response| request.completed(response, self)),
                     None => self.read_on_thread(Ok(view), request, &call).await,
@@ -271,15 +271,14 @@ impl Api {
         call: &Call,
     ) -> Result<AnyResponse, Refusal> {
         if matches!(call.principal, Principal::Forwarded(..)) {
-            // This only starts the repair. The sender has other nodes to ask.
-            self.node.await_repair(refusal.clone(), Some(Instant::now())).await?;
-            return Err(refusal);
+            // The sender has other nodes to ask, so it does not wait.
+            return Err(self.node.start_repair(refusal));
         }
         let local = async {
             self.node.await_repair(refusal, call.deadline).await?;
             let view = || self.authorized_view(self.node.view(), call, &**request);
             let attempt = || self.read_on_thread(view(), request, call);
-            self.node.run_intact(call.deadline, attempt).await
+            self.node.retry_after_repair(call.deadline, attempt).await
         };
         // The state of another node may be older than what this one has shown to the caller.
         let forwarded = request.to_linearizable();
@@ -305,18 +304,20 @@ impl Api {
     /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too, or its state differs.
     pub fn read_for<'a>(
         &'a self,
-        sender: (NodeId, Principal),
+        from: NodeId,
+        client: Principal,
         name: &'a str,
         request: Bytes,
         timeout: Duration,
     ) -> Pending<'a, Result<Bytes, Refusal>> {
         // Boxed here, so that all reads are compiled in this crate, and not again in each front end.
-        boxed(self.serve_forwarded(sender, name, request, timeout))
+        boxed(self.serve_forwarded(from, client, name, request, timeout))
     }
 
     async fn serve_forwarded(
         &self,
-        (from, client): (NodeId, Principal),
+        from: NodeId,
+        client: Principal,
         name: &str,
         request: Bytes,
         timeout: Duration,

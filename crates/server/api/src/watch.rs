@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{auth::guard::required_accesses, call::Call, node::Api};
 use quorate_proto::command::v1::Refusal;
-use quorate_replica::streaming::{Guard as _, Updates};
+use quorate_replica::streaming::Updates;
 use quorate_runtime::boxed;
 use quorate_state_machine::Requires;
 
@@ -48,20 +48,13 @@ impl Api {
         if self.may_be_lost(&*request, &call) {
             boxed(self.check_history(&*request, &call)).await?;
         }
-        let opened = loop {
-            let refusal = match boxed(Arc::clone(&request).open(self, call.clone())).await {
-                Ok(updates) => break Ok(updates),
-                Err(refusal) => refusal,
-            };
-            if let Err(refusal) = self.node.await_repair(refusal, deadline).await {
-                break Err(refusal);
-            }
-        };
+        let open = || boxed(Arc::clone(&request).open(self, call.clone()));
+        let opened = self.node.retry_after_repair(deadline, open).await;
         // `open` may have read a newer state, and even a refusal reveals something about it.
         if let Some(guard) = call.guard.as_ref()
             && W::IS_GUARDED
         {
-            self.node.read_intact(deadline, || guard.check()).await?;
+            self.node.read(deadline, |view| guard.reauthorize(view)).await?;
         }
         opened
     }

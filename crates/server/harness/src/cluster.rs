@@ -110,7 +110,7 @@ impl Cluster {
         Self::builder(nodes).start().await
     }
 
-    /// The same with one process per node, running the binary at `program`. In tests of the
+    /// Starts a cluster with one process per node, of the binary at `program`. In tests of the
     /// package that builds it, use `env!("CARGO_BIN_EXE_quorate")`.
     ///
     /// # Panics

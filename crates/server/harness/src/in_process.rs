@@ -3,12 +3,11 @@
 //! The runtime makes it possible to kill the node: shutting it down drops all tasks of the node
 //! immediately, as a crash would, and leaves the data directory unchanged.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::path::PathBuf;
 
 use tokio::{runtime::Runtime, time::Instant};
 
 use crate::node::{certificates::NodeFiles, process::NodeSpec};
-use quorate_addresses::Adapter;
 use quorate_server::{Config, Scope, Server, Settings};
 use quorate_types::Duration;
 
@@ -82,10 +81,12 @@ fn config(spec: &NodeSpec, settings: &Settings) -> Config {
     let own = |file: fn(&NodeFiles) -> &PathBuf| spec.tls.as_ref().map(file).cloned();
     let cert = own(|files| &files.cert);
     let key = own(|files| &files.key);
-    let listen = |(adapter, address): (Adapter, SocketAddr)| {
-        format!("{}_listen = '{address}'\n", adapter.info().name)
-    };
-    let adapters = Settings::from_toml(&String::from_iter(spec.addresses.adapters().map(listen)));
+    let lines = spec
+        .addresses
+        .adapters()
+        .map(|(adapter, address)| format!("{}_listen = '{address}'\n", adapter.info().name));
+    let adapters = Settings::from_toml(&String::from_iter(lines));
+    let restore = if spec.bootstrap { spec.restore.clone() } else { None };
     let given = Settings {
         tls_cert: cert.clone(),
         tls_key: key.clone(),
@@ -101,7 +102,7 @@ fn config(spec: &NodeSpec, settings: &Settings) -> Config {
         peer_listen: spec.addresses.peer.to_string(),
         admin_listen: spec.addresses.admin.to_string(),
         bootstrap: spec.bootstrap,
-        restore: spec.restore.clone().filter(|_| spec.bootstrap).unwrap_or_default(),
+        restore: restore.unwrap_or_default(),
         initial_cluster: members.join(","),
         join: spec.join.join(","),
         ..given.over(settings.clone()).over_defaults()

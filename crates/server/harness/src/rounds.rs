@@ -16,8 +16,9 @@ pub fn median(figures: impl IntoIterator<Item = impl Borrow<f64>>) -> f64 {
 
 /// The least and the greatest of figures that are not negative.
 pub fn ends(figures: &[f64]) -> (f64, f64) {
-    let widen = |(least, most): (f64, f64), figure: &f64| (least.min(*figure), most.max(*figure));
-    figures.iter().fold((f64::INFINITY, 0.0), widen)
+    let least = figures.iter().copied().fold(f64::INFINITY, f64::min);
+    let greatest = figures.iter().copied().fold(0.0, f64::max);
+    (least, greatest)
 }
 
 /// Our figure divided by theirs, for each round.

@@ -21,11 +21,16 @@ use quorate_proto::{command::v1::Reason, refusal};
 #[derive(Clone, Debug, Default)]
 pub struct AllowedHosts(Vec<String>);
 
+/// An entry of [`AllowedHosts`] that cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is neither a host name without a port nor *.DOMAIN")]
+pub struct InvalidHost(String);
+
 impl FromStr for AllowedHosts {
-    type Err = String;
+    type Err = InvalidHost;
 
     /// Parses a list with commas.
-    fn from_str(list: &str) -> Result<Self, String> {
+    fn from_str(list: &str) -> Result<Self, InvalidHost> {
         let is_label = |label: &str| {
             let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
             !label.is_empty() && label.bytes().all(is_valid)
@@ -35,7 +40,7 @@ impl FromStr for AllowedHosts {
             if name.strip_prefix("*.").unwrap_or(&name).split('.').all(is_label) {
                 return Ok(name);
             }
-            Err(format!("{host:?} is neither a host name without a port nor *.DOMAIN"))
+            Err(InvalidHost(host.to_owned()))
         };
         let hosts = list.split(',').map(str::trim).filter(|host| !host.is_empty());
         hosts.map(parse).collect::<Result<_, _>>().map(Self)
@@ -66,9 +71,12 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) {
     let Some(header) = headers.get_mut(AUTHORIZATION) else { return };
     let bearer = |header: &HeaderValue| {
         let (scheme, encoded) = header.to_str().ok()?.split_once(' ')?;
-        let login = STANDARD.decode(encoded.trim()).ok();
-        let login = String::from_utf8(login.filter(|_| scheme.eq_ignore_ascii_case("basic"))?);
-        HeaderValue::try_from(format!("Bearer {}", login.ok()?.split_once(':')?.1)).ok()
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let login = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+        let (_user, password) = login.split_once(':')?;
+        HeaderValue::try_from(format!("Bearer {password}")).ok()
     };
     // A header that is malformed stays, and counts as an unknown token.
     if let Some(bearer) = bearer(header) {

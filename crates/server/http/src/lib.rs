@@ -11,5 +11,5 @@ mod messages;
 mod spring;
 mod sql;
 
-pub use access::AllowedHosts;
+pub use access::{AllowedHosts, InvalidHost};
 pub use listener::Frontend;

@@ -31,7 +31,7 @@ const QUERY: &str = "/http.Sql/Query";
 static OPERATIONS: &[Operation] = &[
     read(GET_CONFIG, Class::Keys, OfRequest),
     change(POST_EVENTS, Class::Keys, OfRequest),
-    // It has the limits of gRPC's Execute, and its duration is no sign of overload.
+    // A query has the limits of gRPC's Execute, and its duration is no sign of overload.
     finite_stream(QUERY, Class::Lists, OfRequest),
 ];
 

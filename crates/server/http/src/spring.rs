@@ -224,7 +224,7 @@ fn active_profiles(requested: &str, files: &[File]) -> Result<Vec<String>, Refus
     pending.reverse();
     let mut active = Vec::<String>::new();
     while let Some(profile) = pending.pop() {
-        spring::check_profile(profile).map_err(invalid)?;
+        spring::check_profile(profile).map_err(|error| invalid(error.to_string()))?;
         if active.iter().any(|known| known == profile) {
             continue;
         }

@@ -37,7 +37,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 /// The most bytes of the header with the notes. Proxies refuse much larger headers.
 const NOTES_BYTES_MAX: usize = 2 << 10;
 
-/// What is percent-encoded in that header, besides all that is not ASCII.
+/// The ASCII characters that are percent-encoded in a header's value. All others always are.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// How a body begins that is a form with options.

@@ -21,27 +21,41 @@ pub struct Address {
     pub path: String,
 }
 
+/// Why keys may not be fetched from a URL.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    /// The text is not a URL of HTTP.
+    #[error("{} is not a URL that starts with https://", quoted(.0))]
+    Malformed(String),
+    /// The URL has a user or a password.
+    #[error("the URL must have no user or password: use --issuer-credentials")]
+    HasCredentials,
+    /// The URL lacks TLS and is not on loopback.
+    #[error("{} must use https, because it is not on loopback", quoted(.0))]
+    Insecure(String),
+}
+
 impl Address {
     /// Parses a URL.
     ///
     /// # Errors
     /// If it is malformed, has a password, or lacks TLS and is not on loopback.
-    pub fn parse(url: &str) -> Result<Self, String> {
+    pub fn parse(url: &str) -> Result<Self, AddressError> {
         let uri = url.parse::<Uri>().unwrap_or_default();
         let (Some(scheme @ ("http" | "https")), Some(authority)) =
             (uri.scheme_str(), uri.authority())
         else {
-            return Err(format!("{} is not a URL that starts with https://", quoted(url)));
+            return Err(AddressError::Malformed(url.to_owned()));
         };
         if authority.as_str().contains('@') {
-            return Err("the URL must have no user or password: use --issuer-credentials".into());
+            return Err(AddressError::HasCredentials);
         }
         let has_tls = scheme == "https";
         let host = authority.host().trim_matches(['[', ']']).to_ascii_lowercase();
         let is_loopback =
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         if !has_tls && !is_loopback {
-            return Err(format!("{} must use https, because it is not on loopback", quoted(url)));
+            return Err(AddressError::Insecure(url.to_owned()));
         }
         Ok(Self {
             has_tls,

@@ -33,7 +33,7 @@ pub(crate) const ALGORITHMS: [(&str, Algorithm, &str); 9] = [
     ("EdDSA", Algorithm::EdDSA, "Ed25519"),
 ];
 
-/// What a key set has.
+/// The content of a JSON Web Key Set.
 #[derive(Debug, PartialEq)]
 pub struct KeySet {
     /// The usable keys, in an order that does not depend on that of the set.
@@ -42,19 +42,42 @@ pub struct KeySet {
     pub skipped: String,
 }
 
+/// Why a key set is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeySetError {
+    /// The document exceeds [`DOCUMENT_BYTES_MAX`].
+    #[error("the key set has more than {DOCUMENT_BYTES_MAX} bytes")]
+    TooLarge,
+    /// The document is not a key set.
+    #[error("the key set is not JSON with a list `keys`")]
+    Malformed,
+    /// A key has a secret part.
+    #[error("the key set has a private or shared key: use only public keys")]
+    PrivateKey,
+    /// The list of keys is empty.
+    #[error("the key set has no key")]
+    Empty,
+    /// All keys were skipped, for these reasons.
+    #[error("the key set has no key for signatures: {0}")]
+    NoUsableKey(String),
+    /// The set has too many usable keys.
+    #[error("the key set has {0} keys; the limit is {KEYS_MAX}")]
+    TooManyKeys(usize),
+}
+
 /// Reads a key set.
 ///
 /// # Errors
 /// If the set is malformed or too large, has a private key, or has no usable key.
-pub fn read_keys(set: &[u8]) -> Result<KeySet, String> {
+pub fn read_keys(set: &[u8]) -> Result<KeySet, KeySetError> {
     if set.len() > DOCUMENT_BYTES_MAX {
-        return Err(format!("the key set has more than {DOCUMENT_BYTES_MAX} bytes"));
+        return Err(KeySetError::TooLarge);
     }
     let set: Value = serde_json::from_slice(set).unwrap_or_default();
-    let all = set["keys"].as_array().ok_or("the key set is not JSON with a list `keys`")?;
+    let all = set["keys"].as_array().ok_or(KeySetError::Malformed)?;
     // Some libraries write each field that a key lacks as `null` or as an empty text.
     if all.iter().flat_map(|key| [&key["d"], &key["k"]]).any(|part| !part.is_null() && part != "") {
-        return Err("the key set has a private or shared key: use only public keys".into());
+        return Err(KeySetError::PrivateKey);
     }
     let mut keys = Vec::new();
     let mut skipped = Vec::new();
@@ -72,10 +95,10 @@ pub fn read_keys(set: &[u8]) -> Result<KeySet, String> {
     keys.dedup();
     let skipped = skipped.join("; ");
     match keys.len() {
-        0 if all.is_empty() => Err("the key set has no key".into()),
-        0 => Err(format!("the key set has no key for signatures: {skipped}")),
+        0 if all.is_empty() => Err(KeySetError::Empty),
+        0 => Err(KeySetError::NoUsableKey(skipped)),
         1..=KEYS_MAX => Ok(KeySet { keys, skipped }),
-        count => Err(format!("the key set has {count} keys; the limit is {KEYS_MAX}")),
+        count => Err(KeySetError::TooManyKeys(count)),
     }
 }
 

@@ -13,7 +13,7 @@ pub mod testing;
 mod tests;
 mod token;
 
-pub use address::Address;
+pub use address::{Address, AddressError};
 pub use fault::quoted;
-pub use keys::{DOCUMENT_BYTES_MAX, KeySet, check_micros, hash, read_keys};
+pub use keys::{DOCUMENT_BYTES_MAX, KeySet, KeySetError, check_micros, hash, read_keys};
 pub use token::{Claims, Jwt, TOKEN_BYTES_MAX, claimed_caller, is_jwt};

@@ -20,7 +20,7 @@ static RING: CryptoProvider = CryptoProvider {
 /// Installs the provider, unless the program that embeds this node has one.
 pub(crate) fn install() {
     if CryptoProvider::try_get_default().is_none() {
-        // It fails only if another thread was faster.
+        // The installation fails only if another thread was faster.
         let _ = RING.install_default();
     }
 }

@@ -125,7 +125,7 @@ fn subjects_and_groups_are_found_in_nested_claims_and_in_names_with_dots() {
     assert_eq!(read("sub", "kubernetes.io.namespace").unwrap(), "s shop");
     assert_eq!(read("kubernetes.io.namespace", "https://example.org/groups").unwrap(), "shop c");
     assert_eq!(read("sub", "missing").unwrap(), "s ");
-    assert!(read("email", "groups").unwrap_err().contains("not verified"));
+    assert!(read("email", "groups").unwrap_err().to_string().contains("not verified"));
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_key_set_keeps_only_public_keys_for_signatures_in_a_fixed_order() {
         ("kty", json!("new"), "type \"new\""),
     ] {
         let key = rsa_with(field, value);
-        assert!(read(vec![key.clone()]).unwrap_err().contains(why), "{why}");
+        assert!(read(vec![key.clone()]).unwrap_err().to_string().contains(why), "{why}");
         let set = read(vec![key, all[1].clone()]).unwrap();
         assert!(set.keys.len() == 1 && set.skipped.contains(why), "{set:?}");
     }
@@ -165,9 +165,9 @@ fn a_key_set_keeps_only_public_keys_for_signatures_in_a_fixed_order() {
     ] {
         assert_eq!(read(vec![rsa_with(field, value)]), read(vec![all[0].clone()]), "{field}");
     }
-    assert!(read(vec![rsa_with("d", json!("AQAB"))]).unwrap_err().contains("private"));
+    assert!(read(vec![rsa_with("d", json!("AQAB"))]).unwrap_err().to_string().contains("private"));
     let many = (0..65).map(|number| rsa_with("kid", json!(number.to_string())));
-    assert!(read(many.collect()).unwrap_err().contains("65 keys"));
+    assert!(read(many.collect()).unwrap_err().to_string().contains("65 keys"));
     assert!(read_keys(b"<html>").is_err());
 }
 

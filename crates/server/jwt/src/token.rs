@@ -56,7 +56,7 @@ fn object(part: &[u8]) -> Option<Value> {
     serde_json::from_slice(&json).ok().filter(Value::is_object)
 }
 
-/// What a token says about its caller. It is not true before the signature is checked.
+/// A token's claims about its caller. Do not trust them before the signature is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
     /// The value of the issuer's claim for subjects.
@@ -235,6 +235,6 @@ fn texts(claim: &Value) -> impl Iterator<Item = &str> {
 
 /// The claim at a path. A dot may be part of a name, as in `kubernetes.io.namespace`.
 fn find<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
-    let inner = |(at, _): (usize, &str)| find(object.get(&path[..at])?, &path[at + 1..]);
-    object.get(path).or_else(|| path.match_indices('.').find_map(inner))
+    let below = |dot: usize| find(object.get(&path[..dot])?, &path[dot + 1..]);
+    object.get(path).or_else(|| path.match_indices('.').find_map(|(dot, _)| below(dot)))
 }

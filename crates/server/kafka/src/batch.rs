@@ -60,7 +60,7 @@ pub(crate) struct Batch {
 }
 
 impl From<Malformed> for Failure {
-    fn from(Malformed(reason): Malformed) -> Self {
+    fn from(Malformed { reason, .. }: Malformed) -> Self {
         Self::new(Code::INVALID_RECORD, format!("the batch is malformed: {reason}"))
     }
 }
@@ -90,7 +90,7 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
         return Err(Failure::new(Code::UNSUPPORTED_FOR_MESSAGE_FORMAT, message));
     }
     if usize::try_from(length) != Ok(whole.len() - 12) {
-        return Err(Malformed("a partition must have exactly one").into());
+        return Err(Malformed::new("a partition must have exactly one").into());
     }
     if batch.i32()?.cast_unsigned() != crc32c::crc32c(batch.rest()) {
         return Err(Failure::new(Code::CORRUPT_MESSAGE, "the batch has a wrong checksum"));
@@ -111,7 +111,7 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
         (Ok(producer_id), Ok(epoch), Ok(first_sequence)) => {
             Some(ProducerSequence { producer_id, epoch, first_sequence })
         }
-        (Ok(_), ..) => return Err(Malformed("its epoch or its sequence is negative").into()),
+        (Ok(_), ..) => return Err(Malformed::new("its epoch or its sequence is negative").into()),
         (Err(_), ..) => None,
     };
     let records = match attributes & CODEC_MASK {
@@ -121,7 +121,7 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
     };
     let records = records.map_err(|error| match error {
         compression::Error::TooLarge => too_many_bytes(BYTES_MAX),
-        compression::Error::Corrupt => Malformed("it cannot be decompressed").into(),
+        compression::Error::Corrupt => Malformed::new("it cannot be decompressed").into(),
     })?;
     Ok(Batch { sequence, records, count, time_ms })
 }
@@ -164,7 +164,7 @@ pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
         }
     }
     if usize::try_from(batch.count) != Ok(count) || count == 0 {
-        return Err(Malformed("its number of records is wrong").into());
+        return Err(Malformed::new("its number of records is wrong").into());
     }
     let used = RECORD_WEIGHT * count + records.len().saturating_sub(1 << 20) / BYTES_PER_HEADER;
     let headers_max = HEADERS_MAX.saturating_sub(used).max(RECORDS_MAX);
@@ -193,12 +193,12 @@ pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
         event.headers.reserve_exact(headers.min(reader.rest().len() / 2));
         for _ in 0..headers {
             let name = field(&mut reader)?.and_then(|name| str::from_utf8(name).ok());
-            let name = name.ok_or(Malformed("the name of a header is not UTF-8"))?.to_owned();
+            let name = name.ok_or(Malformed::new("the name of a header is not UTF-8"))?.to_owned();
             let value = field(&mut reader)?.map(|value| reader.share(value));
             event.headers.push(Header { name, value });
         }
         if usize::try_from(length) != Ok(before - reader.rest().len()) {
-            return Err(Malformed("a record has a wrong length").into());
+            return Err(Malformed::new("a record has a wrong length").into());
         }
         if let Some(kind) = event.headers.last().and_then(type_in) {
             event.r#type = kind.to_owned();
@@ -216,7 +216,10 @@ fn field<'a>(reader: &mut Reader<'a>) -> Decoded<Option<&'a [u8]>> {
 
 /// The type that a record's last header gives its event, if a consumer then gets that header back.
 fn type_in(header: &Header) -> Option<&str> {
-    let value = header.value.as_ref().filter(|_| header.name == TYPE_HEADER)?;
+    if header.name != TYPE_HEADER {
+        return None;
+    }
+    let value = header.value.as_ref()?;
     let is_valid = (1..=TYPE_BYTES_MAX).contains(&value.len()) && !value.contains(&0);
     str::from_utf8(value).ok().filter(|kind| is_valid && *kind != RECORD_TYPE)
 }

@@ -16,7 +16,21 @@ const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
 /// Why the protocol has no response to a request, so that the connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Malformed(pub(crate) &'static str);
+pub(crate) struct Malformed {
+    pub(crate) reason: &'static str,
+    /// Whether the request as a whole exceeds a limit, which is logged as a refusal.
+    pub(crate) is_beyond_limit: bool,
+}
+
+impl Malformed {
+    pub(crate) const fn new(reason: &'static str) -> Self {
+        Self { reason, is_beyond_limit: false }
+    }
+
+    pub(crate) const fn beyond_limit(reason: &'static str) -> Self {
+        Self { reason, is_beyond_limit: true }
+    }
+}
 
 /// A decoded part of a request.
 pub(crate) type Decoded<T> = Result<T, Malformed>;
@@ -47,7 +61,7 @@ impl<'a> Reader<'a> {
 
     /// The next `count` bytes.
     pub(crate) fn take(&mut self, count: usize) -> Decoded<&'a [u8]> {
-        self.rest.split_off(..count).ok_or(Malformed("a field is incomplete"))
+        self.rest.split_off(..count).ok_or(Malformed::new("a field is incomplete"))
     }
 
     pub(crate) fn fixed<const N: usize>(&mut self) -> Decoded<[u8; N]> {
@@ -87,7 +101,7 @@ impl<'a> Reader<'a> {
                 return Ok(value);
             }
         }
-        Err(Malformed("a varint is too long"))
+        Err(Malformed::new("a varint is too long"))
     }
 
     /// A signed varint, as records have them.
@@ -109,13 +123,15 @@ impl<'a> Reader<'a> {
     pub(crate) fn nullable_string(&mut self) -> Decoded<Option<&'a str>> {
         let Some(length) = self.length(true)? else { return Ok(None) };
         if length > STRING_BYTES_MAX {
-            return Err(Malformed("a string is too long"));
+            return Err(Malformed::new("a string is too long"));
         }
-        str::from_utf8(self.take(length)?).map(Some).map_err(|_| Malformed("a string is not UTF-8"))
+        str::from_utf8(self.take(length)?)
+            .map(Some)
+            .map_err(|_| Malformed::new("a string is not UTF-8"))
     }
 
     pub(crate) fn string(&mut self) -> Decoded<&'a str> {
-        self.nullable_string()?.ok_or(Malformed("a string is null"))
+        self.nullable_string()?.ok_or(Malformed::new("a string is null"))
     }
 
     /// Bytes; null counts as empty.
@@ -160,7 +176,8 @@ impl<'a> Reader<'a> {
 
     fn count(&mut self, elements: usize) -> Decoded<()> {
         let left = self.elements_left.checked_sub(elements);
-        self.elements_left = left.ok_or(Malformed("the request has more than 32768 elements"))?;
+        self.elements_left =
+            left.ok_or(Malformed::beyond_limit("the request has more than 32768 elements"))?;
         Ok(())
     }
 }
@@ -168,7 +185,7 @@ impl<'a> Reader<'a> {
 /// Writes the fields of a response in their order.
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    /// What was written.
+    /// The encoded bytes so far.
     pub(crate) buffer: Vec<u8>,
     pub(crate) is_flexible: bool,
     /// The first code that was an error, for metrics.
@@ -229,7 +246,8 @@ impl Writer {
         }
     }
 
-    /// The same for the result of a topic, if its code is logged. Call it before the code is written.
+    /// Keeps a topic's failure for the node's log, if its code is logged. Call this
+    /// before the code is written.
     pub(crate) fn note<T>(&mut self, topic: &str, result: &Result<T, Failure>) {
         if let Some(failure) = result.as_ref().err().filter(|failure| failure.code.is_logged()) {
             self.refuse(topic, failure.code, &failure.message);

@@ -41,7 +41,7 @@ const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the end of a connection waits for a client that does not read.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const TOO_SLOW: Malformed = Malformed("a request has arrived too slowly");
+const TOO_SLOW: Malformed = Malformed::new("a request has arrived too slowly");
 
 /// A response, with its request's part of the pipeline.
 type Queued = (ResponseFuture, OwnedSemaphorePermit);
@@ -58,12 +58,12 @@ pub(crate) async fn serve(
     let from = caller.address();
     let connection = caller.clone();
     let refusals = Arc::clone(&shared.refusals);
-    let log_end = |Malformed(reason)| {
+    let log_end = |Malformed { reason, is_beyond_limit }| {
         // The protocol has no response to a request that is beyond a limit as a whole.
-        if reason.contains("more than") || reason.contains("too large") {
+        if is_beyond_limit {
             let refused =
                 Refused { topic: String::new(), failure: Failure::new(Code::NONE, reason) };
-            refusals.log("", ("", "", &connection), &refused);
+            refusals.log("", "", "", &connection, &refused);
         }
         tracing::debug!(?from, reason, "closing a Kafka connection");
     };
@@ -89,7 +89,7 @@ pub(crate) async fn serve(
     let reading = async {
         let ended = stop.run_until_cancelled(requests.run()).await;
         is_ended_by_client = ended.is_some();
-        // What was read is still answered, except for requests that wait.
+        // Requests that were read are still answered, except for those that wait.
         stop.cancel();
         drop(requests);
         if let Some(Err(reason)) = ended {
@@ -120,7 +120,7 @@ async fn write(
     mut queued: mpsc::Receiver<Queued>,
     answered: &mut u64,
 ) -> Decoded<()> {
-    let broken = |_| Malformed("a response could not be sent");
+    let broken = |_| Malformed::new("a response could not be sent");
     while let Some((answer, _permit)) = queued.recv().await {
         let response = answer.await?;
         output.write_all(&response.bytes).await.map_err(broken)?;
@@ -212,7 +212,7 @@ impl Requests<'_> {
             split.push(self.start(header, frame).await?);
         }
         if let Some(refused) = &split.refused {
-            self.shared.refusals.log("Produce", ("", "", &self.caller), refused);
+            self.shared.refusals.log("Produce", "", "", &self.caller, refused);
         }
         let memory = self.memory.clone();
         let response: ResponseFuture = Box::pin(async move { split.finish(&memory).await });
@@ -238,7 +238,7 @@ impl Requests<'_> {
         let shared = Arc::clone(&self.shared);
         let is_public = row.operation.permission == Permission::Public;
         if !is_public && self.login.is_unfinished() {
-            return Err(Malformed("a request has interrupted the SASL exchange"));
+            return Err(Malformed::new("a request has interrupted the SASL exchange"));
         }
         let principal = self.login.principal();
         if matches!(row.route, Route::ApiVersions) && header.version >= 3 {
@@ -256,7 +256,7 @@ impl Requests<'_> {
                 let response = handle(shared, request, handler);
                 Box::pin(async move {
                     let answered = stop.run_until_cancelled(response).await;
-                    answered.unwrap_or(Err(Malformed("the connection has ended")))
+                    answered.unwrap_or(Err(Malformed::new("the connection has ended")))
                 })
             }
             Route::Handler(handler) => Box::pin(handle(shared, request, handler)),
@@ -268,7 +268,9 @@ impl Requests<'_> {
                 let task = tokio::spawn(propose(request, turn));
                 // The sender is only ever dropped.
                 let _proposed = next.await;
-                Box::pin(async { task.await.unwrap_or(Err(Malformed("a request has failed"))) })
+                Box::pin(async {
+                    task.await.unwrap_or(Err(Malformed::new("a request has failed")))
+                })
             }
             Route::ApiVersions | Route::SaslHandshake | Route::SaslAuthenticate => {
                 Box::pin(ready(Ok(handle_login(request, &mut self.login).await?)))

@@ -89,7 +89,7 @@ impl Context {
     /// Logs why this request of an API has failed, at a bounded rate.
     pub(crate) fn log_refusal(&self, api: &str, refused: &Refused) {
         let user = self.admitted.as_ref().map_or("", |call| call.user());
-        self.refusals.log(api, (&self.client_id, user, &self.caller), refused);
+        self.refusals.log(api, &self.client_id, user, &self.caller, refused);
     }
 
     /// The client's address as Kafka shows it.

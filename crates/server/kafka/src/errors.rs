@@ -114,7 +114,7 @@ impl Code {
         Err(if known < current { Self::FENCED_LEADER_EPOCH } else { Self::UNKNOWN_LEADER_EPOCH })
     }
 
-    /// What the node logs for this code if it has no message. Codes of ordinary work are not logged.
+    /// The cause to log for this code without a message. Codes of ordinary work are not logged.
     pub(crate) const fn cause(self) -> Option<&'static str> {
         Some(match self {
             Self::GROUP_MAX_SIZE_REACHED => {

@@ -270,7 +270,7 @@ fn write_bounds(
     // No aborted transactions.
     response.count(0);
     if version >= 11 {
-        response.i32(preferred.filter(|_| fetched.is_ok()).unwrap_or(-1));
+        response.i32(if fetched.is_ok() { preferred.unwrap_or(-1) } else { -1 });
     }
 }
 

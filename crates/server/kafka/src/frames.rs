@@ -25,7 +25,7 @@ const BYTES_MAX: usize = 100 << 20;
 /// The delay between two attempts to get memory or a slot.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-pub(crate) const BROKEN: Malformed = Malformed("the connection has ended within a request");
+pub(crate) const BROKEN: Malformed = Malformed::new("the connection has ended within a request");
 
 /// A request's bytes.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Frame {
 pub(crate) async fn size(input: &mut (impl AsyncRead + Unpin)) -> Decoded<usize> {
     let size = input.read_u32().await.map_err(|_| BROKEN)? as usize;
     if size > BYTES_MAX {
-        return Err(Malformed("a request is too large, or of another protocol"));
+        return Err(Malformed::beyond_limit("a request is too large, or of another protocol"));
     }
     Ok(size)
 }

@@ -84,7 +84,10 @@ pub(crate) fn decode(
         let id = if version >= 10 { topic.uuid()? } else { NO_ID };
         let name = if version >= 10 { topic.nullable_string()? } else { Some(topic.string()?) };
         topic.tags()?;
-        Ok(name.filter(|_| id == NO_ID).map_or(TopicKey::Id(id), TopicKey::Name))
+        Ok(match name {
+            Some(name) if id == NO_ID => TopicKey::Name(name),
+            _ => TopicKey::Id(id),
+        })
     })?;
     let mut keys = keys.filter(|keys| version > 0 || !keys.is_empty());
     if let Some(keys) = &mut keys {
@@ -121,7 +124,7 @@ pub(crate) async fn handle(
     response: &mut Writer,
 ) -> Decoded<()> {
     // The response has no field for an error, and an empty one would mean that all topics are gone.
-    let refused = |_| Malformed("this node cannot list the brokers and the topics now");
+    let refused = |_| Malformed::new("this node cannot list the brokers and the topics now");
     let version = context.version;
     let call = context.call().map_err(refused)?;
     let topics = match decode(version, request)? {

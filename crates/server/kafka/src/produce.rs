@@ -52,15 +52,21 @@ const THROTTLE_MAX: Duration = Duration::from_secs(10);
 const PENDING_MAX: usize = 512;
 
 /// Only a closed connection notifies such a client of a failure.
-pub(crate) const ACKS_ZERO_FAILED: Malformed = Malformed("a batch with acks=0 has failed");
+pub(crate) const ACKS_ZERO_FAILED: Malformed = Malformed::new("a batch with acks=0 has failed");
 
 /// A new connection's window.
 pub(crate) fn window() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(WINDOW_BYTES))
 }
 
-/// A producer with its epoch, a checksum of a topic, and a partition.
-type Sender = ([u8; 10], u32, i32);
+/// A producer's writes to one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Sender {
+    /// The producer's id and epoch, as the batch encodes them.
+    producer: [u8; 10],
+    topic_checksum: u32,
+    partition: i32,
+}
 
 /// The lowest sequence number of each sender that is in flight on a connection, or has failed.
 ///
@@ -70,7 +76,7 @@ pub(crate) struct Pending(Mutex<BTreeMap<Sender, u32>>);
 
 impl Pending {
     /// Notes a batch, and returns whether it follows a pending one.
-    fn enter(&self, (sender, sequence): (Sender, u32)) -> bool {
+    fn enter(&self, sender: Sender, sequence: u32) -> bool {
         let mut pending = lock(&self.0);
         match pending.get(&sender) {
             Some(lowest) if *lowest < sequence => return true,
@@ -89,12 +95,12 @@ impl Pending {
 }
 
 fn sender_of(topic: TopicKey<'_>, (partition, records): &(i32, Bytes)) -> Option<(Sender, u32)> {
-    let topic = match topic {
+    let topic_checksum = match topic {
         TopicKey::Name(name) => crc32c::crc32c(name.as_bytes()),
         TopicKey::Id(id) => crc32c::crc32c(&id),
     };
     let (producer, sequence) = batch::stated_sequence(records)?;
-    Some(((producer, topic, *partition), sequence))
+    Some((Sender { producer, topic_checksum, partition: *partition }, sequence))
 }
 
 /// The permit to propose the next batches of a connection.
@@ -145,7 +151,8 @@ impl<'a> Request<'a> {
 /// The handler finds and reports any other fault.
 pub(crate) async fn admit_first(
     kafka: Kafka<'_>,
-    (version, body): (i16, Reader<'_>),
+    version: i16,
+    body: Reader<'_>,
     call: &Call,
 ) -> Result<(), Option<Instant>> {
     let first = Request::decode(version, body).ok().and_then(|request| {
@@ -162,7 +169,7 @@ pub(crate) async fn admit_first(
         }
     };
     let Some(topic) = topic else { return Err(None) };
-    let admitted = kafka.admit_batch((topic.as_str(), partition), count, call).await;
+    let admitted = kafka.admit_batch(&topic, partition, count, call).await;
     admitted.map_err(|(_, retry)| retry)
 }
 
@@ -187,7 +194,9 @@ struct Batches {
 impl Batches {
     async fn propose(
         &mut self,
-        (turn, context, call): (&ProposalPermit, &Context, &Call),
+        turn: &ProposalPermit,
+        context: &Context,
+        call: &Call,
         topic: &Result<String, Failure>,
         (partition, records): &(i32, Bytes),
         follows_pending: bool,
@@ -197,8 +206,9 @@ impl Batches {
         }
         let topic = topic.clone()?;
         if !(context.has_admitted_batch && self.outcomes.is_empty()) {
-            let at = (topic.as_str(), partition.cast_unsigned());
-            let admitted = context.api.kafka().admit_batch(at, batch::stated_count(records), call);
+            let count = batch::stated_count(records);
+            let admitted =
+                context.api.kafka().admit_batch(&topic, partition.cast_unsigned(), count, call);
             admitted.await.map_err(|(refusal, _)| refusal)?;
         }
         offload_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
@@ -264,11 +274,10 @@ pub(crate) async fn handle(
     let pending = Arc::clone(&turn.pending);
     for (topic, (key, partitions)) in names.iter().zip(&topics) {
         for partition in partitions {
-            let follows = sender_of(*key, partition).is_some_and(|batch| pending.enter(batch));
+            let follows = sender_of(*key, partition)
+                .is_some_and(|(sender, sequence)| pending.enter(sender, sequence));
             let proposed = match &call {
-                Ok(call) => {
-                    batches.propose((&turn, context, call), topic, partition, follows).await
-                }
+                Ok(call) => batches.propose(&turn, context, call, topic, partition, follows).await,
                 Err(failure) => Err(failure.clone()),
             };
             // A small batch can be much work if it is compressed, but then it fills the window or fails.
@@ -305,8 +314,19 @@ pub(crate) async fn handle(
         context.log_refusal("Produce", refused);
         return Err(ACKS_ZERO_FAILED);
     }
-    let mut outcomes = batches.outcomes.into_iter();
-    response.array(&topics, |response, (topic, partitions)| {
+    write_response(context, &topics, batches.outcomes, response);
+    Ok(())
+}
+
+/// Writes the outcome of each batch, and how long the producer should pause.
+fn write_response(
+    context: &Context,
+    topics: &[(TopicKey<'_>, Vec<(i32, Bytes)>)],
+    outcomes: Vec<BatchOutcome>,
+    response: &mut Writer,
+) {
+    let mut outcomes = outcomes.into_iter();
+    response.array(topics, |response, (topic, partitions)| {
         topic.write(response);
         response.array(partitions.iter().zip(&mut outcomes), |response, ((index, _), outcome)| {
             response.i32(*index);
@@ -321,7 +341,6 @@ pub(crate) async fn handle(
         response.i32(delay.min(THROTTLE_MAX).as_millis() as i32);
     }
     response.tags();
-    Ok(())
 }
 
 pub(crate) fn write_outcome(version: i16, outcome: &BatchOutcome, response: &mut Writer) {

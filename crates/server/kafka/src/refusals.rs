@@ -33,7 +33,9 @@ impl RefusalLog {
     pub(crate) fn log(
         &self,
         api: &str,
-        (client_id, user, caller): (&str, &str, &Caller),
+        client_id: &str,
+        user: &str,
+        caller: &Caller,
         Refused { topic, failure }: &Refused,
     ) {
         let Some(omitted) = self.pass(failure.code.0) else { return };

@@ -38,9 +38,9 @@ const LOGGED_ID_BYTES_MAX: usize = 128;
 /// The gRPC code of a request that got no response.
 const CANCELLED: usize = 1;
 
-pub(crate) const UNAUTHENTICATED: Malformed = Malformed("the client has no valid credential");
+pub(crate) const UNAUTHENTICATED: Malformed = Malformed::new("the client has no valid credential");
 
-pub(crate) const NO_MEMORY: Malformed = Malformed("the node has no memory for a response");
+pub(crate) const NO_MEMORY: Malformed = Malformed::new("the node has no memory for a response");
 
 /// What the connections of a listener share.
 pub(crate) struct ListenerShared {
@@ -97,7 +97,7 @@ pub(crate) struct Header {
     pub(crate) version: i16,
     correlation_id: i32,
     client_id: String,
-    /// What follows the header.
+    /// The bytes after the header.
     body: Bytes,
     /// Whether a Produce request waits while it exceeds its namespace's rate.
     pub(crate) is_paced: bool,
@@ -110,10 +110,10 @@ impl Header {
         let version = reader.i16()?;
         let correlation_id = reader.i32()?;
         let index = APIS.iter().position(|row| row.key == key);
-        let index = index.ok_or(Malformed("the request's API is not supported"))?;
+        let index = index.ok_or(Malformed::new("the request's API is not supported"))?;
         let row = &APIS[index];
         if !row.versions.contains(&version) && !matches!(row.route, Route::ApiVersions) {
-            return Err(Malformed("the request's version is not supported"));
+            return Err(Malformed::new("the request's version is not supported"));
         }
         let client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
         reader.is_flexible = version >= row.flexible;
@@ -247,7 +247,7 @@ impl Request {
 /// Runs a handler; that of an admitted request within its deadline.
 pub(crate) async fn run(ticket: Option<Ticket>, handling: HandlerFuture<'_>) -> Decoded<()> {
     let Some(ticket) = ticket else { return handling.await };
-    let ended = Malformed("the request's deadline has passed, or the node is shutting down");
+    let ended = Malformed::new("the request's deadline has passed, or the node is shutting down");
     ticket.run(handling, Result::is_err).await.unwrap_or(Err(ended))
 }
 
@@ -274,8 +274,7 @@ async fn admitted(
                 if !(is_produce && header.is_paced) {
                     return Ok((call, ticket, false));
                 }
-                match produce::admit_first(api.kafka(), (header.version, header.body()), &call)
-                    .await
+                match produce::admit_first(api.kafka(), header.version, header.body(), &call).await
                 {
                     // The request waits without its ticket, so that it takes no slot from others.
                     Err(Some(retry)) if retry <= limit => retry,

@@ -150,14 +150,14 @@ impl Login {
         if reason.is_some_and(|reason| is_transient(reason) || is_outcome_unknown(reason))
             || reason == Some(Reason::DataLost)
         {
-            return Err(Malformed("this node cannot check a credential now"));
+            return Err(Malformed::new("this node cannot check a credential now"));
         }
         response.code(if reply.is_ok() { Code::NONE } else { failure });
         response.nullable_string(reply.as_ref().err().map(|refusal| &*refusal.message));
         response.bytes(reply.as_deref().unwrap_or_default().as_bytes());
         if context.version >= 1 {
             // With 0, the client never logs in again.
-            let lifetime = self.lifetime.filter(|_| matches!(self.state, SaslState::Done));
+            let lifetime = if matches!(self.state, SaslState::Done) { self.lifetime } else { None };
             let millis = lifetime.map_or(0, |span| span.as_millis().max(1));
             response.i64(millis.try_into().unwrap_or(0));
         }
@@ -234,7 +234,8 @@ impl Login {
             return Err(context.api.deny("/kafka", &context.caller, denial));
         }
         // A client has no successor for a token of the cluster itself.
-        self.lifetime = login.valid_for.filter(|_| !matches!(login.principal, Principal::Token(_)));
+        self.lifetime =
+            if matches!(login.principal, Principal::Token(_)) { None } else { login.valid_for };
         Ok(login.principal)
     }
 }
@@ -253,7 +254,7 @@ pub(crate) fn bare(response: Vec<u8>) -> Decoded<Vec<u8>> {
     let mut reader = Reader::new(&response, false);
     reader.take(8)?;
     if (reader.i16()?, reader.nullable_string()?) != (0, None) {
-        return Err(Malformed("the login has failed"));
+        return Err(Malformed::new("the login has failed"));
     }
     Ok(reader.rest().to_vec())
 }

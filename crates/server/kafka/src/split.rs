@@ -65,7 +65,7 @@ impl Split {
         let mut split = Self { bytes_left: size, elements_left: ELEMENTS_MAX, ..Self::default() };
         let header: [u8; 8] = split.fixed(input).await?;
         let [0, 0, 0, version @ 3..=13, correlation_id @ ..] = header else {
-            return Err(Malformed("a request is too large"));
+            return Err(Malformed::beyond_limit("a request is too large"));
         };
         // The client's id has the old form in all versions.
         let _client = split.string(input).await?;
@@ -103,7 +103,7 @@ impl Split {
                 self.tags(input).await?;
                 known.tags();
             } else if self.partitions_left == 0 {
-                self.topics_left = self.topics_left - 1;
+                self.topics_left -= 1;
                 self.is_in_topic = true;
                 self.topic = if self.version >= WITH_IDS {
                     self.fixed::<16>(input).await?.to_vec()
@@ -114,7 +114,7 @@ impl Split {
                 known.buffer.extend_from_slice(&self.topic);
                 known.count(self.partitions_left);
             } else {
-                self.partitions_left = self.partitions_left - 1;
+                self.partitions_left -= 1;
                 self.is_in_partition = true;
                 let index: [u8; 4] = self.fixed(input).await?;
                 let size = self.length::<4>(input).await?;
@@ -134,7 +134,10 @@ impl Split {
                 let failure = batch::too_many_bytes(memory.message_bytes_max());
                 let key = Bytes::copy_from_slice(&self.topic);
                 let name = Reader::new(&key, self.response.is_flexible).string().ok();
-                let topic = name.filter(|_| self.version < WITH_IDS).unwrap_or_default().to_owned();
+                let topic = match name {
+                    Some(name) if self.version < WITH_IDS => name.to_owned(),
+                    _ => String::new(),
+                };
                 self.refused = Some(Refused { topic, failure: failure.clone() });
                 write_outcome(self.version, &Err(failure), &mut known);
             }
@@ -203,7 +206,7 @@ impl Split {
 
     fn spend(&mut self, bytes: usize) -> Decoded<()> {
         let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left = left.ok_or(Malformed("a field is incomplete"))?;
+        self.bytes_left = left.ok_or(Malformed::new("a field is incomplete"))?;
         Ok(())
     }
 
@@ -226,7 +229,7 @@ impl Split {
                 return Ok(value);
             }
         }
-        Err(Malformed("a varint is too long"))
+        Err(Malformed::new("a varint is too long"))
     }
 
     /// A length that has `N` bytes unless the version is flexible; null counts as 0.
@@ -243,7 +246,8 @@ impl Split {
 
     fn spend_elements(&mut self, count: usize) -> Decoded<usize> {
         let left = self.elements_left.checked_sub(count);
-        self.elements_left = left.ok_or(Malformed("the request has too many elements"))?;
+        self.elements_left =
+            left.ok_or(Malformed::beyond_limit("the request has too many elements"))?;
         Ok(count)
     }
 
@@ -267,7 +271,7 @@ impl Split {
     /// A string after its length.
     async fn string(&mut self, input: &mut (impl AsyncRead + Unpin)) -> Decoded<Vec<u8>> {
         let size = self.length::<2>(input).await?;
-        let short = i16::try_from(size).map_err(|_| Malformed("a string is too long"))?;
+        let short = i16::try_from(size).map_err(|_| Malformed::new("a string is too long"))?;
         let mut length = self.writer(Vec::new());
         if length.is_flexible {
             length.count(size)

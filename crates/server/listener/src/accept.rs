@@ -107,7 +107,7 @@ impl Listener {
             let mut closed: Option<(Instant, Duration)> = None;
             loop {
                 let reconnect_at = closed.map(|(since, length)| since + length);
-                let reconnect_at = reconnect_at.filter(|_| !has_sticky_clients);
+                let reconnect_at = if has_sticky_clients { None } else { reconnect_at };
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => break,

@@ -122,7 +122,7 @@ pub(crate) struct Incoming {
     held: RequestMemory,
     /// The start of a message.
     partial: Vec<u8>,
-    /// What [`Incoming::receive`] has read.
+    /// The bytes that [`Incoming::receive`] has read.
     received: Option<Bytes>,
     /// Whether the body had a large message.
     large: bool,
@@ -234,7 +234,7 @@ pub(crate) struct Outgoing {
 impl Outgoing {
     pub(crate) fn of(buffers: Buffers, body: Body, permit: Option<Arc<Permit>>) -> Self {
         // The request layer enforces the deadlines of its own streams.
-        let due = buffers.due.filter(|_| buffers.kind.is_exempt());
+        let due = if buffers.kind.is_exempt() { buffers.due } else { None };
         let body = deadline::Held::Here(body);
         let mut outgoing = Self {
             protocol: buffers.protocol,
@@ -374,7 +374,7 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-/// The same bytes, with a permit that is released when the last reference is dropped.
+/// Attaches a permit to `bytes`. It is released when their last reference is dropped.
 #[must_use]
 pub fn counted(bytes: Bytes, held: Permit) -> Bytes {
     struct Counted(Bytes, #[expect(dead_code, reason = "it is held")] Permit);

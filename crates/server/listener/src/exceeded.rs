@@ -4,16 +4,13 @@
 //! one from before the request is decoded, so a new limit needs no code. Of many refusals, only some
 //! are logged and the others counted.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
 use http::HeaderMap;
 use tonic::{Code, Status};
 
 use quorate_api::Refusal;
 use quorate_proto::{command::v1::Reason, status::to_refusal};
-use quorate_resilience::rate_limit::{Config, RateLimiter};
 use quorate_runtime::Clock;
-use quorate_types::Duration;
+use quorate_types::LogLimit;
 
 /// The trailer with the name of the limit, in a protocol whose errors have no details.
 pub const LIMIT_KEY: &str = "quorate-limit";
@@ -25,7 +22,10 @@ pub const MESSAGE_KEY: &str = "quorate-message";
 pub const OPERATIONS_LIMIT: &str = "operations of a transaction";
 
 /// How often a line may be written.
-const LINES: Config = Config { rate: 1, period: Duration::from_secs(1), burst: 20 };
+const LINES_PER_SECOND: u32 = 1;
+
+/// How many lines may be written at once.
+const LINES_BURST: u32 = 20;
 
 /// The name of the limit that a request has exceeded; `None` for any other refusal. Unless the refusal
 /// has a better one, that is the setting in its message, or else the message's subject.
@@ -59,15 +59,12 @@ pub fn limit_name(refusal: &Refusal) -> Option<&str> {
 #[derive(Debug)]
 pub(crate) struct ExceededLog {
     clock: Clock,
-    lines: RateLimiter,
-    /// The number of omitted lines since the last written one.
-    left_out: AtomicU64,
+    lines: LogLimit,
 }
 
 impl Default for ExceededLog {
     fn default() -> Self {
-        let lines = RateLimiter::new(LINES.validate().expect("these settings are valid"));
-        Self { clock: Clock::start(), lines, left_out: 0.into() }
+        Self { clock: Clock::start(), lines: LogLimit::new(LINES_PER_SECOND, LINES_BURST) }
     }
 }
 
@@ -86,11 +83,8 @@ impl ExceededLog {
     }
 
     fn write(&self, method: &str, limit: &str, reason: Option<&str>) {
-        if self.lines.try_take(1, self.clock.now()).is_err() {
-            self.left_out.fetch_add(1, Relaxed);
-            return;
-        }
-        let left_out = Some(self.left_out.swap(0, Relaxed)).filter(|count| *count > 0);
+        let Some(omitted) = self.lines.pass(self.clock.now()) else { return };
+        let left_out = (omitted > 0).then_some(omitted);
         tracing::warn!(method, limit, reason, left_out, "a request exceeds a limit");
     }
 }

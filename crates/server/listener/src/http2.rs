@@ -74,7 +74,8 @@ struct Shared {
 pub(crate) async fn serve(
     connection: Connection,
     handler: &dyn Handler,
-    (limits, admission): (&ConnectionLimits, &Admission),
+    limits: &ConnectionLimits,
+    admission: &Admission,
     stop: impl Future,
 ) -> Result<(), h2::Error> {
     let shared = Arc::new(Shared {

@@ -37,4 +37,4 @@ pub use requests::{
 pub use responses::{Pacing, Responses, StreamPart, streamed, streamed_parts};
 pub use router::{Handler, ResponseFuture, Services, parts};
 pub use shape::{NATIVE_PROTOS, PREFIX_BYTES, Protos, scanned};
-pub use spans::Spans;
+pub use spans::{Spans, SpansError};

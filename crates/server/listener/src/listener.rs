@@ -56,8 +56,8 @@ impl Server {
         let caller = connection.caller().clone();
         let stop = end.run_until_cancelled(caller.expired());
         let served = if is_http2 {
-            let limits = (&self.limits, &self.admission);
-            let served = http2::serve(connection, &*self.handler, limits, stop);
+            let served =
+                http2::serve(connection, &*self.handler, &self.limits, &self.admission, stop);
             served.await.map_err(|error| error.to_string())
         } else {
             self.serve_http1(connection, stop).await.map_err(|error| error.to_string())

@@ -82,7 +82,7 @@ struct Queue {
     tail: Vec<u8>,
     bytes: usize,
     held: Option<Permit>,
-    /// What follows the bytes, once it is known.
+    /// How the body has ended; `None` until that is known.
     end: Option<Result<(), Status>>,
     reader: Option<Waker>,
 }

@@ -31,8 +31,8 @@ use crate::{
     spans::Spans,
 };
 use quorate_api::{
-    Activity, Admission, Api, Arrival, Class, Kind, Operation, OverloadCause, Principal, Refusal,
-    Rejection,
+    Activity, Admission, Api, Arrival, Call, Class, Kind, Operation, OverloadCause, Principal,
+    Refusal, Rejection,
 };
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
@@ -167,17 +167,12 @@ impl Requests {
             // So the first calls of a user count as a user's, and a token counts on a public call.
             api.recognize(&principal, &connection);
         }
-        let guest = request.extensions().get::<Principal>();
-        let admitted = self.admission.admit(Arrival {
-            operation,
-            principal: guest
-                .filter(|_| principal == Principal::Anonymous)
-                .cloned()
-                .unwrap_or(principal),
-            connection: Some(connection),
-            timeout,
-        });
-        let (admitted, mut ticket) = match admitted {
+        let principal = match request.extensions().get::<Principal>() {
+            Some(guest) if principal == Principal::Anonymous => guest.clone(),
+            _ => principal,
+        };
+        let arrival = Arrival { operation, principal, connection: Some(connection), timeout };
+        let (admitted, mut ticket) = match self.admission.admit(arrival) {
             Ok(admitted) => admitted,
             Err(rejection) => {
                 let response = self.reject(rejection);
@@ -192,7 +187,7 @@ impl Requests {
         let buffers = Buffers::of(protocol, &admitted, &ticket);
         let (mut request, held) = buffers.count_request(request);
         // No task of the request layer holds the permit of such a stream, so the response does.
-        let permit = ticket.permit().filter(|_| operation.kind.is_exempt());
+        let permit = if operation.kind.is_exempt() { ticket.permit() } else { None };
         let this = Arc::clone(self);
         Box::pin(async move {
             let serve = async {
@@ -204,13 +199,7 @@ impl Requests {
                     let received = ticket.receive(&mut call, request.body_mut().receive());
                     received.await.map_err(protocol.status)??;
                 }
-                if let Some(origins) = request.headers().get(CLUSTER_ID) {
-                    call.set_origins(origins.as_bytes());
-                }
-                call.is_base = request.headers().contains_key(quorate_proto::BASE_KEY);
-                let wait = request.headers().get(VIEW_WAIT);
-                let wait_ms = wait.and_then(|wait| wait.to_str().ok()?.parse::<u64>().ok());
-                call.view_wait = wait_ms.map(core::time::Duration::from_millis);
+                Self::read_options(request.headers(), &mut call);
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
@@ -239,6 +228,17 @@ impl Requests {
         })
     }
 
+    /// Sets the options of a call that arrive as headers.
+    fn read_options(headers: &HeaderMap, call: &mut Call) {
+        if let Some(origins) = headers.get(CLUSTER_ID) {
+            call.set_origins(origins.as_bytes());
+        }
+        call.is_base = headers.contains_key(quorate_proto::BASE_KEY);
+        let wait = headers.get(VIEW_WAIT);
+        let wait_ms = wait.and_then(|wait| wait.to_str().ok()?.parse::<u64>().ok());
+        call.view_wait = wait_ms.map(core::time::Duration::from_millis);
+    }
+
     /// Adds the cluster's id, by which a client notices a restore.
     fn name_cluster(&self, headers: &mut HeaderMap) {
         let known = self.cluster_id.get().or_else(|| {
@@ -252,7 +252,7 @@ impl Requests {
 
     fn principal(&self, headers: &HeaderMap, connection: &Caller) -> Principal {
         let credential = (self.protocol.credential)(headers).map(HeaderValue::as_bytes);
-        let api = self.api.as_ref().filter(|_| self.protocol.has_passwords);
+        let api = if self.protocol.has_passwords { self.api.as_ref() } else { None };
         let login = api.and_then(|api| api.login_principal(credential?, connection));
         login.unwrap_or_else(|| Principal::of(credential, connection))
     }

@@ -29,7 +29,7 @@ pub const fn wait(path: &'static str, class: Class, permission: Permission) -> O
     Operation::new(path, Kind::Wait, class, permission)
 }
 
-/// The same, but a drain ends it at once.
+/// As [`wait`], but a drain ends the call at once.
 #[must_use]
 pub const fn interruptible_wait(
     path: &'static str,

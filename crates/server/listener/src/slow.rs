@@ -11,12 +11,14 @@ use tonic::Code;
 use quorate_api::Kind;
 use quorate_metrics::{MethodMetrics, Metrics, Trace};
 use quorate_proto::TraceParent;
-use quorate_resilience::rate_limit::{Config, RateLimiter};
 use quorate_runtime::Clock;
-use quorate_types::Duration;
+use quorate_types::{Duration, LogLimit};
 
 /// How often a line may be written.
-const LINES: Config = Config { rate: 10, period: Duration::from_secs(1), burst: 10 };
+const LINES_PER_SECOND: u32 = 10;
+
+/// How many lines may be written at once.
+const LINES_BURST: u32 = 10;
 
 /// A completed request.
 #[derive(Debug)]
@@ -48,8 +50,10 @@ impl FinishedRequest<'_> {
     /// The time of this node's own disk, in parallel with replication: until the batch was
     /// complete, and for its write and fsync.
     pub(crate) fn disk(&self, metrics: &Metrics) -> Option<(Duration, Duration)> {
-        let here = self.trace.forwarded_to == 0 && self.trace.confirm.is_none();
-        let handed = self.trace.sent.filter(|_| here)?;
+        if self.trace.forwarded_to != 0 || self.trace.confirm.is_some() {
+            return None;
+        }
+        let handed = self.trace.sent?;
         let batch = metrics.wal_batch_at(handed)?;
         Some((batch.append.saturating_sub(handed.since(batch.handed)), batch.fsync))
     }
@@ -97,16 +101,14 @@ pub(crate) struct SlowLog {
     /// In nanoseconds; zero disables logging.
     threshold: AtomicU64,
     clock: Clock,
-    lines: RateLimiter,
-    /// The number of omitted lines since the last written one.
-    left_out: AtomicU64,
+    lines: LogLimit,
 }
 
 impl SlowLog {
     /// Logs requests that take at least this long; zero disables it.
     pub(crate) fn new(threshold: Duration) -> Self {
-        let lines = RateLimiter::new(LINES.validate().expect("these settings are valid"));
-        let log = Self { threshold: 0.into(), clock: Clock::start(), lines, left_out: 0.into() };
+        let lines = LogLimit::new(LINES_PER_SECOND, LINES_BURST);
+        let log = Self { threshold: 0.into(), clock: Clock::start(), lines };
         log.set_threshold(threshold);
         log
     }
@@ -129,19 +131,9 @@ impl SlowLog {
         if long {
             return;
         }
-        if let Some(left_out) = self.take_line(self.clock.now()) {
+        if let Some(left_out) = self.lines.pass(self.clock.now()) {
             write(metrics, ended, left_out);
         }
-    }
-
-    /// Whether another line may be logged; if so, the number of lines that were omitted since the
-    /// last one.
-    fn take_line(&self, now: quorate_types::Instant) -> Option<u64> {
-        if self.lines.try_take(1, now).is_ok() {
-            return Some(self.left_out.swap(0, Relaxed));
-        }
-        self.left_out.fetch_add(1, Relaxed);
-        None
     }
 }
 
@@ -338,10 +330,10 @@ mod tests {
     #[test]
     fn of_a_flood_some_are_logged_and_the_others_counted() {
         let (log, now) = (SlowLog::new(Duration::ZERO), Stamp::ZERO);
-        let reported = (0..25).filter(|_| log.take_line(now).is_some()).count();
+        let reported = (0..25).filter(|_| log.lines.pass(now).is_some()).count();
         assert_eq!(reported, 10);
         let later = now.after(Duration::from_secs(1));
-        assert_eq!(log.take_line(later), Some(15));
-        assert_eq!(log.take_line(later), Some(0));
+        assert_eq!(log.lines.pass(later), Some(15));
+        assert_eq!(log.lines.pass(later), Some(0));
     }
 }

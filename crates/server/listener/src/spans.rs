@@ -8,6 +8,17 @@ use crate::slow::FinishedRequest;
 use quorate_metrics::Metrics;
 use quorate_types::NodeId;
 
+/// Why spans cannot be exported.
+#[derive(Debug, thiserror::Error)]
+pub enum SpansError {
+    /// The program was built without the feature `otel`.
+    #[error("node {0} was built without OpenTelemetry")]
+    Unsupported(NodeId),
+    /// The exporter rejects its settings, for this reason.
+    #[error("{0}")]
+    Exporter(String),
+}
+
 /// Exports spans. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Spans {
@@ -21,14 +32,14 @@ impl Spans {
     ///
     /// # Errors
     /// Why there can be no exporter, as in a build without the feature `otel`.
-    pub fn open(endpoint: &str, node: NodeId) -> Result<Self, String> {
+    pub fn open(endpoint: &str, node: NodeId) -> Result<Self, SpansError> {
         if endpoint.is_empty() {
             return Ok(Self::default());
         }
         #[cfg(feature = "otel")]
         return Ok(Self { exporter: Some(otel::Exporter::open(endpoint, node)?.into()) });
         #[cfg(not(feature = "otel"))]
-        Err(format!("node {node} was built without OpenTelemetry"))
+        Err(SpansError::Unsupported(node))
     }
 
     /// Creates the spans of a completed request.
@@ -90,9 +101,10 @@ mod otel {
     }
 
     impl Exporter {
-        pub(super) fn open(endpoint: &str, node: NodeId) -> Result<Self, String> {
+        pub(super) fn open(endpoint: &str, node: NodeId) -> Result<Self, super::SpansError> {
             let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
-            let exporter = exporter.map_err(|error| error.to_string())?;
+            let exporter =
+                exporter.map_err(|error| super::SpansError::Exporter(error.to_string()))?;
             let mut resource = Resource::builder()
                 .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
                 .with_attribute(KeyValue::new("service.instance.id", node.to_string()));

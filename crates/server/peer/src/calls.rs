@@ -128,10 +128,11 @@ pub(crate) async fn node_status(
 pub(crate) fn send_repair(shared: &Arc<TransportShared>, to: NodeId, mut message: RepairRequest) {
     let started = shared.started.load();
     let (Some(started), Some(link)) = (started.as_ref(), shared.link(to)) else { return };
-    let channel = link.control().filter(|_| link.calls.available_permits() > VOTE_PERMITS);
-    let (Some(channel), Ok(permit)) = (channel, Arc::clone(&link.calls).try_acquire_owned()) else {
+    if link.calls.available_permits() <= VOTE_PERMITS {
         return;
-    };
+    }
+    let Some(channel) = link.control() else { return };
+    let Ok(permit) = Arc::clone(&link.calls).try_acquire_owned() else { return };
     message.identity = Some(shared.directory.identity(to));
     let context = Arc::clone(shared);
     let call = async move {

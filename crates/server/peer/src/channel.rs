@@ -41,15 +41,28 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit for looking up a name in [`connect`].
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Why [`connect`] has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The name was not resolved, for this reason.
+    #[error("{0}")]
+    Lookup(String),
+    /// No address has accepted the connection. There is one reason for each.
+    #[error("{}", .0.join("; "))]
+    Unreachable(Vec<String>),
+}
+
 /// Connects to a peer listener at `host:port`, with TLS if certificates are configured. It is for a
 /// node that is no member yet: it waits for DNS, and accepts any of the host's addresses.
 ///
 /// # Errors
-/// A description of the failure, within 12 s.
-pub async fn connect(name: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
-    let addresses = timeout(LOOKUP_TIMEOUT, names::lookup(name)).await;
+/// If the lookup or all addresses fail, within 12 s.
+pub async fn connect(name: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, ConnectError> {
+    let Ok(addresses) = timeout(LOOKUP_TIMEOUT, names::lookup(name)).await else {
+        return Err(ConnectError::Lookup(names::too_slow(name)));
+    };
     let mut attempts = JoinSet::new();
-    for address in addresses.map_err(|_| names::too_slow(name))?? {
+    for address in addresses.map_err(ConnectError::Lookup)? {
         let name = name.to_owned();
         let tls = tls.cloned();
         attempts.spawn(async move { connect_to(address, &name, tls.as_ref()).await });
@@ -61,7 +74,7 @@ pub async fn connect(name: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, Stri
             Err(reason) => reasons.push(reason),
         }
     }
-    Err(reasons.join("; "))
+    Err(ConnectError::Unreachable(reasons))
 }
 
 /// Connects to one address of `host:port`. With TLS, the certificate must be valid for that host.

@@ -70,7 +70,7 @@ pub(crate) async fn find(
     let mut callbacks = link.callbacks.subscribe();
     let port = port_of_name(&attempts.name);
     let last_good = lock(&shared.last_good).get(&link.peer).copied();
-    attempts.dial(last_good.filter(|_| port.is_some()));
+    attempts.dial(if port.is_some() { last_good } else { None });
     let began = Instant::now();
     let mut falls_back = false;
     let mut has_asked = false;

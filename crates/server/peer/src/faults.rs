@@ -275,10 +275,10 @@ impl LinkFaults {
     /// The active rules with their numbers and remaining time.
     pub(crate) fn rules(&mut self, now: Instant) -> Vec<(u64, Rule, Duration)> {
         self.expire(now);
-        let row = |(number, active): (&u64, &ActiveRule)| {
-            (*number, active.rule.clone(), active.until.since(now))
-        };
-        self.rules.iter().map(row).collect()
+        self.rules
+            .iter()
+            .map(|(number, active)| (*number, active.rule.clone(), active.until.since(now)))
+            .collect()
     }
 
     /// The effects of all faults so far, including ended ones.

@@ -158,8 +158,10 @@ impl Reads {
             Answer::Refused(refused) => {
                 let code = Code::from_i32(refused.code);
                 let status = Status::with_details(code, refused.message, refused.details);
-                let refusal = to_refusal(&status).filter(|_| is_request_error(code));
-                refusal.map(Err).ok_or_else(|| text(&status))
+                match to_refusal(&status) {
+                    Some(refusal) if is_request_error(code) => Ok(Err(refusal)),
+                    _ => Err(text(&status)),
+                }
             }
         }
     }

@@ -30,12 +30,13 @@ const LINGER: Duration = Duration::from_secs(2);
 pub(crate) async fn appends(
     shared: Arc<TransportShared>,
     inbox: Arc<dyn Inbox>,
-    (named, connection): (Option<NodeId>, Caller),
+    named: Option<NodeId>,
+    connection: Caller,
     mut requests: Streaming<AppendEntriesRequest>,
     responses: mpsc::Sender<AppendResult>,
 ) {
     let Some(first) = next(&shared, named, &mut requests).await else { return };
-    let from = match shared.directory.check(first.identity.as_ref()) {
+    let from = match shared.directory.check(first.identity.as_ref()).map_err(String::from) {
         Ok(from) => from,
         Err(reason) => {
             refuse(&shared, &*inbox, first.identity.as_ref(), reason, &responses).await;
@@ -52,7 +53,7 @@ pub(crate) async fn appends(
     loop {
         let sender = request.identity.as_ref().map(|identity| identity.from_node);
         let parsed = if sender == Some(from.value()) {
-            wire::append_request_from_pb(&request)
+            wire::append_request_from_pb(&request).map_err(|error| error.to_string())
         } else {
             Err(format!("the stream of node {from} contains a message from another node"))
         };
@@ -156,8 +157,9 @@ async fn receive<T>(
     message: impl Future<Output = Result<Option<T>, Status>>,
 ) -> Option<T> {
     let message = async {
-        let Some(from) = from.filter(|_| shared.options.lab.is_some()) else {
-            return Some(message.await);
+        let from = match from {
+            Some(from) if shared.options.lab.is_some() => from,
+            _ => return Some(message.await),
         };
         select! {
             () = shared.cut(from, Flow::From) => None,

@@ -281,7 +281,8 @@ impl LaneTask {
                 self.shared.expect(peer, response.identity.as_ref())?;
                 introduced = true;
             }
-            let message = wire::append_response_from_pb(&response)?;
+            let message =
+                wire::append_response_from_pb(&response).map_err(|error| error.to_string())?;
             self.shared.deliver(&self.inbox, peer, message);
         }
         Ok(())

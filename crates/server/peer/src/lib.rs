@@ -31,7 +31,7 @@ mod snapshot;
 mod tests;
 mod transport;
 
-pub use channel::{connect, text};
+pub use channel::{ConnectError, connect, text};
 pub use lab::LinkLab;
 pub use lab_service::Lab;
 pub use listener::{PeerRoutes, serve};

@@ -18,7 +18,10 @@ pub(crate) fn refuse_removed(directory: &Directory, caller: &Identity) -> Result
     let from = NodeId::new(caller.from_node);
     let cluster =
         directory.cluster_id().filter(|ours| ClusterId::parse(&caller.cluster_id) == Some(*ours));
-    let Some(cluster) = cluster.filter(|_| directory.has_left(from)) else { return Ok(()) };
+    let Some(cluster) = cluster else { return Ok(()) };
+    if !directory.has_left(from) {
+        return Ok(());
+    }
     let mut refusal = Status::failed_precondition(format!("node {from} was removed"));
     let value = cluster.to_string().parse().expect("a UUID is plain ASCII");
     refusal.metadata_mut().insert(REMOVED_METADATA, value);

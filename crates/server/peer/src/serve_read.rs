@@ -39,7 +39,7 @@ pub(crate) async fn answer(
     };
     // This is a client's work, which must not delay heartbeats.
     let read = clients.spawn(async move {
-        api.read_for((from, client), &request.method, request.message, limit)
+        api.read_for(from, client, &request.method, request.message, limit)
             .await
             .map_err(Status::from)
     });

@@ -98,9 +98,11 @@ impl PeerService {
         }
         let identity = self.identity(request.identity.as_ref());
         let parked = self.shared.votes.park();
-        let checked = self.shared.directory.check(request.identity.as_ref());
+        let checked = self.shared.directory.check(request.identity.as_ref()).map_err(String::from);
         let parsed = checked.and_then(|from| {
-            wire::vote_request_from_pb(request, parked.call).map(|vote| (from, vote))
+            wire::vote_request_from_pb(request, parked.call)
+                .map(|vote| (from, vote))
+                .map_err(|error| error.to_string())
         });
         let (from, vote) = match parsed {
             Ok(parsed) => parsed,
@@ -181,7 +183,7 @@ impl RaftService for PeerService {
         {
             connection.admit_for_one_call(permit);
         }
-        let reader = inbound::appends(shared, inbox, (named, connection), requests, sender.clone());
+        let reader = inbound::appends(shared, inbox, named, connection, requests, sender.clone());
         self.shared
             .tasks
             .spawn(boxed(members::run_until_removed(directory, named, sender, reader)));
@@ -257,9 +259,11 @@ impl RaftService for PeerService {
     ) -> Result<Response<TimeoutNowResponse>, Status> {
         let inbox = self.inbox()?;
         let request = request.get_ref();
-        let checked = self.shared.directory.check(request.identity.as_ref());
-        let parsed =
-            checked.and_then(|from| wire::timeout_now_from_pb(request).map(|order| (from, order)));
+        let checked = self.shared.directory.check(request.identity.as_ref()).map_err(String::from);
+        let parsed = checked.and_then(|from| {
+            let order = wire::timeout_now_from_pb(request).map_err(|error| error.to_string())?;
+            Ok((from, order))
+        });
         let accepted = match parsed {
             Ok((from, order)) => {
                 if self.shared.rejects(from, Flow::From) {
@@ -295,7 +299,7 @@ impl RaftService for PeerService {
         let inbox = self.inbox()?;
         let level = inbox.status().feature_level;
         let support = quorate_replica::Support::from(request.levels);
-        let checked = match directory.check(Some(&identity)) {
+        let checked = match directory.check(Some(&identity)).map_err(String::from) {
             Ok(from) if support.is_obsolete() => Err(obsolete_peer(from)),
             Ok(from) if support.supported < level => Err(format!(
                 "the cluster has feature level {level}, but node {from} supports only levels up to \

@@ -134,13 +134,20 @@ pub struct ViewReader {
     /// The position from which the result is no longer partial, once it is known.
     whole_from: Option<u64>,
     /// [`summary`] at the last read.
-    seen: (u64, bool),
+    seen: Summary,
 }
 
-/// The number of all changes, and whether a view is paused.
-fn summary(states: &[ViewState]) -> (u64, bool) {
+/// The state of all views, reduced to what shows that there is news.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Summary {
+    /// The number of all changes.
+    changes: u64,
+    is_any_paused: bool,
+}
+
+fn summary(states: &[ViewState]) -> Summary {
     let changes = states.iter().map(|state| state.next_change).sum();
-    (changes, states.iter().any(|state| state.paused.is_some()))
+    Summary { changes, is_any_paused: states.iter().any(|state| state.paused.is_some()) }
 }
 
 /// The position that all views include; `None` until they are ready.
@@ -191,10 +198,11 @@ impl ViewReader {
         has_events: bool,
     ) -> Result<bool, StoreError> {
         let Ok(states) = self.states(view)? else { return Ok(true) };
-        let is_unread =
-            |(state, cursor): (&ViewState, &ViewCursor)| cursor.next_change < state.next_change;
-        let waits =
-            has_events || self.is_partial() || states.iter().zip(&self.cursors).any(is_unread);
+        let has_unread = states
+            .iter()
+            .zip(&self.cursors)
+            .any(|(state, cursor)| cursor.next_change < state.next_change);
+        let waits = has_events || self.is_partial() || has_unread;
         Ok(limit(&states).is_some_and(|limit| {
             self.is_copying() || summary(&states) != self.seen || (waits && limit > position)
         }))
@@ -275,8 +283,9 @@ impl ViewReader {
         let is_whole = !next.is_partial();
         let becomes_whole = !is_whole && next.whole_from.is_some_and(|from| from <= through);
         batch.more |= self.is_copying() || becomes_whole;
-        batch.log_time = waiting.or(batch.log_time).min(held_at).filter(|_| unread_from.is_none());
-        batch.caught_up = is_whole && !batch.more && !next.seen.1;
+        batch.log_time =
+            if unread_from.is_none() { waiting.or(batch.log_time).min(held_at) } else { None };
+        batch.caught_up = is_whole && !batch.more && !next.seen.is_any_paused;
         Ok(Batch { position: through, views: next, ..batch })
     }
 

@@ -42,7 +42,7 @@ pub fn argument(value: &pb::Value) -> Result<Argument, Refusal> {
         Kind::UntypedValue(text) => Argument::Untyped(text),
         Kind::IntervalValue(prost_types::Duration { seconds, nanos }) => {
             let millis = i128::from(seconds) * 1_000 + i128::from(nanos / 1_000_000);
-            let millis = i64::try_from(millis).ok().filter(|_| nanos % 1_000_000 == 0);
+            let millis = if nanos % 1_000_000 == 0 { i64::try_from(millis).ok() } else { None };
             Argument::Interval(millis.ok_or_else(|| {
                 let message = format!(
                     "`interval_value` has {seconds} s and {nanos} ns; expected whole milliseconds \

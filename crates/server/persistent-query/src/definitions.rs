@@ -209,12 +209,7 @@ impl Definitions {
             Statement::Create {
                 object, name, if_not_exists, or_replace, columns, uses, ..
             } => {
-                if let Some(used) = uses.iter().find(|name| self.local(name).is_some()) {
-                    return Err(invalid_sql(at_start(format!(
-                        "a stored view cannot read the temporary `{used}`; use CREATE TEMPORARY VIEW, \
-                         or store both"
-                    ))));
-                }
+                self.refuse_temporary(uses)?;
                 let create = self.create(sql, *object, name, columns, uses);
                 if *or_replace {
                     let members = self.replacing(sql, name, create)?;
@@ -272,6 +267,17 @@ impl Definitions {
         };
         validate(&op)?;
         Ok(Some(op))
+    }
+
+    /// Refuses a stored view that reads a temporary definition.
+    fn refuse_temporary(&self, uses: &[String]) -> Result<(), Refusal> {
+        if let Some(used) = uses.iter().find(|name| self.local(name).is_some()) {
+            return Err(invalid_sql(at_start(format!(
+                "a stored view cannot read the temporary `{used}`; use CREATE TEMPORARY VIEW, \
+                 or store both"
+            ))));
+        }
+        Ok(())
     }
 
     /// The query of an INSERT, or a materialized view. `sql` is its text, which is all or a part of `whole`.
@@ -459,7 +465,8 @@ pub fn message(
         ),
         Op::CreateDefinitions(CreateDefinitions { members, or_replace, .. }) => {
             let all = members.iter().filter_map(|member| member.definition.as_ref());
-            let Some(new) = all.clone().next().filter(|_| *or_replace || members.len() == 1) else {
+            let subject = if *or_replace || members.len() == 1 { all.clone().next() } else { None };
+            let Some(new) = subject else {
                 let names = Vec::from_iter(all.map(|member| member.name.as_str())).join(", ");
                 let some = members.iter().any(|member| member.if_not_exists);
                 return if changed {

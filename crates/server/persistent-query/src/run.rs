@@ -48,7 +48,7 @@ pub(crate) struct Run {
     pub(crate) caught_up: bool,
     /// Whether all input is processed that could be read.
     pub(crate) is_drained: bool,
-    /// What is left of the current batch.
+    /// The unprocessed rest of the current batch.
     pub(crate) batch: Option<Batch>,
     /// Where the next checkpoint to load is; `None` once all are loaded.
     pub(crate) loading: Option<u64>,
@@ -188,7 +188,7 @@ impl Run {
             let Some(item) = next.filter(|&next| next <= last).and_then(|_| batch.pop()) else {
                 return self.end_batch(&batch, until);
             };
-            let cause = next.filter(|_| matches!(item, Item::Event(_)));
+            let cause = if matches!(item, Item::Event(_)) { next } else { None };
             self.push(item).map_err(|error| self.failure(&error, cause))?;
             self.open = next;
         }
@@ -207,7 +207,8 @@ impl Run {
             Some(next) if until.is_none_or(|last| next.position <= last) => {
                 next.record_time.map(convert::millis)
             }
-            _ => batch.log_time.filter(|_| until.is_none()),
+            _ if until.is_none() => batch.log_time,
+            _ => None,
         };
         let Some(time) = log_time else { return Ok(false) };
         if self.engine.slide(time).map_err(|error| self.failure(&error, None))? {
@@ -371,7 +372,8 @@ impl Run {
         self.checkpoints = if full { 1 } else { self.checkpoints + 1 };
         self.outbox.set_state(self.engine.checkpoint(full));
         let mut progress = convert::progress(&self.engine, self.position, self.caught_up);
-        progress.log_time = convert::timestamp(self.log_time).filter(|_| self.of.is_view());
+        progress.log_time =
+            if self.of.is_view() { convert::timestamp(self.log_time) } else { None };
         CommitQuery {
             progress: Some(progress),
             full,

@@ -47,13 +47,18 @@ impl Config {
     /// # Errors
     /// If a setting is invalid; the error names the first one.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        let refuse = |wrong: bool, error| if wrong { Err(error) } else { Ok(()) };
-        refuse(self.id.is_zero(), ConfigError::NoId)?;
-        refuse(self.heartbeat_interval.is_zero(), ConfigError::NoHeartbeat)?;
-        let silence = self.heartbeat_interval.saturating_mul(2);
-        refuse(self.election_timeout_min < silence, ConfigError::ElectionTooShort)?;
-        let no_spread = self.election_timeout_max <= self.election_timeout_min;
-        refuse(no_spread, ConfigError::ElectionNotSpread)?;
+        if self.id.is_zero() {
+            return Err(ConfigError::NoId);
+        }
+        if self.heartbeat_interval.is_zero() {
+            return Err(ConfigError::NoHeartbeat);
+        }
+        if self.election_timeout_min < self.heartbeat_interval.saturating_mul(2) {
+            return Err(ConfigError::ElectionTooShort);
+        }
+        if self.election_timeout_max <= self.election_timeout_min {
+            return Err(ConfigError::ElectionNotSpread);
+        }
         let sizes = [
             self.inflight_messages_max,
             self.inflight_bytes_max,
@@ -63,7 +68,10 @@ impl Config {
             self.uncommitted_bytes_max,
             self.unapplied_bytes_max,
         ];
-        refuse(sizes.contains(&0), ConfigError::ZeroSize)
+        if sizes.contains(&0) {
+            return Err(ConfigError::ZeroSize);
+        }
+        Ok(())
     }
 }
 

@@ -67,7 +67,8 @@ impl Raft {
         request: &VoteRequest,
         ready: &mut Ready,
     ) {
-        self.learn_commit(request.committed, ready);
+        let (commit_index, commit_term) = request.committed;
+        self.learn_commit(commit_index, commit_term, ready);
         if let Err(reason) = self.check_before_term(from, request) {
             self.respond_to_vote(from, request, Err(reason), ready);
             return;
@@ -105,7 +106,8 @@ impl Raft {
             return;
         }
         self.clocks.report(from, response.clock, self.now);
-        self.learn_commit(response.committed, ready);
+        let (commit_index, commit_term) = response.committed;
+        self.learn_commit(commit_index, commit_term, ready);
         let echo = response.pre_vote && response.granted;
         if response.term > self.hard.term && !echo {
             // A rejection carries the voter's term, even that of a pre-vote (rule 7).
@@ -123,7 +125,9 @@ impl Raft {
             let has_restarted = response.unverified && campaign.trusted.contains(&from);
             plant!(UnverifiedVoteTrusted => let has_restarted = false);
             campaign.votes.entry(from).or_insert(response.granted && !has_restarted);
-            campaign.unverified.extend(response.unverified.then_some(from));
+            if response.unverified {
+                campaign.unverified.insert(from);
+            }
             campaign.outranked |= response.outranks;
             self.tally(ready);
         }
@@ -227,13 +231,16 @@ impl Raft {
     /// Reasons to reject a request before its term is considered. Such a request changes no term.
     /// The membership is no reason: the candidate may know a later one (rule 4, thesis §4.1).
     fn check_before_term(&self, from: NodeId, request: &VoteRequest) -> Result<(), &'static str> {
-        let refused = [
-            (request.term < self.hard.term, "the term is old"),
-            (request.pre_vote && request.term <= self.hard.term, "the term is old"),
-            (!request.transfer && self.has_leader(request.leader_lost), "a leader is alive"),
-            (self.has_missed_pre_vote(from, request), "restarted since the pre-vote"),
-        ];
-        refused.iter().find(|(refused, _)| *refused).map_or(Ok(()), |&(_, reason)| Err(reason))
+        if request.term < self.hard.term || (request.pre_vote && request.term == self.hard.term) {
+            return Err("the term is old");
+        }
+        if !request.transfer && self.has_leader(request.leader_lost) {
+            return Err("a leader is alive");
+        }
+        if self.has_missed_pre_vote(from, request) {
+            return Err("restarted since the pre-vote");
+        }
+        Ok(())
     }
 
     /// The candidate's log must be at least as up to date as this one (Raft §5.4.1).

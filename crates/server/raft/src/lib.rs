@@ -40,5 +40,5 @@ pub use ready::{
     Append, Apply, CampaignReason, Campaigned, Diverged, Held, Input, ProposeOutcome, ReadLog,
     ReadOutcome, Ready, RoleKind, SendSnapshot, Status, Ticket, TransferOutcome,
 };
-pub use replication::stored::Need;
+pub use replication::stored::{Need, StoredRange};
 pub use state::Raft;

@@ -45,7 +45,7 @@ impl Raft {
 
     /// Learns in an election that a membership is committed (rule 31). Without this, the member with
     /// the longest log may believe that it has no vote, while the others wait for its vote.
-    pub(crate) fn learn_commit(&mut self, (index, term): (LogIndex, Term), ready: &mut Ready) {
+    pub(crate) fn learn_commit(&mut self, index: LogIndex, term: Term, ready: &mut Ready) {
         if self.is_leader() || index <= self.hard.commit || self.log.term(index) != Some(term) {
             return;
         }

@@ -66,7 +66,7 @@ impl Raft {
         let Role::Leader(leading) = &self.role else { return false };
         let own_id = self.config.id;
         let commit = self.hard.commit;
-        let responses =
+        let responds =
             |id| leading.progress.get(&id).is_some_and(|progress| self.is_recent(progress.contact));
         let receives = |id| {
             leading.progress.get(&id).is_some_and(|member| {
@@ -77,7 +77,7 @@ impl Raft {
         };
         let is_stuck = commit < self.log.last_index()
             && !self.is_quorum(|id| id == own_id || receives(id))
-            && self.is_quorum(responses);
+            && self.is_quorum(responds);
         let since = is_stuck.then(|| leading.unreplicated_since.unwrap_or(self.now));
         if let Role::Leader(leading) = &mut self.role {
             leading.unreplicated_since = since;

@@ -119,12 +119,12 @@ impl Progress {
     /// The last index that the member has, or will have when the snapshot is installed: it needs
     /// the log after it. `None` if the member may never ask for more.
     pub(crate) fn last_held_index(&self, now: Instant, config: &Config) -> Option<LogIndex> {
-        let responses = now.since(self.contact) < config.election_timeout_max;
+        let responds = now.since(self.contact) < config.election_timeout_max;
         match self.state {
             ProgressState::Snapshot { failed: false, through, .. } => Some(through),
             ProgressState::Snapshot { failed: true, .. } => None,
             ProgressState::Probe { .. } | ProgressState::Replicate(_) => {
-                (self.has_responded && responses).then_some(self.matched)
+                (self.has_responded && responds).then_some(self.matched)
             }
         }
     }

@@ -31,7 +31,8 @@ impl Raft {
     pub(crate) fn on_forwarded_read(
         &mut self,
         ticket: Ticket,
-        (from, term): (NodeId, Term),
+        from: NodeId,
+        term: Term,
         ready: &mut Ready,
     ) {
         let confirms = |id| id == self.config.id || id == from;

@@ -92,7 +92,7 @@ impl Raft {
             }
             Input::Read { ticket } => self.on_read(ticket, ready),
             Input::ForwardedRead { ticket, from, term } => {
-                self.on_forwarded_read(ticket, (from, term), ready)
+                self.on_forwarded_read(ticket, from, term, ready)
             }
             Input::ReadIndex { term, index } => self.on_read_index(term, index, ready),
             Input::DeferCommits(defers) => self.defers_commits = defers,

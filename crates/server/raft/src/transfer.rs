@@ -11,10 +11,23 @@ use crate::{
     progress::ProgressState,
     state::{Handover, LeaderState, Role, Transfer},
 };
-use quorate_types::{NodeId, plant};
+use quorate_types::{Instant, LogIndex, NodeId, plant};
 
 /// A leader hands over after this many slow syncs in a row that the other members have outpaced.
 const OUTPACED_SYNCS_MAX: u32 = 3;
+
+/// How well a voter is suited to lead next. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct TargetRank {
+    /// The voter needs no snapshot, and reaches a quorum without this leader, which may be about to stop.
+    is_independent: bool,
+    /// The voter responds, and reaches a quorum.
+    is_usable: bool,
+    matched: LogIndex,
+    intact: bool,
+    contact: Instant,
+    id: Reverse<NodeId>,
+}
 
 impl Raft {
     /// Whether this member's last sync took 250 ms or more.
@@ -200,9 +213,7 @@ impl Raft {
         }
     }
 
-    /// The remaining voter with the longest matching log; of equals, an intact one, the one that
-    /// answered last, then the one with the smallest id. Before all that comes whether a voter reaches
-    /// a quorum, and one without this leader, which may be about to stop.
+    /// The remaining voter with the highest [`TargetRank`].
     fn best_target(&self, recent_only: bool) -> Option<NodeId> {
         let Role::Leader(leading) = &self.role else { return None };
         let voters = leading.progress.iter().filter_map(|(&id, progress)| {
@@ -212,14 +223,18 @@ impl Raft {
             let is_independent = is_usable
                 && progress.reach == Reach::WithoutLeader
                 && !matches!(progress.state, ProgressState::Snapshot { .. });
-            let log = (progress.matched, progress.intact, progress.contact);
-            (self.membership.voters.contains(&id) && (is_usable || !recent_only)).then_some((
+            if !self.membership.voters.contains(&id) || (recent_only && !is_usable) {
+                return None;
+            }
+            Some(TargetRank {
                 is_independent,
                 is_usable,
-                log,
-                Reverse(id),
-            ))
+                matched: progress.matched,
+                intact: progress.intact,
+                contact: progress.contact,
+                id: Reverse(id),
+            })
         });
-        voters.max().map(|(.., Reverse(id))| id)
+        voters.max().map(|rank| rank.id.0)
     }
 }

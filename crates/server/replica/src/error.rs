@@ -17,11 +17,7 @@ pub enum Error {
     #[error(transparent)]
     Store(StoreError),
     /// The state and the log do not match.
-    #[error(
-        "the state ends at entry {state}, but the log begins after entry {log}: part of the state \
-         was lost; {}",
-        LOST_MEMBER
-    )]
+    #[error("{}; {}", describe_gap(*.state, *.log), LOST_MEMBER)]
     Gap {
         /// The state's last entry.
         state: LogIndex,
@@ -42,9 +38,32 @@ pub enum Error {
     Fatal(String),
 }
 
+impl Error {
+    /// The text without the advice to replace the member, for damage that the node repairs.
+    #[must_use]
+    pub fn without_advice(&self) -> String {
+        match self {
+            Self::Storage(error) => error.without_advice(),
+            Self::Gap { state, log } => describe_gap(*state, *log),
+            _ => self.to_string(),
+        }
+    }
+}
+
+fn describe_gap(state: LogIndex, log: LogIndex) -> String {
+    format!(
+        "the state ends at entry {state}, but the log begins after entry {log}: part of the state \
+         was lost"
+    )
+}
+
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
-        Self::Store(storage::with_advice(error))
+        if error.is_corruption() {
+            Self::Storage(storage::Error::DamagedState(error))
+        } else {
+            Self::Store(error)
+        }
     }
 }
 

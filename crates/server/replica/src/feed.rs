@@ -148,7 +148,7 @@ pub struct FeedHead {
 
 impl FeedHead {
     const fn counters(&self) -> Counters {
-        [self.kv_revision.value(), self.revision.value(), self.position.value()]
+        Counters { kv_revision: self.kv_revision, revision: self.revision, position: self.position }
     }
 
     /// The newest revision of a part of the keyspace.
@@ -356,25 +356,34 @@ impl Feed {
             ring.erased_through = ring.erased_through.max(batch.erased_through);
         }
         if !batch.changes.is_empty() || !batch.events.is_empty() || !batch.deletions.is_empty() {
-            let bytes = batch.bytes();
-            let is_read = self.unread_bytes.fetch_add(bytes, Relaxed) <= BYTES_MAX;
-            let bytes_max = if is_read { BYTES_MAX } else { UNREAD_BYTES_MAX };
-            let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
-            ring.bytes += bytes;
-            ring.batches.push_back(Arc::clone(&batch));
-            while ring.batches.len() > BATCHES_MAX
-                || (ring.bytes > bytes_max && ring.batches.len() > 1)
-            {
-                let oldest = ring.batches.pop_front().expect("the ring is not empty");
-                ring.bytes -= oldest.bytes();
-            }
-            let is_counted = ring.batches.len() > 1 || ring.bytes == bytes;
-            assert!(is_counted, "the ring counts only the bytes of its batches");
+            self.push_to_ring(&batch);
         }
         self.head.send_modify(|head| {
             *head = FeedHead { index, revision, kv_revision, position, notices, ..*head };
         });
         // Readers are woken after the head has moved, so that a woken reader finds the batch.
+        self.wake_readers(&batch, &noticed);
+    }
+
+    /// Appends a batch to the ring, and evicts the oldest batches beyond its limits.
+    fn push_to_ring(&self, batch: &Arc<Published>) {
+        let bytes = batch.bytes();
+        let is_read = self.unread_bytes.fetch_add(bytes, Relaxed) <= BYTES_MAX;
+        let bytes_max = if is_read { BYTES_MAX } else { UNREAD_BYTES_MAX };
+        let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
+        ring.bytes += bytes;
+        ring.batches.push_back(Arc::clone(batch));
+        while ring.batches.len() > BATCHES_MAX || (ring.bytes > bytes_max && ring.batches.len() > 1)
+        {
+            let oldest = ring.batches.pop_front().expect("the ring is not empty");
+            ring.bytes -= oldest.bytes();
+        }
+        let is_counted = ring.batches.len() > 1 || ring.bytes == bytes;
+        assert!(is_counted, "the ring counts only the bytes of its batches");
+    }
+
+    /// Wakes the readers of a batch's keys and streams, and of the streams with a notice.
+    fn wake_readers(&self, batch: &Published, noticed: &[String]) {
         if !batch.deletions.is_empty() {
             self.unread_bytes.store(0, Relaxed);
             return self.sleepers.wake_all(self.head().counters());

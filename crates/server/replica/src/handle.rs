@@ -4,6 +4,7 @@ mod confirm_grant;
 pub(crate) mod intact;
 mod leadership;
 mod log;
+mod open_call;
 pub(crate) mod proposal;
 
 use std::{
@@ -18,12 +19,8 @@ use tokio::{sync::watch, time::Instant as Deadline};
 
 use crate::{
     Directory, Feed, FeedHead, Mailbox, Outages, Support,
-    calls::{
-        Call, CallKind, Cancellation, Reply,
-        grant::Grant,
-        pending::{CallResult, StageTimes},
-        stamps::{SentKind, SlotId},
-    },
+    calls::{CallKind, Reply, confirm::ReadRequest, grant::Grant, pending::CallResult},
+    handle::open_call::{OpenCall, refused, stopping, within},
     replica::Event,
     threads::shared::NodeShared,
 };
@@ -34,7 +31,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_state_machine::{ApplyFailure, Rights, View, cancellation, may_wait, policy};
-use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
+use quorate_types::{Duration, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The timeout of one shared read.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,9 +104,9 @@ impl Handle {
             CallResult::Reply(reply) => return Err(refused(reply)),
         };
         if let Some(grant) = Grant::to_confirm(&outcome, &service, began.elapsed()) {
-            let call = (sequence, cancellation);
             // Boxed, so that the future of every other command stays small.
-            Box::pin(self.confirm_grant(grant, call, is_identified, deadline)).await?;
+            Box::pin(self.confirm_grant(grant, sequence, cancellation, is_identified, deadline))
+                .await?;
         }
         Ok(outcome)
     }
@@ -171,12 +168,13 @@ impl Handle {
     /// called, however long that takes, and returns the feed's position then. On a node that is cut
     /// off, it does not return. Must be called inside a tokio runtime.
     pub async fn confirmed_head(&self) -> FeedHead {
-        let (mut answered, wanted, starts) = self.shared.confirmations.request_read();
-        if starts {
+        let ReadRequest { mut completed, number, starts_task } =
+            self.shared.confirmations.request_read();
+        if starts_task {
             tokio::spawn(confirm_reads(Arc::downgrade(&self.shared)));
         }
         let response =
-            answered.wait_for(|(read_number, _)| *read_number >= wanted).await.map(|of| of.1);
+            completed.wait_for(|read| read.number >= number).await.map(|read| read.index);
         let mut head = self.feed().subscribe_passively();
         if let Ok(index) = response
             && let Ok(head) = head.wait_for(|head| head.index >= index).await
@@ -451,153 +449,4 @@ async fn confirm_reads(node: Weak<NodeShared>) {
         drop((node, shared));
         tokio::time::sleep_until(Deadline::now() + CONFIRMATION_RETRY_DELAY).await;
     }
-}
-
-/// An open call. Dropping it cancels it.
-struct OpenCall<'a> {
-    shared: &'a NodeShared,
-    counter: &'a AtomicUsize,
-    sequence: u64,
-    /// What to propose if it is dropped before its response arrives.
-    cancellation: Cancellation,
-    taken: Instant,
-    slot: SlotId,
-    settled: bool,
-}
-
-impl<'a> OpenCall<'a> {
-    fn begin(
-        shared: &'a NodeShared,
-        counter: &'a AtomicUsize,
-        max: usize,
-    ) -> Result<Self, Refusal> {
-        if counter.fetch_add(1, Ordering::Relaxed) >= max {
-            counter.fetch_sub(1, Ordering::Relaxed);
-            return Err(overloaded(max));
-        }
-        let sequence = shared.sequence.fetch_add(1, Ordering::Relaxed) + 1;
-        Ok(Self {
-            shared,
-            counter,
-            sequence,
-            cancellation: None,
-            taken: Instant::ZERO,
-            slot: SlotId::NONE,
-            settled: false,
-        })
-    }
-
-    async fn call(
-        mut self,
-        kind: CallKind,
-        deadline: Option<Deadline>,
-    ) -> Result<CallResult, Refusal> {
-        let receiver = self.shared.pending.open(self.sequence, None);
-        let until = deadline.map_or(Instant::FAR, |at| self.shared.clock.of(at));
-        let changes = matches!(kind, CallKind::Propose { .. } | CallKind::Transfer { .. });
-        let moment = Deadline::now();
-        let asked = kind.sent();
-        self.taken = self.shared.clock.of(moment);
-        self.slot = self.shared.stamps.claim(self.sequence, self.taken);
-        quorate_metrics::note(|trace| trace.taken = Some(moment));
-        let call = Call { sequence: self.sequence, deadline: until, slot: self.slot, kind };
-        if !self.shared.try_call(call) {
-            self.settled = true;
-            self.shared.pending.forget(self.sequence);
-            return Err(overloaded(self.shared.tuning.calls_max));
-        }
-        match within(deadline, receiver).await {
-            Some(Ok((settled, marks))) => {
-                self.settled = true;
-                self.record_stages(asked, marks);
-                Ok(settled)
-            }
-            Some(Err(_)) => Err(stopping()),
-            None if changes => Err(refusal(
-                Reason::DeadlineExceeded,
-                "the deadline has passed and the outcome is unknown: retry with the same request id, or \
-                 read the state",
-            )),
-            None => Err(refusal(Reason::DeadlineExceeded, "the deadline has passed: try again")),
-        }
-    }
-
-    /// Adds the call's progress to the trace of its request.
-    fn trace_sent(&self) -> Option<(Instant, NodeId)> {
-        let sent = self.shared.stamps.sent(self.slot);
-        let own_id = self.shared.directory.node_id;
-        quorate_metrics::note(|trace| {
-            trace.sent = sent.map(|(at, _)| at);
-            let leader = sent.map(|(_, leader)| leader).filter(|leader| *leader != own_id);
-            trace.forwarded_to = leader.map_or(0, NodeId::value);
-            trace.queue = sent.map(|(at, _)| at.since(self.taken));
-        });
-        sent
-    }
-
-    /// Records the stages of a completed call.
-    fn record_stages(&self, asked: SentKind, marks: StageTimes) {
-        let sent = self.trace_sent();
-        let after = |later: Instant| sent.map(|(at, _)| later.since(at));
-        if let (SentKind::Read, Some(confirm)) = (asked, after(marks.settled)) {
-            self.shared.metrics.observe_read_stage(ReadStage::Confirm, confirm);
-        }
-        quorate_metrics::note(|trace| {
-            trace.settled = Some(marks.settled.since(self.taken));
-            trace.waited |= marks.waited;
-            match asked {
-                SentKind::Write if marks.committed != Instant::ZERO => {
-                    trace.replicate = after(marks.committed);
-                    trace.apply = Some(marks.settled.since(marks.committed));
-                }
-                SentKind::Write => {}
-                SentKind::Read | SentKind::Other => trace.confirm = after(marks.settled),
-            }
-        });
-    }
-}
-
-impl Drop for OpenCall<'_> {
-    fn drop(&mut self) {
-        self.counter.fetch_sub(1, Ordering::Relaxed);
-        if !self.settled {
-            self.trace_sent();
-        }
-        self.shared.stamps.release(self.slot);
-        if !self.settled {
-            self.shared.pending.forget(self.sequence);
-            let cancellation = self.cancellation.take();
-            self.shared.send(Event::Abandoned { sequence: self.sequence, cancellation });
-        }
-    }
-}
-
-pub(super) async fn within<T>(
-    deadline: Option<Deadline>,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    match deadline {
-        Some(deadline) => tokio::time::timeout_at(deadline, future).await.ok(),
-        None => Some(future.await),
-    }
-}
-
-pub(super) fn refused(reply: Reply) -> Refusal {
-    match reply {
-        Reply::Refused(refusal) => refusal,
-        other => refusal(Reason::OutcomeUnknown, format!("an answer of another kind: {other:?}")),
-    }
-}
-
-pub(super) fn overloaded(max: usize) -> Refusal {
-    let message =
-        format!("this node has {max} open calls already: retry later, or use another node");
-    refusal(Reason::Overloaded, message).with("limit", max)
-}
-
-pub(super) fn stopping() -> Refusal {
-    refusal(
-        Reason::OutcomeUnknown,
-        "the node stopped before it knew the outcome: retry on another node with the same request id",
-    )
 }

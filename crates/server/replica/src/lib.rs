@@ -38,6 +38,7 @@ pub use limits::snapshot_space::{NoSpace, SnapshotSize};
 pub use mailbox::Mailbox;
 pub use members::directory::{Directory, Peer};
 pub use members::founding::MembersError;
+pub use members::identity_error::IdentityError;
 pub use members::levels::Support;
 pub use members::program::{machine_config, supported_level};
 pub use members::succession;

@@ -117,7 +117,7 @@ impl Mailbox {
         };
         let mut space = lock(&shared.snapshot_space);
         let admitted =
-            space.admit(now, (size, installation), free, shared.min_free_disk.load(Relaxed));
+            space.admit(now, size, installation, free, shared.min_free_disk.load(Relaxed));
         shared.space.snapshot_needs.store(space.needed(now), Relaxed);
         admitted
     }

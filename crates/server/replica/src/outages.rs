@@ -44,7 +44,10 @@ impl Outages {
     /// The refusal for a call with these needs, if the node cannot serve it now.
     #[must_use]
     pub fn current(&self, needs: Needs) -> Option<Refusal> {
-        let notices = self.0.as_ref().filter(|_| needs != Needs::Nothing)?;
+        if needs == Needs::Nothing {
+            return None;
+        }
+        let notices = self.0.as_ref()?;
         needs.refusal(&notices.borrow())
     }
 

@@ -1,6 +1,6 @@
 //! The refusals for a state that cannot be read.
 //!
-//! A read that meets damage gets `STATE_DAMAGED`. Its caller passes that to `Handle::await_repair`,
+//! A read that meets damage gets `STATE_DAMAGED`. `Handle::read` then waits for the repair,
 //! and reads again on a new view. Such a refusal may reach any client, so it has no name from the
 //! state: it refers to its range by a number.
 

@@ -34,8 +34,8 @@ use crate::{
     repair::Repair,
     time::{cluster_clock::ClusterClock, lessor::Lessor, log_clock::LogClock},
 };
-use quorate_raft::{HardMark, Held, Input, LogMark, Raft, Ready, RoleKind, Status};
-use quorate_types::{Instant, LogIndex, LogTime};
+use quorate_raft::{HardMark, Held, Input, LogMark, Message, Raft, Ready, RoleKind, Status};
+use quorate_types::{Instant, LogIndex, LogTime, NodeId};
 
 use self::{
     archives::Archives,
@@ -61,10 +61,8 @@ impl Replica {
         let compactor =
             LogCompactor::new(config.retained_log_bytes, config.persist_bytes, &recovered.raft);
         let stored = config.stored_log_bytes.map(|bytes| StoredLog::new(bytes, &recovered.raft));
-        let persisted = (
-            HardMark { term: recovered.raft.hard.term, vote: recovered.raft.hard.vote },
-            LogMark::default(),
-        );
+        let persisted_hard =
+            HardMark { term: recovered.raft.hard.term, vote: recovered.raft.hard.vote };
         let raft = Raft::new(config.raft.clone(), recovered.raft, now);
         // Queued calls are checked at least once per heartbeat interval.
         let deadline_margin = config.raft.heartbeat_interval * 2;
@@ -77,7 +75,8 @@ impl Replica {
             status: raft.status(),
             raft,
             held: VecDeque::new(),
-            persisted,
+            persisted_hard,
+            persisted_log: LogMark::default(),
             calls: Calls::of(config.boot, timeouts),
             routes: BTreeMap::new(),
             next_ticket: 0,
@@ -174,7 +173,7 @@ impl Replica {
                      request id, or read the state";
         self.end_as_unknown(now, uncertain, message, jobs);
         assert!(self.batch.commands.is_empty(), "no proposal waits beyond its turn");
-        self.archives.release(now, self.raft.stored().0);
+        self.archives.release(now, self.raft.stored().origin);
         self.status = self.raft.status();
         self.woken_at = now;
     }
@@ -188,7 +187,9 @@ impl Replica {
         if self.calls.any_queued() {
             next = next.min(now.after(self.config.raft.heartbeat_interval));
         }
-        if let (true, Some(timer)) = (self.lessor.leading(), self.next_timer) {
+        if self.lessor.leading()
+            && let Some(timer) = self.next_timer
+        {
             let due = now.after(timer.since(self.log_time(now)));
             next = next.min(due.max(self.advanced_at.after(periodic::ADVANCE_RETRY_INTERVAL)));
         }
@@ -197,16 +198,7 @@ impl Replica {
 
     fn on_event(&mut self, now: Instant, event: Event, jobs: &mut Jobs) {
         match event {
-            Event::Message { from, mut message } => {
-                self.hear_time(now, &message);
-                if let quorate_raft::Message::Heartbeat(heartbeat) = &message {
-                    self.service.first_commit.get_or_insert(heartbeat.known_commit);
-                    self.check_learner(now, jobs);
-                }
-                if self.has_space_for(&mut message) {
-                    self.step(now, Input::Message { from, message }, jobs);
-                }
-            }
+            Event::Message { from, message } => self.on_message(now, from, message, jobs),
             Event::Call(call) => self.on_call(now, call, jobs),
             Event::Abandoned { sequence, cancellation } => {
                 self.on_abandoned(now, sequence, cancellation);
@@ -274,6 +266,17 @@ impl Replica {
         }
     }
 
+    fn on_message(&mut self, now: Instant, from: NodeId, mut message: Message, jobs: &mut Jobs) {
+        self.hear_time(now, &message);
+        if let Message::Heartbeat(heartbeat) = &message {
+            self.service.first_commit.get_or_insert(heartbeat.known_commit);
+            self.check_learner(now, jobs);
+        }
+        if self.has_space_for(&mut message) {
+            self.step(now, Input::Message { from, message }, jobs);
+        }
+    }
+
     /// Runs one step of the core and turns its outputs into jobs.
     fn step(&mut self, now: Instant, input: Input, jobs: &mut Jobs) {
         let mut ready = Ready::default();
@@ -289,11 +292,7 @@ impl Replica {
         jobs.wal.extend(ready.purged.map(WalJob::Purge));
         jobs.messages.extend(ready.messages);
         for held in ready.held {
-            if self.is_durable(&held) {
-                jobs.messages.push((held.to, held.message));
-            } else {
-                self.held.push_back(held);
-            }
+            self.send_or_hold(held, jobs);
         }
         jobs.snapshots.extend(ready.snapshots);
         jobs.log_reads.extend(ready.log_reads);
@@ -342,20 +341,21 @@ impl Replica {
         self.complete_transfers(jobs);
     }
 
-    fn is_durable(&self, held: &Held) -> bool {
-        held.hard <= self.persisted.0 && held.log <= self.persisted.1
+    /// Sends a message if the disk has reached its marks, and otherwise keeps it for a later sync.
+    fn send_or_hold(&mut self, held: Held, jobs: &mut Jobs) {
+        if held.hard <= self.persisted_hard && held.log <= self.persisted_log {
+            jobs.messages.push((held.to, held.message));
+        } else {
+            self.held.push_back(held);
+        }
     }
 
     fn on_persisted(&mut self, now: Instant, hard: HardMark, log: LogMark, jobs: &mut Jobs) {
-        self.persisted.0 = self.persisted.0.max(hard);
-        self.persisted.1 = self.persisted.1.max(log);
+        self.persisted_hard = self.persisted_hard.max(hard);
+        self.persisted_log = self.persisted_log.max(log);
         self.step(now, Input::Persisted { hard, log }, jobs);
         for held in core::mem::take(&mut self.held) {
-            if self.is_durable(&held) {
-                jobs.messages.push((held.to, held.message));
-            } else {
-                self.held.push_back(held);
-            }
+            self.send_or_hold(held, jobs);
         }
     }
 
@@ -440,9 +440,9 @@ impl Replica {
 
     fn trim_stored(&mut self, now: Instant, headroom: Option<i64>, jobs: &mut Jobs) {
         if let Some(stored) = &mut self.stored {
-            let base = self.repair.log_needed_after(self.raft.stored().0);
+            let base = self.repair.log_needed_after(self.raft.stored().origin);
             let mut needs = self.raft.needs();
-            needs.extend(self.archives.needs(self.raft.stored().0));
+            needs.extend(self.archives.needs(self.raft.stored().origin));
             let through = stored.cut(self.raft.stored(), &needs, base, headroom);
             self.step(now, Input::Purge { through }, jobs);
         }
@@ -455,7 +455,9 @@ impl Replica {
         if silence > periodic::PAUSE_MIN {
             self.applier_progress_at = now;
             self.service.unrenewed_since = None;
-            self.service.behind = self.service.behind.filter(|_| self.service.outage.is_some());
+            if self.service.outage.is_none() {
+                self.service.behind = None;
+            }
         }
         if silence > periodic::PAUSE_MIN && self.lessor.leading() {
             tracing::warn!(pause_ms = silence.as_millis(), "the process was paused");

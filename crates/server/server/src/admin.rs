@@ -239,11 +239,11 @@ async fn metrics(
             api.metrics().set_decisions(counts.commits, counts.aborts);
             api.metrics().set_in_doubt(counts.in_doubt, oldest, scan);
         }
-        let what = ("metrics", caller.address());
-        let check = |principal| api.check(&principal, &Vec::<RequiredAccess<'_>>::new(), what);
+        let nothing = Vec::<RequiredAccess<'_>>::new();
+        let check = |principal| api.check(&principal, &nothing, "metrics", caller.address());
         let rights = principal.map(check).transpose()?;
         let problems = problem_series(&api.last_problems(rights.as_ref()));
-        Ok::<_, Refusal>((problems, named((&node, &view), &meter, rights, failure.as_deref())))
+        Ok::<_, Refusal>((problems, named(&node, &view, &meter, rights, failure.as_deref())))
     };
     // Measuring counts the newest events, which takes too long for the thread of the connections.
     let mut problems = String::new();
@@ -288,7 +288,8 @@ fn problem_series(list: &ListProblemsResponse) -> String {
 
 /// The totals, and the series with names that a caller may read; `None` is a caller without a credential.
 fn named(
-    (node, view): (&Handle, &View),
+    node: &Handle,
+    view: &View,
     meter: &Mutex<TotalsMeter>,
     rights: Option<Arc<Rights>>,
     failure: Option<&ApplyFailure>,

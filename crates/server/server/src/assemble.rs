@@ -9,22 +9,21 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::log_time::repair_log_time;
 use crate::{
-    Adapter, Addresses, Error, ValidConfig, admin, auth,
+    Adapter, Addresses, Error, Server, ValidConfig, admin, auth,
+    certificates::Certificates,
     discovery::{DnsSockets, ProbeTargets, probe_share},
     health::NodeHealth,
     join::{self, advertised, join},
     listeners,
     queries::PersistentQueries,
     registration::{ETCD_URL_KEY, Registration},
-    settings::secure::dialled_hosts,
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
 use quorate_grpc::Frontend;
 use quorate_listener::{Listener, ListenerOptions, Reporters, Spans};
 use quorate_metrics::Metrics;
-use quorate_net::ConnectionLimits;
-use quorate_net::{ListenOptions, Tls};
+use quorate_net::{ConnectionLimits, ListenOptions};
 use quorate_peer::{LinkLab, PeerOptions, PeerTransport};
 use quorate_proto::{KAFKA_ADDRESS_KEY, auth::v1::Secret, discovery::v1::RegisterRequest};
 use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
@@ -32,42 +31,6 @@ use quorate_resilience::layers::scope;
 use quorate_runtime::{Dedicated, tcp::TcpListener};
 use quorate_storage::DataDir;
 use quorate_types::Duration;
-
-/// A running node. Dropping it without [`Server::stop`] ends it like a crash.
-#[derive(Debug)]
-pub struct Server {
-    pub(super) addresses: Addresses,
-    pub(super) running: Running,
-    pub(super) transport: Arc<PeerTransport>,
-    pub(super) health: NodeHealth,
-    pub(super) spans: Spans,
-    pub(super) registration: Registration,
-    pub(super) queries: Arc<PersistentQueries>,
-    pub(super) api: Arc<Api>,
-    pub(super) reporters: Arc<Reporters>,
-    /// Closed first: the node then no longer reports itself as healthy or renews its registration.
-    pub(super) leaving: scope::Scope,
-    /// Cancelled next: the listeners for clients then accept no more connections.
-    pub(super) closing: CancellationToken,
-    /// Closed last, parent of `leaving`: the admin pages and the node's background tasks. The peer
-    /// listener ends with it. Cancelled if one of its tasks fails.
-    pub(super) tasks: scope::Scope,
-    /// The listeners for clients. Each ends when its last connection has closed.
-    pub(super) clients: Vec<AbortOnDropHandle<()>>,
-    pub(super) peers: AbortOnDropHandle<()>,
-    metrics: Metrics,
-    certificates: Certificates,
-    /// Runs the driver and the connections to peers, and no task of a client (decision 32).
-    _consensus: Dedicated,
-}
-
-/// The certificates of the listeners; plaintext if `None`.
-#[derive(Clone, Debug)]
-pub(crate) struct Certificates {
-    client: Option<Arc<Tls>>,
-    pub(crate) peer: Option<Arc<Tls>>,
-    pub(crate) admin: Option<Arc<Tls>>,
-}
 
 /// The sockets, bound before anything else happens.
 struct BoundSockets {
@@ -92,6 +55,29 @@ struct OpenedNode {
     first_secret: Option<Secret>,
 }
 
+impl OpenedNode {
+    /// Creates the request layer, and lets it answer the reads that peers forward.
+    fn start_api(&self, limits: &Limits) -> Arc<Api> {
+        let handle = self.running.handle();
+        let api = Api::new(
+            handle.clone(),
+            ApiOptions {
+                limits: limits.calls,
+                drain: Drain::default(),
+                peers: self.transport.peers(handle),
+                peer_reads: self.transport.peer_reads(handle),
+                probes: Arc::new(limits.probe_targets.clone()),
+                pool: limits.pool.clone(),
+                activity: self.transport.activity(),
+                requires_auth: self.first_secret.is_some(),
+                passwords: limits.passwords,
+            },
+        );
+        self.transport.serve_reads(&api);
+        api
+    }
+}
+
 /// The limits of the listeners for clients.
 struct Limits {
     calls: quorate_api::Limits,
@@ -102,6 +88,91 @@ struct Limits {
     passwords: quorate_api::PasswordOptions,
     etcd_watches: quorate_etcd::WatchOptions,
     has_peer_tls: bool,
+}
+
+impl Limits {
+    fn new(config: &ValidConfig, pool: Pool) -> Self {
+        Self {
+            calls: config.limits,
+            connections: config.connections,
+            probe_targets: config.discovery.probe_targets.clone(),
+            http_hosts: config.http_hosts.clone(),
+            pool,
+            passwords: quorate_api::PasswordOptions {
+                iterations: config.given.etcd_password_iterations,
+                token_ttl: config.given.etcd_token_ttl,
+            },
+            has_peer_tls: config.peer_tls.is_some(),
+            etcd_watches: quorate_etcd::WatchOptions {
+                progress_interval: config.given.etcd_progress_interval,
+                leaderless_timeout: config.given.etcd_leaderless_timeout,
+            },
+        }
+    }
+}
+
+/// The parts of a node that its listeners for clients share.
+struct Frontends<'a> {
+    api: &'a Arc<Api>,
+    health: &'a NodeHealth,
+    reporters: &'a Arc<Reporters>,
+    registration: &'a Registration,
+    limits: &'a Limits,
+    closing: &'a CancellationToken,
+}
+
+impl Frontends<'_> {
+    /// Starts a listener for each adapter and one for the native protocol, and returns their tasks.
+    fn serve(
+        self,
+        grpc: Frontend,
+        native: TcpListener,
+        adapters: Vec<(Adapter, TcpListener)>,
+        client_options: &ListenOptions,
+    ) -> Vec<AbortOnDropHandle<()>> {
+        let Self { api, health, reporters, registration, limits, closing } = self;
+        let listener = |incoming, has_sticky_clients| {
+            let stop = closing.clone();
+            let gate = health.gate();
+            let admission = api.admission().clone();
+            let limits = limits.connections;
+            let options = ListenerOptions { limits, stop, gate, has_sticky_clients, admission };
+            Listener::new(incoming, options)
+        };
+        let native = quorate_net::incoming(native, client_options.clone());
+        let mut clients = Vec::new();
+        for (adapter, socket) in adapters {
+            let info = adapter.info();
+            let options = ListenOptions { listener: info.name, ..client_options.clone() };
+            let listener =
+                listener(quorate_net::incoming(socket, options), info.has_sticky_clients);
+            let api = Arc::clone(api);
+            let health = health.registry.clone();
+            let reporters = Arc::clone(reporters);
+            clients.push(match adapter {
+                Adapter::Etcd => {
+                    let watches = limits.etcd_watches;
+                    let has_peer_tls = limits.has_peer_tls;
+                    let options = quorate_etcd::Options { health, watches, has_peer_tls };
+                    listener.serve(quorate_etcd::Frontend::new(api, reporters, options))
+                }
+                Adapter::Kafka => {
+                    let address = registration.metadata(KAFKA_ADDRESS_KEY);
+                    quorate_kafka::Frontend::new(api, address).serve(listener)
+                }
+                Adapter::Xds => listener.serve(quorate_xds::Frontend::new(api, reporters, health)),
+                Adapter::Flagd => {
+                    listener.serve(quorate_flagd::Frontend::new(api, reporters, health))
+                }
+                Adapter::Http => {
+                    let hosts = limits.http_hosts.clone();
+                    listener.serve(quorate_http::Frontend::new(api, reporters, health, hosts))
+                }
+            });
+        }
+        clients.push(listener(native, false).serve(grpc));
+        clients.into_iter().map(AbortOnDropHandle::new).collect()
+    }
 }
 
 impl Server {
@@ -136,21 +207,7 @@ impl Server {
             what: "cannot start the threads for SQL".to_owned(),
             why: reason,
         })?;
-        let lab = config.given.lab.then(Arc::<LinkLab>::default);
-        if lab.is_some() {
-            tracing::warn!(
-                node = %config.id,
-                "clients can inject link faults into this node (--lab)"
-            );
-        }
-        let options = PeerOptions {
-            incoming_dir: data.incoming_path(),
-            snapshot_rate: config.given.snapshot_rate,
-            metrics: metrics.clone(),
-            tls: certificates.peer.clone(),
-            lab,
-            data: data.downgrade(),
-        };
+        let options = peer_options(&config, &data, &metrics, &certificates);
         let settings = config.clone();
         let driver = consensus.handle().clone();
         // Recovery reads the whole log, which may take long.
@@ -161,21 +218,7 @@ impl Server {
         let handle = running.handle().clone();
         handle.directory().certificates.get_or_init(|| certificates.all().collect());
         consensus.within(|| transport.start(&handle));
-        // The node does not need the file, and must start on a full disk.
-        if let Err(error) = addresses.write(&config.given.data_dir) {
-            let dir = config.given.data_dir.display();
-            tracing::warn!(%dir, %error, "cannot write the file with the addresses");
-        }
-        tracing::info!(
-            node = %config.id, client = %addresses.client, peer = %addresses.peer,
-            admin = %addresses.admin, tls = certificates.client.is_some(),
-            peer_tls = certificates.peer.is_some(),
-            etcd = addresses.etcd.map(tracing::field::display),
-            kafka = addresses.kafka.map(tracing::field::display),
-            xds = addresses.xds.map(tracing::field::display),
-            flagd = addresses.flagd.map(tracing::field::display),
-            http = addresses.http.map(tracing::field::display), "serving"
-        );
+        announce(&config, addresses, &certificates);
         let registration = registration(&handle, addresses, &config);
         let node = OpenedNode {
             running,
@@ -187,22 +230,7 @@ impl Server {
             consensus,
             first_secret,
         };
-        let limits = Limits {
-            calls: config.limits,
-            connections: config.connections,
-            probe_targets: config.discovery.probe_targets,
-            http_hosts: config.http_hosts,
-            pool,
-            passwords: quorate_api::PasswordOptions {
-                iterations: config.given.etcd_password_iterations,
-                token_ttl: config.given.etcd_token_ttl,
-            },
-            has_peer_tls: config.peer_tls.is_some(),
-            etcd_watches: quorate_etcd::WatchOptions {
-                progress_interval: config.given.etcd_progress_interval,
-                leaderless_timeout: config.given.etcd_leaderless_timeout,
-            },
-        };
+        let limits = Limits::new(&config, pool);
         let server = Self::serve(bound, node, limits, config.given.slow_request);
         server.leaving.spawn(
             "scrub",
@@ -217,114 +245,55 @@ impl Server {
         Ok(server)
     }
 
+    /// Starts the listeners and the background tasks.
     fn serve(
         bound: BoundSockets,
         node: OpenedNode,
         limits: Limits,
         slow_request: Duration,
     ) -> Self {
-        let OpenedNode {
-            running,
-            transport,
-            registration,
-            spans,
-            metrics,
-            certificates,
-            consensus,
-            first_secret,
-        } = node;
-        let handle = running.handle().clone();
+        let handle = node.running.handle().clone();
         let tasks = scope::Scope::new();
         let closing = CancellationToken::new();
         let leaving = tasks.child();
 
-        let lab = transport.lab(&handle);
+        let lab = node.transport.lab(&handle);
         if lab.is_some() {
             tasks.spawn("log time", repair_log_time(handle.clone()));
         }
-        let api = Api::new(
-            handle.clone(),
-            ApiOptions {
-                limits: limits.calls,
-                drain: Drain::default(),
-                peers: transport.peers(&handle),
-                peer_reads: transport.peer_reads(&handle),
-                probes: Arc::new(limits.probe_targets.clone()),
-                pool: limits.pool.clone(),
-                activity: transport.activity(),
-                requires_auth: first_secret.is_some(),
-                passwords: limits.passwords,
-            },
-        );
-        transport.serve_reads(&api);
-        let health =
-            NodeHealth::new(handle.clone(), certificates.client.clone(), first_secret.is_some());
-        let reporters = Reporters::new(&api, slow_request, spans.clone());
+        let api = node.start_api(&limits);
+        let certificates = node.certificates;
+        let requires_auth = node.first_secret.is_some();
+        let health = NodeHealth::new(handle.clone(), certificates.client.clone(), requires_auth);
+        let reporters = Reporters::new(&api, slow_request, node.spans.clone());
         let grpc =
             Frontend::new(Arc::clone(&api), Arc::clone(&reporters), health.registry.clone(), lab);
         tasks.spawn("mode of permissions", api.follow_mode());
         let tls = [&certificates.client, &certificates.peer, &certificates.admin];
         let [client_options, peer_options, admin_options, dns_options] =
             listeners::options(&limits.connections, &api, tls);
-        let listener = |incoming, has_sticky_clients| {
-            let stop = closing.clone();
-            let gate = health.gate();
-            let admission = api.admission().clone();
-            let limits = limits.connections;
-            let options = ListenerOptions { limits, stop, gate, has_sticky_clients, admission };
-            Listener::new(incoming, options)
+        let frontends = Frontends {
+            api: &api,
+            health: &health,
+            reporters: &reporters,
+            registration: &node.registration,
+            limits: &limits,
+            closing: &closing,
         };
-        let native = quorate_net::incoming(bound.client, client_options.clone());
-        let mut clients = Vec::new();
-        for (adapter, socket) in bound.adapters {
-            let info = adapter.info();
-            let options = ListenOptions { listener: info.name, ..client_options.clone() };
-            let listener =
-                listener(quorate_net::incoming(socket, options), info.has_sticky_clients);
-            let api = Arc::clone(&api);
-            let health = health.registry.clone();
-            let reporters = Arc::clone(&reporters);
-            clients.push(match adapter {
-                Adapter::Etcd => {
-                    let watches = limits.etcd_watches;
-                    let has_peer_tls = limits.has_peer_tls;
-                    let options = quorate_etcd::Options { health, watches, has_peer_tls };
-                    listener.serve(quorate_etcd::Frontend::new(api, reporters, options))
-                }
-                Adapter::Kafka => {
-                    let address = registration.metadata(KAFKA_ADDRESS_KEY);
-                    quorate_kafka::Frontend::new(api, address).serve(listener)
-                }
-                Adapter::Xds => listener.serve(quorate_xds::Frontend::new(api, reporters, health)),
-                Adapter::Flagd => {
-                    listener.serve(quorate_flagd::Frontend::new(api, reporters, health))
-                }
-                Adapter::Http => {
-                    let hosts = limits.http_hosts.clone();
-                    listener.serve(quorate_http::Frontend::new(api, reporters, health, hosts))
-                }
-            });
-        }
-        clients.push(listener(native, false).serve(grpc.clone()));
-        let peer_routes = listeners::peer_routes(&transport);
-        let peers = consensus.within(|| {
+        let clients = frontends.serve(grpc.clone(), bound.client, bound.adapters, &client_options);
+        let peer_routes = listeners::peer_routes(&node.transport);
+        let peers = node.consensus.within(|| {
             let stop = tasks.handle().token();
             quorate_peer::serve(bound.peer, peer_routes, limits.connections, peer_options, stop)
         });
 
         tasks.spawn("leader hint", grpc.follow_leader());
-        let followed = health.clone();
-        leaving.spawn_with("health", move |task| followed.follow(task));
-        leaving
-            .spawn("registration", once_caught_up(&handle, registration.clone().keep_registered()));
-        leaving.spawn("etcd's URL", once_caught_up(&handle, registration.clone().keep_etcd_url()));
-        let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
-        leaving.spawn("probes", share);
+        spawn_discovery(&leaving, &handle, &health, &node.registration, limits.probe_targets);
         let queries = PersistentQueries::new(handle.clone(), limits.pool, Arc::clone(&api));
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
         leaving.spawn("scan for problems", once_caught_up(&handle, api.scan_for_problems()));
         let has_peer_tls = certificates.peer.is_some();
-        let guard = auth::secure(health.clone(), first_secret, bound.addresses, has_peer_tls);
+        let guard = auth::secure(health.clone(), node.first_secret, bound.addresses, has_peer_tls);
         leaving.spawn("permissions", once_caught_up(&handle, guard));
         if let Some(dns) = bound.dns {
             dns.serve(dns_options, health.gate(), handle.clone(), Arc::clone(&api), &tasks);
@@ -332,89 +301,44 @@ impl Server {
         let pages = admin::serve(bound.admin, admin_options, health.clone(), Arc::clone(&api));
         tasks.spawn("admin pages", pages);
         for tls in certificates.all() {
-            tasks.spawn("certificates", tls.follow(Arc::new(metrics.clone())));
+            tasks.spawn("certificates", tls.follow(Arc::new(node.metrics.clone())));
         }
         Self {
             addresses: bound.addresses,
-            running,
-            transport,
+            running: node.running,
+            transport: node.transport,
             health,
-            spans,
-            registration,
+            spans: node.spans,
+            registration: node.registration,
             queries,
             api,
             reporters,
             leaving,
             closing,
             tasks,
-            clients: clients.into_iter().map(AbortOnDropHandle::new).collect(),
+            clients,
             peers: AbortOnDropHandle::new(peers),
-            metrics,
+            metrics: node.metrics,
             certificates,
-            _consensus: consensus,
-        }
-    }
-
-    /// The addresses that the node listens on.
-    #[must_use]
-    pub const fn addresses(&self) -> Addresses {
-        self.addresses
-    }
-
-    /// The interface to the node.
-    #[must_use]
-    pub const fn handle(&self) -> &Handle {
-        self.running.handle()
-    }
-
-    /// Reloads the certificates. Invalid ones are logged, and the previous ones stay in use; open
-    /// connections are not affected.
-    pub fn reload(&self) {
-        for tls in self.certificates.all() {
-            tls.reload(&self.metrics);
-        }
-    }
-
-    /// Waits until the node fails: its disk failed, its cluster rejects it, or one of its tasks
-    /// failed. Pending forever otherwise.
-    pub async fn failed(&mut self) -> Error {
-        let tasks = self.tasks.handle();
-        tokio::select! {
-            error = self.running.failed() => Error::Node(error),
-            words = self.transport.refused() => Error::Refused(words),
-            () = tasks.cancelled() => {
-                let reason = tasks.reason().expect("it is cancelled for one");
-                Error::Task(reason.to_string())
-            }
+            _consensus: node.consensus,
         }
     }
 }
 
-impl Certificates {
-    pub(crate) fn read(config: &ValidConfig) -> Result<Self, Error> {
-        let mut hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
-        for adapter in &config.adapters {
-            hosts.extend(dialled_hosts(adapter.address(0).as_deref(), adapter.listen));
-        }
-        hosts.sort_unstable();
-        hosts.dedup();
-        let is_optional = config.given.tls_client_cert_optional;
-        let load = if is_optional { Tls::for_any_clients } else { Tls::for_clients };
-        let client = config.tls.clone().map(|files| load(files, hosts)).transpose()?;
-        let admin = config.tls.clone().filter(|_| config.given.admin_tls);
-        let admin = admin.map(Tls::for_scrapers).transpose()?;
-        let hosts = dialled_hosts(config.peer_advertise.as_deref(), config.peer_listen);
-        let peer = config.peer_tls.clone().map(|tls| Tls::for_peers(tls.files, hosts, tls.name));
-        let peer = peer.transpose()?;
-        if let (Some(client), Some(peer)) = (&client, &peer) {
-            Tls::keep_apart(peer, client)?;
-        }
-        Ok(Self { client, peer, admin })
-    }
-
-    fn all(&self) -> impl Iterator<Item = Arc<Tls>> {
-        [self.client.clone(), self.peer.clone(), self.admin.clone()].into_iter().flatten()
-    }
+/// Starts the tasks that report the node's health, keep it registered, and probe other instances.
+fn spawn_discovery(
+    leaving: &scope::Scope,
+    handle: &Handle,
+    health: &NodeHealth,
+    registration: &Registration,
+    probe_targets: ProbeTargets,
+) {
+    let followed = health.clone();
+    leaving.spawn_with("health", move |task| followed.follow(task));
+    leaving.spawn("registration", once_caught_up(handle, registration.clone().keep_registered()));
+    leaving.spawn("etcd's URL", once_caught_up(handle, registration.clone().keep_etcd_url()));
+    let share = probe_share(handle.clone(), registration.instance_id(), probe_targets);
+    leaving.spawn("probes", share);
 }
 
 async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<BoundSockets, Error> {
@@ -441,6 +365,48 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<BoundSocket
     Ok(BoundSockets { client, peer, admin, adapters, dns, addresses })
 }
 
+fn peer_options(
+    config: &ValidConfig,
+    data: &DataDir,
+    metrics: &Metrics,
+    certificates: &Certificates,
+) -> PeerOptions {
+    let lab = config.given.lab.then(Arc::<LinkLab>::default);
+    if lab.is_some() {
+        tracing::warn!(
+            node = %config.id,
+            "clients can inject link faults into this node (--lab)"
+        );
+    }
+    PeerOptions {
+        incoming_dir: data.incoming_path(),
+        snapshot_rate: config.given.snapshot_rate,
+        metrics: metrics.clone(),
+        tls: certificates.peer.clone(),
+        lab,
+        data: data.downgrade(),
+    }
+}
+
+/// Writes the addresses to the data directory and to the log.
+fn announce(config: &ValidConfig, addresses: Addresses, certificates: &Certificates) {
+    // The node does not need the file, and must start on a full disk.
+    if let Err(error) = addresses.write(&config.given.data_dir) {
+        let dir = config.given.data_dir.display();
+        tracing::warn!(%dir, %error, "cannot write the file with the addresses");
+    }
+    tracing::info!(
+        node = %config.id, client = %addresses.client, peer = %addresses.peer,
+        admin = %addresses.admin, tls = certificates.client.is_some(),
+        peer_tls = certificates.peer.is_some(),
+        etcd = addresses.etcd.map(tracing::field::display),
+        kafka = addresses.kafka.map(tracing::field::display),
+        xds = addresses.xds.map(tracing::field::display),
+        flagd = addresses.flagd.map(tracing::field::display),
+        http = addresses.http.map(tracing::field::display), "serving"
+    );
+}
+
 /// Starts the node with its data directory. Blocks.
 fn open(
     config: &ValidConfig,
@@ -463,7 +429,7 @@ fn open(
         directory,
         data,
         listed: config.initial_cluster.keys().copied().collect(),
-        restore: config.restore.clone().filter(|_| !is_successor),
+        restore: if is_successor { None } else { config.restore.clone() },
         transport: Arc::clone(&transport) as _,
         consensus,
         tuning: Tuning {

@@ -23,13 +23,14 @@ pub(crate) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
     let dns = config.discovery.dns_listen.map_or(0, |_| discovery::DNS_CONNECTIONS_MAX);
     let reserved = RESERVED_DESCRIPTORS + discovery::PROBES_MAX + admin::CONNECTIONS_MAX + dns;
     let limits = &mut config.connections;
-    let wanted = (limits.connections_max, limits.peer_connections_max);
-    let needed = reserved.saturating_add(wanted.0).saturating_add(wanted.1);
+    let clients = limits.connections_max;
+    let peers = limits.peer_connections_max;
+    let needed = reserved.saturating_add(clients).saturating_add(peers);
     let allowed = raise(needed);
     if allowed >= needed {
         return Ok(());
     }
-    let Some((clients, peers)) = divide(allowed.saturating_sub(reserved), wanted) else {
+    let Some((clients, peers)) = divide(allowed.saturating_sub(reserved), clients, peers) else {
         return Err(Error::Start(format!(
             "the limit of open files is {allowed}; raise it to {needed} (ulimit -n, LimitNOFILE)"
         )));
@@ -62,7 +63,7 @@ fn raise(needed: usize) -> usize {
 }
 
 /// The connections of clients and of peers that fit into `left`. Peers can claim a quarter.
-fn divide(left: usize, (clients, peers): (usize, usize)) -> Option<(usize, usize)> {
+fn divide(left: usize, clients: usize, peers: usize) -> Option<(usize, usize)> {
     let peers = peers.min((left / 4).max(left.saturating_sub(clients)));
     (left >= LISTENERS_MIN).then(|| (left - peers, peers))
 }
@@ -73,9 +74,9 @@ mod tests {
 
     #[test]
     fn clients_and_peers_share_what_is_left() {
-        assert_eq!(divide(4_000, (4_096, 256)), Some((3_744, 256)));
-        assert_eq!(divide(400, (4_096, 256)), Some((300, 100)));
-        assert_eq!(divide(200, (10, 256)), Some((10, 190)));
-        assert_eq!(divide(LISTENERS_MIN - 1, (4_096, 256)), None);
+        assert_eq!(divide(4_000, 4_096, 256), Some((3_744, 256)));
+        assert_eq!(divide(400, 4_096, 256), Some((300, 100)));
+        assert_eq!(divide(200, 10, 256), Some((10, 190)));
+        assert_eq!(divide(LISTENERS_MIN - 1, 4_096, 256), None);
     }
 }

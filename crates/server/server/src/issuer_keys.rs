@@ -35,13 +35,17 @@ pub(crate) struct KeyFetcher {
     credentials: Vec<(Address, PathBuf)>,
 }
 
+fn parse_address(url: &str) -> Result<Address, String> {
+    Address::parse(url).map_err(|error| error.to_string())
+}
+
 impl KeyFetcher {
     /// Parses `ORIGIN=FILE,...`.
     pub(crate) fn new(setting: &str) -> Result<Self, String> {
         let parse = |item: &str| -> Result<_, String> {
             let parts = item.trim().split_once('=').filter(|(_, file)| !file.is_empty());
             let (origin, file) = parts.ok_or_else(|| format!("{item:?} is not ORIGIN=FILE"))?;
-            let address = Address::parse(origin)?;
+            let address = parse_address(origin)?;
             if address.path != "/" {
                 return Err(format!("{origin:?} has a path: give only scheme, host and port"));
             }
@@ -56,7 +60,8 @@ impl KeyFetcher {
             "" => self.discover(issuer).await?,
             url => url.to_owned(),
         };
-        let KeySet { keys, skipped } = read_keys(&self.get(&url, &issuer.ca).await?)?;
+        let document = self.get(&url, &issuer.ca).await?;
+        let KeySet { keys, skipped } = read_keys(&document).map_err(|error| error.to_string())?;
         if !skipped.is_empty() {
             tracing::info!(issuer = issuer.name, skipped, "skipped keys of an issuer");
         }
@@ -76,14 +81,14 @@ impl KeyFetcher {
             return Err(format!("discovery names the issuer {}: register that URL", quoted(name)));
         }
         // Otherwise a remote issuer could send the node to a plain port of its own machine.
-        if Address::parse(&url)?.has_tls && !Address::parse(keys)?.has_tls {
+        if parse_address(&url)?.has_tls && !parse_address(keys)?.has_tls {
             return Err(format!("discovery names keys without TLS, at {}", quoted(keys)));
         }
         Ok(keys.to_owned())
     }
 
     async fn get(&self, url: &str, ca: &str) -> Result<Bytes, String> {
-        let address = Address::parse(url)?;
+        let address = parse_address(url)?;
         self.request(&address, ca).await.map_err(|error| format!("{}: {error}", quoted(url)))
     }
 

@@ -209,7 +209,7 @@ pub(crate) async fn join(
                 Ok(channel) => {
                     timeout(ATTEMPT_TIMEOUT, request_join(&address, &request, channel)).await
                 }
-                Err(reason) => Ok(Err(reason)),
+                Err(error) => Ok(Err(error.to_string())),
             };
             match reply {
                 Ok(Ok(JoinReply::Joined(response))) => return record(data, response),
@@ -286,9 +286,10 @@ pub(crate) fn parse(
     response: JoinResponse,
 ) -> Result<(NodeId, ClusterId, BTreeMap<NodeId, String>), Error> {
     let node = NodeId::new(response.node_id);
-    let cluster = ClusterId::parse(&response.cluster_id).filter(|_| !node.is_zero());
-    let cluster =
-        cluster.ok_or_else(|| Error::Start("the answer to a join is malformed".to_owned()))?;
+    let cluster = match ClusterId::parse(&response.cluster_id) {
+        Some(cluster) if !node.is_zero() => cluster,
+        _ => return Err(Error::Start("the answer to a join is malformed".to_owned())),
+    };
     let members =
         response.members.into_iter().filter(|member| member.state() != MemberState::Reserved);
     let peers = members.map(|member| (NodeId::new(member.node_id), member.peer_address));

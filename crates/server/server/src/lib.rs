@@ -6,6 +6,7 @@
 mod admin;
 mod assemble;
 mod auth;
+mod certificates;
 mod descriptors;
 mod discovery;
 mod drain;
@@ -21,6 +22,7 @@ mod queries;
 mod registration;
 mod reload;
 mod run;
+mod server;
 mod settings;
 mod signals;
 mod start;
@@ -29,7 +31,6 @@ pub mod telemetry;
 
 use std::{future::Future, pin::Pin};
 
-pub use assemble::Server;
 pub use auth::request_recovery;
 pub use drain::Scope;
 pub use error::Error;
@@ -39,6 +40,7 @@ pub use quorate_api::OverloadControl;
 pub use quorate_replica::machine_config;
 pub use registration::{IS_UNOPTIMIZED, UNOPTIMIZED_KEY};
 pub use run::{check, run};
+pub use server::Server;
 pub use settings::sources::Sources;
 pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration, parse_ip_port};
 pub use settings::{ConfigError, validate::ValidConfig};

@@ -54,7 +54,7 @@ const BUSY_ENTRIES: u64 = 8;
 const IDLE_ENTRIES: u64 = 2;
 /// How often a paused query asks for its memory, and the first delay before it does.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(1);
-/// That delay doubles with each pause of a query, up to this.
+/// The longest delay before a paused query asks for its memory. The delay doubles with each pause.
 const MEMORY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// A query that was not paused for this long starts with the first delay again.
 const MEMORY_DELAY_RESET: Duration = Duration::from_secs(600);
@@ -170,8 +170,7 @@ impl PersistentQueries {
             tracing::info!(query = query.name, epoch = query.epoch, "running a query");
         }
         // If the state cannot be repaired, the first step reports that.
-        let tenant = self.node.read_intact(None, || self.api.tenants().of_query(&query));
-        let tenant = tenant.await.unwrap_or_default();
+        let tenant = self.api.tenants().of_query(&query).await.unwrap_or_default();
         let lease = self.pool.persistent(tenant);
         let running = lease.unless_evicted(self.drive(&query, tenant, &lease));
         let Err(refusal) = for_tenant(tenant, running).await else { return };
@@ -210,8 +209,8 @@ impl PersistentQueries {
         Ok(reserved)
     }
 
-    fn has_pending_output(&self, query: &Assignment) -> Result<bool, Refusal> {
-        let row = self.node.view().owned_query(query.id, query.epoch).map_err(to_refusal)?;
+    async fn has_pending_output(&self, query: &Assignment) -> Result<bool, Refusal> {
+        let row = self.node.read(None, |view| view.owned_query(query.id, query.epoch)).await?;
         Ok(row.is_some_and(|row| row.has_pending_output()))
     }
 
@@ -248,8 +247,7 @@ impl PersistentQueries {
         let mut next_read = started;
         loop {
             // A waiting query first appends the output that it has committed.
-            let has_output = || self.node.read_intact(None, || self.has_pending_output(query));
-            if is_waiting && unless_damaged(has_output().await)? == Some(false) {
+            if is_waiting && unless_damaged(self.has_pending_output(query).await)? == Some(false) {
                 reserved = self.resume(query, tenant, lease).await?;
                 is_waiting = false;
             }

@@ -3,9 +3,9 @@
 use std::{future::Future, pin::Pin};
 
 use crate::{
-    Error, Scope, Sources,
-    assemble::Certificates,
-    auth, descriptors, join, log_time,
+    Error, Scope, Sources, auth,
+    certificates::Certificates,
+    descriptors, join, log_time,
     reload::Reloader,
     settings::memory,
     signals::{Request, Signals, Stop},

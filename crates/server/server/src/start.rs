@@ -7,7 +7,7 @@ use self::succession::count_repair;
 use crate::{Boxed, Error, Server, ValidConfig};
 use quorate_metrics::Metrics;
 use quorate_replica::start::Remedy;
-use quorate_storage::{DataDir, without_advice};
+use quorate_storage::DataDir;
 
 impl Server {
     /// Starts a node. It serves requests when this returns; `/readyz` reports whether it is ready.
@@ -32,7 +32,7 @@ pub(crate) fn start(
         let mut tried = Vec::new();
         loop {
             for damage in DataDir::mend(&config.given.data_dir)? {
-                tracing::warn!(damage = without_advice(&damage), "repaired a small file");
+                tracing::warn!(damage = damage.without_advice(), "repaired a small file");
                 count_repair(&metrics, &config.given.data_dir, "file");
             }
             let mut advertised = Default::default();

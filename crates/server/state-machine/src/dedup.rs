@@ -269,7 +269,7 @@ fn retry_outcome(
         RequestId::Sequence { .. } => OUTCOME_BYTES_MAX,
     };
     let fits = bytes <= OUTCOME_BYTES_SMALL || bytes <= OUTCOME_BYTES_MAX.min(left);
-    if fits && quota::keeps(buffer, (id, window.bytes), (outcome, bytes))? {
+    if fits && quota::keeps(buffer, id, window.bytes, outcome, bytes)? {
         return Ok(outcome.clone());
     }
     let revision = buffer.head.kv_revision();

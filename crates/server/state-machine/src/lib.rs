@@ -38,8 +38,8 @@ pub use crate::core::command::{
 };
 pub use crate::core::error::{Error, catch_refusal, session_not_found};
 pub use crate::core::level::{
-    FEATURE_LEVEL, FIRST_LEVEL, RELEASED_LEVEL, RequiredLevel, TEST_LEVEL, UPGRADE_STEPS, draft_of,
-    required_level,
+    FEATURE_LEVEL, FIRST_LEVEL, RELEASED_LEVEL, RequiredLevel, TEST_LEVEL, UPGRADE_STEPS,
+    UnknownPart, draft_of, required_level,
 };
 pub use crate::core::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX as SHORT_KEY_BYTES_MAX};
 pub use crate::core::policy::{Disk, Mention, Policy, Precheck, PutKeys, QuotaCheck, Rate, Retry};

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::LOST_MEMBER;
+use crate::Error;
 use quorate_runtime::os::FileExt as _;
 use quorate_state_machine::{Chunks, Delta};
 use quorate_store::{Store, StoreError, files::blocks};
@@ -84,9 +84,9 @@ impl Chunks for ChunkFile {
 
 /// Opens an incremental snapshot whose merge was interrupted, and verifies it again: the store may
 /// have been lost or replaced meanwhile.
-pub(crate) fn open_verified_delta(store: &dyn Store, file: &Path) -> Result<Delta, StoreError> {
+pub(crate) fn open_verified_delta(store: &dyn Store, file: &Path) -> Result<Delta, Error> {
     let damaged =
-        |error| StoreError::Corrupt(format!("{}: {error}; {LOST_MEMBER}", file.display()));
+        |error| Error::DamagedState(StoreError::Corrupt(format!("{}: {error}", file.display())));
     let delta = ChunkFile::open(file).map_err(Into::into).and_then(Delta::open).map_err(damaged)?;
     match delta.verify_result(store.snapshot()) {
         // The changes were verified before their file got its name, and the rows are repaired later.

@@ -374,7 +374,7 @@ impl DataDir {
     /// # Errors
     /// If the store is corrupt or of an unknown version, or if the disk fails.
     pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
-        let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
+        let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(Error::of_state)?;
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
         self.sync_state_directory()?;

@@ -8,6 +8,7 @@ use std::{io, path::PathBuf};
 use rustix::io::Errno;
 
 use quorate_state_machine::UPGRADE_STEPS;
+use quorate_store::StoreError;
 use quorate_types::NodeId;
 
 /// Advice for a member whose data is missing or corrupt.
@@ -93,7 +94,7 @@ pub enum Error {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// That process, if known.
+        /// The process that uses the directory, if known.
         holder: String,
     },
     /// The directory belongs to another node.
@@ -143,15 +144,39 @@ pub enum Error {
         /// The cluster of this node.
         wanted: quorate_types::ClusterId,
     },
+    /// A member's state store is damaged.
+    #[error("{0}; {LOST_MEMBER}")]
+    DamagedState(StoreError),
     /// The state store failed.
     #[error(transparent)]
-    Store(#[from] quorate_store::StoreError),
+    Store(#[from] StoreError),
 }
 
 impl Error {
     /// Wraps an error of the operating system for a file.
     pub(crate) fn io(doing: &'static str, file: impl Into<String>, source: io::Error) -> Self {
         Self::Io { doing, file: file.into(), source }
+    }
+
+    /// Wraps an error of a member's state store.
+    pub(crate) fn of_state(error: StoreError) -> Self {
+        if error.is_corruption() { Self::DamagedState(error) } else { Self::Store(error) }
+    }
+
+    /// Describes damage without the advice to replace the member, for a caller that repairs it or
+    /// has its own advice. Other errors keep their whole text.
+    #[must_use]
+    pub fn without_advice(&self) -> String {
+        match self {
+            Self::Corrupt { file, offset, what } => {
+                format!("corrupt: {file} at offset {offset}: {what}")
+            }
+            Self::Missing { what } => {
+                format!("missing: {what}; if it was moved, put it back where it was")
+            }
+            Self::DamagedState(error) => error.to_string(),
+            _ => self.to_string(),
+        }
     }
 
     /// Whether a file other than the state store is corrupt, missing or unreadable, so that only a
@@ -164,13 +189,6 @@ impl Error {
             _ => false,
         }
     }
-}
-
-/// The text of an error without [`LOST_MEMBER`], for damage that the node repairs by itself.
-#[must_use]
-pub fn without_advice(error: &dyn std::error::Error) -> String {
-    let text = error.to_string().replace(&format!("; {LOST_MEMBER}"), "");
-    text.replace("; the node must not vote with this log", "")
 }
 
 /// Whether a read has failed because its bytes are lost, and not for a lack of memory or rights.

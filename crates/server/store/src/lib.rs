@@ -2,6 +2,9 @@
 //!
 //! [`Store`] is the interface. [`Engine`] implements it in one file (decision 30), and
 //! [`MemoryStore`] in memory. This crate knows nothing of what the rows mean.
+//!
+//! Events are compressed below the rows, so hashes, quotas and budgets count uncompressed bytes (decision 66).
+//! Damage is confined to a range of keys, and ends no process (decision 59).
 
 pub mod changes;
 pub mod conformance;

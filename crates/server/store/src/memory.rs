@@ -27,7 +27,7 @@ struct State {
     rows: Arc<View>,
     persisted: Arc<View>,
     retained: Vec<Arc<View>>,
-    /// What is retained after the next persist.
+    /// The views that are retained after the next persist.
     to_retain: Vec<Arc<View>>,
 }
 

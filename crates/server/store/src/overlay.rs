@@ -55,8 +55,9 @@ impl Overlay {
                         .damaged_range()
                         .is_some_and(|range| !range.contains(key) && (*key < *range.start) != back),
                 });
-                let Some(key) = key.filter(|_| comes_first).map(Bytes::copy_from_slice) else {
-                    return rows.next().inspect(|row| has_failed = row.is_err());
+                let key = match key {
+                    Some(key) if comes_first => Bytes::copy_from_slice(key),
+                    _ => return rows.next().inspect(|row| has_failed = row.is_err()),
                 };
                 rows.next_if(|row| row.as_ref().is_ok_and(|row| row.0 == key));
                 let value = changes.value();

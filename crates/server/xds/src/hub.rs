@@ -253,9 +253,11 @@ impl Publisher {
         }
         let last = Arc::clone(&self.snapshot.borrow());
         if last.serial == 0 || last.policy != policy || last.targets != targets {
-            let zones =
-                targets.iter().filter(|_| policy.prefer_zone).map(|target| target.zone.clone());
-            let zones = zones.collect();
+            let zones = if policy.prefer_zone {
+                targets.iter().map(|target| target.zone.clone()).collect()
+            } else {
+                BTreeSet::new()
+            };
             let serial = last.serial + 1;
             let encoded = Mutex::default();
             let service = self.service.clone();

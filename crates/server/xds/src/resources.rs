@@ -78,11 +78,11 @@ pub(crate) fn service(client: &pb::Node, kind: Kind, name: &str) -> String {
 
 /// The service of a resource, and its version if it has only one.
 pub(crate) fn subject(kind: Kind, name: &str) -> (String, Option<String>) {
-    match name.split_once('@').filter(|_| kind != Kind::Listener) {
-        Some((service, version)) => {
+    match name.split_once('@') {
+        Some((service, version)) if kind != Kind::Listener => {
             (unescape(service), (version != "*").then(|| unescape(version)))
         }
-        None => (name.to_owned(), None),
+        _ => (name.to_owned(), None),
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) enum Error {
     /// The store failed; try again.
     #[error("{0}")]
     Store(String),
-    /// It needs an operator.
+    /// The failure needs an operator.
     #[error("{0}")]
     Refused(String),
 }

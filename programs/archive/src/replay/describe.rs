@@ -99,7 +99,7 @@ impl Replay {
     /// The caller's name before its command, which may delete it.
     fn user_of(&self, command: &Command) -> Result<Option<String>, Fault> {
         let Some(actor) = command.actor else { return Ok(None) };
-        let rights = self.view().rights_of_caller((actor, command.jwt.as_ref()))?;
+        let rights = self.view().rights_of_caller(actor, command.jwt.as_ref())?;
         Ok(Some(match &command.jwt {
             _ if rights.is_known() => rights.user().to_owned(),
             Some(jwt) => format!("{}:{}", jwt.issuer, jwt.subject),

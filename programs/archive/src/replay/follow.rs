@@ -38,7 +38,7 @@ const CONTENTS: Duration = Duration::from_secs(10);
 /// How often it keeps a view, and how many.
 const VIEW: Duration = Duration::from_secs(5);
 const VIEWS_MAX: usize = 60;
-/// It counts as caught up for so long after it has seen the archive's end.
+/// The standby counts as caught up for so long after it has seen the archive's end.
 const CAUGHT_UP: Duration = Duration::from_secs(1);
 /// How long it purges between two runs of entries.
 const PURGE: Duration = Duration::from_millis(200);
@@ -174,7 +174,8 @@ impl FollowArgs {
             let loaded = match archive.contents().await {
                 // A bad object may be the only base's description, so waiting would hide it.
                 Ok(contents) if contents.bases.is_empty() => {
-                    let fault = contents.faults.into_iter().next().filter(|_| !self.allow_damage);
+                    let fault =
+                        if self.allow_damage { None } else { contents.faults.into_iter().next() };
                     fault.map(|fault| Err(fault.into()))
                 }
                 Ok(contents) => Some(

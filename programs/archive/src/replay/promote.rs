@@ -68,7 +68,8 @@ impl PromoteArgs {
         }
         say("A promotion cannot stop the old cluster: make sure that it serves no client.");
         let mut directory = StandbyDir::open(&self.data_dir).map_err(standby::unusable)?;
-        if let (index @ 1.., false) = (directory.notes().diverged, self.allow_damage) {
+        let index = directory.notes().diverged;
+        if index > 0 && !self.allow_damage {
             return Err(Failure::failed(format!(
                 "the standby did not have the cluster's hash at index {index}\nuse `quorate archive \
                  restore`, or promote it anyway with --allow-damage"
@@ -173,7 +174,7 @@ impl PromoteArgs {
         }
         if !is_restored {
             let options = RestoreOptions { lock_wait: self.restore_lock_wait, revision_min: 0 };
-            // It takes the place of a backup's digest. No other node has this state.
+            // A random id takes the place of a backup's digest. No other node has this state.
             restore_with(store, &uuid::Uuid::new_v4().simple().to_string(), options)?;
         }
         store.persist()?;

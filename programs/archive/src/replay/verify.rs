@@ -66,18 +66,7 @@ impl VerifyArgs {
         let reported = reported_index(settings, &archive).await;
         let contents = archive.contents().await?;
         let hashes = archive.hashes(0).await?;
-        let mut verifier = Verifier {
-            archive,
-            directory: self.work_dir.unwrap_or_else(std::env::temp_dir),
-            recorded: VecDeque::new(),
-            replay: None,
-            is_stuck: false,
-            entries: 0,
-            hashes: 0,
-            bases: 0,
-            compared: None,
-            problems: Vec::new(),
-        };
+        let mut verifier = Verifier::new(archive, self.work_dir.unwrap_or_else(std::env::temp_dir));
         contents.faults.iter().for_each(|fault| verifier.problem(fault.to_string()));
         for recorded in hashes {
             match recorded {
@@ -114,7 +103,8 @@ impl VerifyArgs {
         let mut until = None;
         let mut last_hash = None;
         if let Some(replay) = replay {
-            (until, last_hash) = (Some(replay.at()), Some(hash(replay.view()).await?));
+            until = Some(replay.at());
+            last_hash = Some(hash(replay.view()).await?);
         }
         // A gap follows each range but the one that has the chain's end.
         let gaps = contents.ranges.len() - usize::from(contents.restores_tip());
@@ -156,6 +146,21 @@ async fn reported_index(settings: &Settings, archive: &Archive) -> Result<u64, F
 }
 
 impl Verifier {
+    fn new(archive: Archive, directory: PathBuf) -> Self {
+        Self {
+            archive,
+            directory,
+            recorded: VecDeque::new(),
+            replay: None,
+            is_stuck: false,
+            entries: 0,
+            hashes: 0,
+            bases: 0,
+            compared: None,
+            problems: Vec::new(),
+        }
+    }
+
     fn problem(&mut self, text: String) {
         if !self.problems.contains(&text) {
             say(format_args!("problem: {text}"));
@@ -195,9 +200,10 @@ impl Verifier {
             && next <= index
         {
             replay.reach(next).await?;
-            // One that is behind the state lies in a gap, or before the oldest base.
-            let recorded = self.recorded.pop_front().filter(|_| next == replay.at().index);
-            if let Some(Recorded { name, hash: expected, .. }) = recorded {
+            // A hash that is behind the state lies in a gap, or before the oldest base.
+            if let Some(Recorded { name, hash: expected, .. }) = self.recorded.pop_front()
+                && next == replay.at().index
+            {
                 let found = hash(replay.view()).await?;
                 self.hashes += 1;
                 self.compared = Some(replay.at());

@@ -167,9 +167,10 @@ fn children(root: &Path, folder: &str) -> io::Result<Vec<String>> {
 
 /// Creates the missing folders between `root` and `folder` durably.
 fn make_folders(root: &Path, folder: &Path) -> io::Result<()> {
-    let Some(parent) = folder.parent().filter(|_| folder != root && !folder.is_dir()) else {
+    let Some(parent) = folder.parent() else { return Ok(()) };
+    if folder == root || folder.is_dir() {
         return Ok(());
-    };
+    }
     make_folders(root, parent)?;
     match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),

@@ -18,11 +18,11 @@ use self::{bucket::Bucket, directory::Directory};
 #[cfg(test)]
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Fault {
-    /// It fails without an effect.
+    /// The request fails without an effect.
     Refuse,
-    /// It takes effect, and then fails.
+    /// The request takes effect, and then fails.
     LoseResponse,
-    /// It replaces an existing object.
+    /// The request replaces an existing object.
     Overwrite,
 }
 

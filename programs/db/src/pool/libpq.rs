@@ -239,7 +239,7 @@ impl Parameters {
         fs::read_to_string(path).ok()?.lines().map(fields).find_map(|fields| {
             let matches =
                 fields.iter().zip(wanted).all(|(field, part)| field == "*" || field == part);
-            fields.into_iter().nth(wanted.len()).filter(|_| matches)
+            if matches { fields.into_iter().nth(wanted.len()) } else { None }
         })
     }
 }

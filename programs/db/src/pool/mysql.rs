@@ -146,7 +146,8 @@ fn mode(parameters: &Parameters) -> Result<Mode, String> {
             return Err(format!("ssl-mode has an unsupported value; use one of {modes}"));
         }
     };
-    let (ssl, verifies) = (flag(parameters, "ssl")?, flag(parameters, "ssl-verify-server-cert")?);
+    let ssl = flag(parameters, "ssl")?;
+    let verifies = flag(parameters, "ssl-verify-server-cert")?;
     let has_files =
         ["ssl-ca", "ssl-cert", "ssl-key"].iter().any(|name| parameters.contains_key(name));
     let demands = [

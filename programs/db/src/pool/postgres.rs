@@ -133,8 +133,9 @@ fn tls(parameters: &Parameters) -> Result<(String, Tls), String> {
     }
     let file = parameters.file("sslrootcert", "root.crt").map(Roots::File);
     let certificate = parameters.file("sslcert", "postgresql.crt");
-    let identity = match certificate.filter(|_| parameters.get("sslcertmode") != Some("disable")) {
-        Some(certificate) if mode != "disable" => {
+    let sends_certificate = mode != "disable" && parameters.get("sslcertmode") != Some("disable");
+    let identity = match certificate {
+        Some(certificate) if sends_certificate => {
             let key = parameters.file("sslkey", "postgresql.key");
             Some((certificate, key.ok_or("the client's certificate has no key; add sslkey=FILE")?))
         }
@@ -188,7 +189,9 @@ fn dialer(parameters: &Parameters) -> Result<Dialer, String> {
 fn login(parameters: &Parameters, hosts: &[Host]) -> Result<PgConnectOptions, String> {
     // Only a URL gives sqlx `options` as they are. It reads PGOPTIONS itself.
     let mut url = Url::parse("postgres://localhost").expect("it is a URL");
-    if let Some(options) = parameters.get("options").filter(|_| parameters.is_in_url("options")) {
+    if let Some(options) = parameters.get("options")
+        && parameters.is_in_url("options")
+    {
         url.query_pairs_mut().append_pair("options", options);
     }
     let mut login = PgConnectOptions::from_url(&url).map_err(|error| error.to_string())?;

@@ -89,8 +89,10 @@ impl Tls {
 
     pub(super) async fn connect(&self, host: &str, server: Stream) -> Result<Stream, String> {
         // The verifier has the host. This name is only sent to the server, and an address is not.
-        let name = ServerName::try_from(host.to_owned()).ok().filter(|_| self.sends_name);
-        let name = name.unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.into());
+        let name = match ServerName::try_from(host.to_owned()) {
+            Ok(name) if self.sends_name => name,
+            _ => Ipv4Addr::UNSPECIFIED.into(),
+        };
         let connector = TlsConnector::from(Arc::new(self.config(host)?));
         Ok(Box::new(connector.connect(name, server).await.map_err(explain)?))
     }

@@ -19,7 +19,8 @@ pub(crate) fn withdraw(seen: &Observed, wanted: Option<&ServiceAccounts>) -> Opt
     let Trust { issuer, bindings, .. } = seen.view()?.trust.as_ref().ok()?.as_deref()?;
     // A cluster that was restored in another Kubernetes must stop trusting the earlier one.
     let has_moved = seen.api_server.as_ref().is_ok_and(|current| current.url != issuer.url);
-    let Some(wanted) = wanted.filter(|_| !has_moved) else {
+    let wanted = if has_moved { None } else { wanted };
+    let Some(wanted) = wanted else {
         return Some(Next::act(Step::Configuring, Action::DeleteIssuer, "deleting the issuer"));
     };
     let is_wanted = |old: &&Binding| {

@@ -23,7 +23,10 @@ pub(crate) fn next(seen: &Observed, spec: &Spec) -> Option<Next> {
         };
     };
     let name = &seen.name;
-    let view = seen.view().filter(|_| seen.is_open())?;
+    let view = seen.view()?;
+    if !seen.is_open() {
+        return None;
+    }
     if seen.has_foreign_archiver {
         let message = format!("the Deployment {name}-archive has another owner; rename it");
         return Some(Next::report("NameInUse", message));

@@ -66,8 +66,8 @@ impl Round<'_> {
         let Some(last) = self.expand().or_else(|| self.ownership(true)) else {
             // After a rollout, each node has the credential with which it fetches the keys.
             let is_idle = members.is_some() && next.step.is_none();
-            let wanted = self.spec.template.service_accounts.as_ref().filter(|_| is_idle);
-            let archiver = is_idle.then(|| archive::next(self.seen, self.spec)).flatten();
+            let wanted = if is_idle { self.spec.template.service_accounts.as_ref() } else { None };
+            let archiver = if is_idle { archive::next(self.seen, self.spec) } else { None };
             let grant = wanted.and_then(|wanted| accounts::grant(self.seen, wanted));
             // A mere report of one does not hold up the other.
             let last = archiver.into_iter().chain(grant).min_by_key(|next| next.action.is_none());
@@ -168,7 +168,7 @@ impl Round<'_> {
     fn objects(&self, members: Option<&Members<'_>>) -> Option<Next> {
         let Self { seen, spec, record } = *self;
         let founding = !record.founded;
-        let restore = spec.restore.clone().filter(|_| founding);
+        let restore = if founding { spec.restore.clone() } else { None };
         // These writes are a part of the running operation, if there is one.
         let running = members.and_then(|members| members.next(spec)?.step);
         let step = running.unwrap_or(Step::Configuring);
@@ -205,7 +205,7 @@ impl Round<'_> {
         }
         let admin = seen.admin.as_ref().filter(|admin| !(owned && admin.given));
         let claims = seen.claims.iter().filter(|(_, claim)| !claim.terminating);
-        let tls = seen.tls.as_ref().filter(|_| self.spec.tls.secret_name.is_none());
+        let tls = if self.spec.tls.secret_name.is_none() { seen.tls.as_ref() } else { None };
         let (object, _) = (claims.map(|(index, claim)| (Retained::Claim(*index), claim.owned)))
             .chain(tls.map(|tls| (Retained::Tls, tls.owned)))
             .chain(admin.map(|admin| (Retained::Admin, admin.owned)))
@@ -282,11 +282,12 @@ impl Round<'_> {
         let tokens = self.seen.view()?.tokens.as_ref()?;
         let is_due =
             tokens.expires.is_none_or(|at| self.seen.now + TOKEN_VALIDITY_SECONDS / 3 > at);
-        let action = match self.seen.admin.as_ref()?.has_next {
-            true if tokens.knows_next => Action::PromoteToken,
-            true => Action::RegisterToken,
-            false if is_due => Action::StageToken,
-            false => return None,
+        let action = if self.seen.admin.as_ref()?.has_next {
+            if tokens.knows_next { Action::PromoteToken } else { Action::RegisterToken }
+        } else if is_due {
+            Action::StageToken
+        } else {
+            return None;
         };
         let step = if self.seen.is_open() { Step::Renewing } else { Step::Founding };
         Some(Next::act(step, action, "renewing the token"))

@@ -127,9 +127,12 @@ impl<'a> Members<'a> {
         if !self.is_up(voter) {
             return None;
         }
-        // If it has an alarm itself, the change may be the cure for all.
-        let alarmed = self.voters().find(|member| self.alarm(member).is_some());
-        let alarmed = alarmed.filter(|_| self.alarm(voter).is_none());
+        // If this voter has an alarm itself, the change may be the cure for all.
+        let alarmed = if self.alarm(voter).is_some() {
+            None
+        } else {
+            self.voters().find(|member| self.alarm(member).is_some())
+        };
         self.unrest(Some(index))
             .or(alarmed.map(|member| format!("{} has an alarm", self.name(member))))
     }
@@ -255,7 +258,8 @@ impl<'a> Members<'a> {
         // Two voters on the way to one cannot wait for each other, if the restart is to cure an alarm.
         let is_last = self.all.len() == 1 || self.all.len() == 2 && self.alarm(member).is_some();
         let is_alone = spec.size == 1 && index == 0 && is_last && keeps_claim;
-        Some(self.restart(Step::Rolling, index, self.why_needed(index).filter(|_| !is_alone)))
+        let why_needed = if is_alone { None } else { self.why_needed(index) };
+        Some(self.restart(Step::Rolling, index, why_needed))
     }
 
     /// The cluster raises its level by itself, once the settings of all nodes allow it.

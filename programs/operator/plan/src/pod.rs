@@ -142,7 +142,8 @@ pub fn merged(base: Value, over: &Value) -> Value {
         (base, Value::Null) => base,
         (Value::Object(mut base), Value::Object(over)) => {
             for (key, value) in over {
-                let old = base.remove(key).filter(|_| !key.ends_with("Profile"));
+                let old = base.remove(key);
+                let old = if key.ends_with("Profile") { None } else { old };
                 base.insert(key.clone(), merged(old.unwrap_or_default(), value));
             }
             Value::Object(base)

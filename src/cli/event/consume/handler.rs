@@ -286,9 +286,11 @@ impl Handler {
         let since = Instant::now();
         let request = ExtendRequest { group: self.group.clone(), extensions: vec![id] };
         let answer = client.groups().extend(request).await?;
+        if !answer.expired.is_empty() {
+            return Ok(None);
+        }
         let ack_timeout = answer.ack_timeout.and_then(|timeout| Duration::try_from(timeout).ok());
-        let lease = ack_timeout.map(|ack_timeout| Lease { since, ack_timeout });
-        Ok(lease.filter(|_| answer.expired.is_empty()))
+        Ok(ack_timeout.map(|ack_timeout| Lease { since, ack_timeout }))
     }
 
     async fn settle(
@@ -343,12 +345,12 @@ fn retry_delay(first: Duration, attempt: u32) -> Duration {
 }
 
 fn parse_delay(text: &str) -> Result<Duration, String> {
-    let delay = parse_duration(text)?;
+    let delay = parse_duration(text).map_err(|error| error.to_string())?;
     if delay > DELAY_MAX { Err(format!("`{text}` is more than 24h")) } else { Ok(delay) }
 }
 
 fn parse_time_limit(text: &str) -> Result<Duration, String> {
-    let limit = parse_duration(text)?;
+    let limit = parse_duration(text).map_err(|error| error.to_string())?;
     if limit.is_zero() { Err("omit the flag for no limit".to_owned()) } else { Ok(limit) }
 }
 

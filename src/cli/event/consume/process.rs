@@ -58,7 +58,7 @@ pub(super) fn payload(event: &RecordedEvent) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// It needs no writable directory, which a container may lack.
+/// The file needs no writable directory, which a container may lack.
 #[cfg(target_os = "linux")]
 fn unnamed_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("payload", rustix::fs::MemfdFlags::CLOEXEC)?.into())

@@ -41,8 +41,8 @@ pub(super) struct Size {
 
 impl Size {
     pub(super) const fn add(&mut self, key: &[u8]) {
-        self.keys = self.keys + 1;
-        self.bytes = self.bytes + key.len() as u64;
+        self.keys += 1;
+        self.bytes += key.len() as u64;
     }
 }
 

@@ -45,7 +45,10 @@ impl Freeing {
 
     /// Subtracts bytes after the tasks that are ready now have run.
     pub(crate) fn subtract_soon(self: &Arc<Self>, bytes: usize) {
-        let Some(runtime) = Handle::try_current().ok().filter(|_| bytes > 0) else { return };
+        if bytes == 0 {
+            return;
+        }
+        let Ok(runtime) = Handle::try_current() else { return };
         let this = Arc::clone(self);
         runtime.spawn(async move {
             for _ in 0..ROUNDS {

@@ -383,7 +383,9 @@ impl AsyncRead for Connection {
         } else {
             this.io.poll_read(context, buffer)
         };
-        if let (Poll::Pending, Some(gather)) = (&polled, &mut this.gather) {
+        if polled.is_pending()
+            && let Some(gather) = &mut this.gather
+        {
             gather.count_turn();
         }
         if let Some(first) = &mut this.first {
@@ -474,7 +476,8 @@ impl Connection {
             Io::Tls(tls) => Pin::new(tls.as_mut()),
         };
         // A client of another protocol must get the greeting before its connection is dropped.
-        (io, self.gather.as_mut().filter(|_| self.first.is_none()))
+        let gather = if self.first.is_none() { self.gather.as_mut() } else { None };
+        (io, gather)
     }
 }
 

@@ -196,10 +196,11 @@ impl Pool {
     fn take_queue_step(&self, source: Source) -> bool {
         let mut state = lock(&self.state);
         let budget = &state.budgets[Class::Unknown as usize];
-        let left = state.queue_time.checked_sub(QUEUE_STEP);
-        let left = left.filter(|_| budget.is_crowded_for(source));
-        state.queue_time = left.unwrap_or(state.queue_time);
-        left.is_some()
+        if state.queue_time < QUEUE_STEP || !budget.is_crowded_for(source) {
+            return false;
+        }
+        state.queue_time -= QUEUE_STEP;
+        true
     }
 
     /// Whether another source is above its share of the budget, so that this one goes first.
@@ -236,7 +237,8 @@ impl Pool {
     pub(crate) fn insert(
         &self,
         caller: &Caller,
-        (listener, from): (&'static str, SocketAddr),
+        listener: &'static str,
+        from: SocketAddr,
         meter: &Arc<dyn Meter>,
     ) -> u64 {
         caller.set_restricted(self.is_restricted());
@@ -410,7 +412,8 @@ impl State {
             self.budgets[class as usize].remove(id);
         }
         let bytes = member.caller.budgeted_bytes();
-        let class = match member.caller.class().filter(|_| !member.caller.is_closed()) {
+        let class = match member.caller.class() {
+            Some(_) if member.caller.is_closed() => None,
             // No connection of the reserve makes way for another, so a flood cannot empty it.
             Some(Class::Probe)
                 if !self.budgets[Class::Probe as usize].has_space(member.source, bytes) =>

@@ -78,7 +78,7 @@ impl Slot {
         let pool = Arc::clone(&options.pool);
         let state = pool.memory.state(&caller).count(bytes);
         Self {
-            id: pool.insert(&caller, (options.listener, from), &options.meter),
+            id: pool.insert(&caller, options.listener, from, &options.meter),
             has_priority,
             reported: caller.class().map(|class| (class, bytes)),
             caller,

@@ -137,9 +137,10 @@ fn plaintext_may_carry_a_token_only_from_loopback() {
 
 #[test]
 fn a_login_token_outlasts_its_expiry_only_while_its_connection_keeps_using_it() {
-    let (busy, token) = (Caller::default(), ([1; 32], 10));
-    assert!([9, 18, 27].into_iter().all(|now_ms| busy.uses_login(token, now_ms, 10)));
-    assert!(!Caller::default().uses_login(token, 28, 10), "another connection");
-    assert!(!busy.uses_login(([2; 32], 10), 28, 10), "another token");
-    assert!(!busy.uses_login(token, 37, 10), "it was idle");
+    let busy = Caller::default();
+    let hash = [1; 32];
+    assert!([9, 18, 27].into_iter().all(|now_ms| busy.uses_login(hash, 10, now_ms, 10)));
+    assert!(!Caller::default().uses_login(hash, 10, 28, 10), "another connection");
+    assert!(!busy.uses_login([2; 32], 10, 28, 10), "another token");
+    assert!(!busy.uses_login(hash, 10, 37, 10), "it was idle");
 }

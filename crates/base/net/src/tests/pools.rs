@@ -38,7 +38,7 @@ fn clients(connections_max: usize, is_enforced: bool) -> (Arc<Pool>, Arc<Connect
 fn add(pool: &Pool, classify: fn(&Caller)) -> Caller {
     let from = SocketAddr::from(([127, 0, 0, 1], 1));
     let (caller, meter): (_, Arc<dyn Meter>) = (Caller::in_plaintext(from.ip()), Arc::new(()));
-    let id = pool.insert(&caller, ("client", from), &meter);
+    let id = pool.insert(&caller, "client", from, &meter);
     classify(&caller);
     pool.update(id);
     caller

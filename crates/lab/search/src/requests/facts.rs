@@ -78,15 +78,15 @@ impl Facts {
 
     /// Adds a fact for each message in a response. All inherit the texts of the request.
     pub(super) fn learn(&mut self, schema: &'static Schema, messages: [(&str, &[u8]); 2]) {
-        let [request, response] = messages.map(|(name, encoded)| (schema.message(name), encoded));
+        let [(request_type, request), (response_type, response)] = messages;
         let mut found = Vec::new();
-        read(schema, request, Vec::new(), &mut found);
+        read(schema, schema.message(request_type), request, Vec::new(), &mut found);
         let texts = found.into_iter().rev().flatten();
         let texts =
             texts.filter(|(role, value)| matches!(value, Value::Text(_)) && *role != "request_id");
         let texts = texts.collect();
         let mut found = Vec::new();
-        read(schema, response, texts, &mut found);
+        read(schema, schema.message(response_type), response, texts, &mut found);
         found.into_iter().for_each(|fact| self.add(fact));
     }
 
@@ -111,7 +111,8 @@ impl Facts {
 /// Appends the values of a message to those that it inherits, then reads the messages in it.
 fn read(
     schema: &'static Schema,
-    (message, mut encoded): (&'static Message, &[u8]),
+    message: &'static Message,
+    mut encoded: &[u8],
     mut fact: Fact,
     found: &mut Vec<Fact>,
 ) {
@@ -139,7 +140,7 @@ fn read(
     found.push(fact.clone());
     for (name, content) in nested {
         if found.len() < FACTS_PER_RESPONSE {
-            read(schema, (schema.message(name), content), fact.clone(), found);
+            read(schema, schema.message(name), content, fact.clone(), found);
         }
     }
 }

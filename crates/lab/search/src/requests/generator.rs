@@ -79,7 +79,8 @@ impl Generator {
     /// If there is no such message.
     pub fn generate(&mut self, name: &str, is_valid: impl Fn(&[u8]) -> bool) -> Vec<u8> {
         let message = self.schema.message(name);
-        let fact = self.facts.about(message, &mut self.rng).filter(|_| chance(&mut self.rng, 85));
+        let fact = self.facts.about(message, &mut self.rng);
+        let fact = if fact.is_some() && chance(&mut self.rng, 85) { fact } else { None };
         self.choose_setting(fact.as_deref());
         self.is_exact = chance(&mut self.rng, 60);
         let has_long_list = chance(&mut self.rng, 6);
@@ -138,7 +139,7 @@ impl Generator {
                 (self.is_exact && percent >= 85) || chance(&mut self.rng, percent)
             };
             if is_set {
-                self.put_all(message, field, (fact.as_ref(), depth), &mut encoded);
+                self.put_all(message, field, fact.as_ref(), depth, &mut encoded);
             }
         }
         encoded
@@ -163,10 +164,11 @@ impl Generator {
         &mut self,
         message: &'static Message,
         field: &'static Field,
-        (fact, depth): (Option<&Arc<Fact>>, u32),
+        fact: Option<&Arc<Fact>>,
+        depth: u32,
         encoded: &mut Vec<u8>,
     ) {
-        self.put(message, field, (fact.cloned(), depth), encoded);
+        self.put(message, field, fact.cloned(), depth, encoded);
         if !field.is_repeated {
             return;
         }
@@ -183,7 +185,7 @@ impl Generator {
             };
             // The elements of a long list are simple, or hardly any such list would be valid.
             let depth = if is_long { DEPTH_MAX - 2 } else { depth };
-            self.put(message, field, (other, depth), encoded);
+            self.put(message, field, other, depth, encoded);
         }
         self.setting.is_wide = was_wide;
     }
@@ -192,12 +194,15 @@ impl Generator {
         &mut self,
         message: &'static Message,
         field: &'static Field,
-        (fact, depth): (Option<Arc<Fact>>, u32),
+        fact: Option<Arc<Fact>>,
+        depth: u32,
         encoded: &mut Vec<u8>,
     ) {
         let rng = &mut self.rng;
         let known = fact.as_deref().and_then(|fact| value_of(fact, &field.role));
-        match (&field.kind, known.filter(|_| self.is_exact || chance(rng, 85))) {
+        let uses_known = known.is_some() && (self.is_exact || chance(rng, 85));
+        let known = if uses_known { known } else { None };
+        match (&field.kind, known) {
             (Kind::Fixed, _) => {}
             (Kind::Bool, _) => put_number(field.number, 1, encoded),
             (Kind::Enum(values), _) => {
@@ -205,7 +210,8 @@ impl Generator {
                 put_number(field.number, i64::from(value).cast_unsigned(), encoded);
             }
             (Kind::Number, known) => {
-                let other = self.facts.with(&field.role, rng).filter(|_| chance(rng, 50));
+                let other = self.facts.with(&field.role, rng);
+                let other = if other.is_some() && chance(rng, 50) { other } else { None };
                 let number = match known.or_else(|| value_of(other?, &field.role)) {
                     Some(Value::Number(number)) if self.is_exact || chance(rng, 75) => *number,
                     Some(Value::Number(number)) => {

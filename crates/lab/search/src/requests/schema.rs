@@ -149,7 +149,8 @@ fn role(field: &FieldDescriptor) -> String {
         &["expected_", "before_", "last_", "first_", "mod_", "create_", "skip_", "add_", "remove_"];
     let name = field.name();
     let name = QUALIFIERS.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(name);
-    match name.strip_suffix('s').filter(|_| field.is_list()).unwrap_or(name) {
+    let singular = if field.is_list() { name.strip_suffix('s').unwrap_or(name) } else { name };
+    match singular {
         "group" | "topic" | "user" | "resource" | "use" => "name",
         "used_id" => "id",
         "from" => "version",

@@ -11,12 +11,12 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It follows the rules; this is proven.
+    /// The history follows the rules; this is proven.
     Legal,
     /// Unknown: the budget was exhausted, or the responses have too little information. Does not
     /// mean legal.
     Unknown,
-    /// It violates a rule.
+    /// The history violates a rule.
     Illegal,
 }
 

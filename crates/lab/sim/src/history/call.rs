@@ -430,9 +430,9 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was executed.
+    /// The call was executed.
     Ok(Answer),
-    /// It had no effect and never will.
+    /// The call had no effect and never will.
     Refused {
         /// The name of the reason (`WRONG_FENCING_TOKEN`) if there is one.
         reason: String,

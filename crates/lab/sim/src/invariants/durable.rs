@@ -29,7 +29,7 @@ impl DurableChange {
                 entries: append.entries.iter().map(|entry| (entry.index, entry.term)).collect(),
             },
             WalJob::Purge(start) => Self::Purge(start.index),
-            // It removes no entry.
+            // A wipe removes no entry.
             WalJob::Wipe(_) => Self::Purge(LogIndex::ZERO),
         }
     }

@@ -174,35 +174,10 @@ impl Groups {
             return Ok(false);
         }
         match (op, done) {
-            (_, Done::Append(done)) => {
-                let version = log.versions.entry(done.stream.clone()).or_default();
-                *version = done.last_version.max(*version);
-                log.limit(&done.stream, done.last_version);
-            }
-            (_, Done::TrimStream(done)) => log.trim(&done.stream, done.first_version - 1),
-            (_, Done::DeleteStream(done)) => {
-                log.trim(&done.stream, done.last_version);
-                log.max_counts.remove(&done.stream);
-            }
-            (Op::EraseStream(erase), Done::EraseStream(_)) => {
-                log.erased.insert(erase.stream.clone());
-            }
             (_, Done::RedactEvent(done)) if log.redacted.insert(done.position) => {
                 let given =
                     groups.values_mut().filter_map(|group| group.given.get_mut(&done.position));
                 given.for_each(|last| last.reason.clear());
-            }
-            (Op::SetStreamLimits(set), Done::SetStreamLimits(done)) => {
-                log.max_counts
-                    .insert(set.stream.clone(), set.limits.unwrap_or_default().max_count());
-                log.limit(&set.stream, done.stream.as_ref().map_or(0, |stream| stream.version));
-            }
-            (Op::SetPrefixLimits(set), Done::SetPrefixLimits(_)) => {
-                log.rules.insert(set.prefix.clone(), set.limits.unwrap_or_default().max_count());
-                // The workloads have so few streams that the command itself visits all of them.
-                let mut streams = log.versions.clone();
-                streams.retain(|stream, _| stream.starts_with(&set.prefix));
-                streams.iter().for_each(|(stream, version)| log.limit(stream, *version));
             }
             (Op::UpdateGroup(update), Done::UpdateGroup(_)) => {
                 let settings = &mut groups.get_mut(&update.group).expect(KNOWN).settings;
@@ -262,7 +237,7 @@ impl Groups {
                 let model = groups.get_mut(&settle.group).expect(KNOWN);
                 model.unparked(settle.positions[0], settle.action(), now)?;
             }
-            _ => return Ok(false),
+            _ => return Ok(log.follow(op, done)),
         }
         Ok(true)
     }
@@ -291,6 +266,39 @@ impl Groups {
 }
 
 impl Log {
+    /// Follows a command that changes a stream or its limits. Returns false for any other.
+    fn follow(&mut self, op: &Op, done: &Done) -> bool {
+        match (op, done) {
+            (_, Done::Append(done)) => {
+                let version = self.versions.entry(done.stream.clone()).or_default();
+                *version = done.last_version.max(*version);
+                self.limit(&done.stream, done.last_version);
+            }
+            (_, Done::TrimStream(done)) => self.trim(&done.stream, done.first_version - 1),
+            (_, Done::DeleteStream(done)) => {
+                self.trim(&done.stream, done.last_version);
+                self.max_counts.remove(&done.stream);
+            }
+            (Op::EraseStream(erase), Done::EraseStream(_)) => {
+                self.erased.insert(erase.stream.clone());
+            }
+            (Op::SetStreamLimits(set), Done::SetStreamLimits(done)) => {
+                self.max_counts
+                    .insert(set.stream.clone(), set.limits.unwrap_or_default().max_count());
+                self.limit(&set.stream, done.stream.as_ref().map_or(0, |stream| stream.version));
+            }
+            (Op::SetPrefixLimits(set), Done::SetPrefixLimits(_)) => {
+                self.rules.insert(set.prefix.clone(), set.limits.unwrap_or_default().max_count());
+                // The workloads have so few streams that the command itself visits all of them.
+                let mut streams = self.versions.clone();
+                streams.retain(|stream, _| stream.starts_with(&set.prefix));
+                streams.iter().for_each(|(stream, version)| self.limit(stream, *version));
+            }
+            _ => return false,
+        }
+        true
+    }
+
     fn is_kept(&self, event: &RecordedEvent) -> bool {
         is_after(&self.trimmed, event) && !self.is_compacted(event.position)
     }
@@ -481,7 +489,10 @@ impl Model {
         let at = settlement.position;
         let must = (self.is_held(at, now) && !log.is_erased(at)) || log.is_kept(&log.events[&at]);
         self.check_answer(at, settlement.delivery_id, accepted, must)?;
-        let Some(last) = self.given.get_mut(&at).filter(|_| accepted) else { return Ok(()) };
+        if !accepted {
+            return Ok(());
+        }
+        let Some(last) = self.given.get_mut(&at) else { return Ok(()) };
         last.due = None;
         last.reason.clone_from(&settlement.reason);
         match settlement.action() {
@@ -541,7 +552,7 @@ impl Model {
         let mut missed = self.missed_before;
         // A group need not count them as missed, because it gets a later event of their key.
         let mut compacted = 0;
-        // They are in flight, unless an erasure has made them missed.
+        // These events are in flight, unless an erasure has made them missed.
         let mut erased = 0;
         for (&at, event) in log.events.iter().filter(|(_, event)| self.must_deliver(event)) {
             if log.is_compacted(at) && !self.is_held(at, now) {

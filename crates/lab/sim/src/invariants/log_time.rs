@@ -64,7 +64,8 @@ impl LogTimes {
     /// node knows of it, as a log time.
     pub(crate) fn check_leap(
         &mut self,
-        (node, now): (usize, Instant),
+        node: usize,
+        now: Instant,
         time: Option<LogTime>,
         raft: &Raft,
         speeds: Speeds,

@@ -192,7 +192,7 @@ impl Checks {
         let start = LogIndex::new(first.value() - 1);
         let had = promised.entries.get(&start);
         if had.is_some_and(|&had| raft.term_at(start) != Some(had)) {
-            // It starts from a snapshot, with a gap after its previous log.
+            // The node starts from a snapshot, with a gap after its previous log.
             return Ok(());
         }
         for (&index, &term) in promised.entries.range(first..) {

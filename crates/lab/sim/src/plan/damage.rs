@@ -22,7 +22,7 @@ pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
             _ => (DataFile::ALL[rng.below(4) as usize], Damage::ALL[rng.below(6) as usize]),
         };
         let leader = rng.below(2) == 0;
-        faults.extend(episode(settings, at_ms, (file, how), leader, rng));
+        faults.extend(episode(settings, at_ms, file, how, leader, rng));
     }
     let at_ms = settings.faults_until_ms - 500;
     // Not always, because the election that follows would also free a member that is stuck.
@@ -37,7 +37,8 @@ pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
 pub fn episode(
     settings: &Settings,
     at_ms: u64,
-    (file, how): (DataFile, Damage),
+    file: DataFile,
+    how: Damage,
     leader: bool,
     rng: &mut Rng,
 ) -> Vec<Timed> {
@@ -53,8 +54,10 @@ pub fn episode(
     let rest: Vec<u64> = nodes.collect();
     let node = if leader { LEADER } else { rest[0] };
     faults.push(Timed { at_ms, fault: Fault::Damage { node, file, how, for_ms: pause() } });
-    for node in rest.into_iter().filter(|_| all_stop) {
-        faults.push(Timed { at_ms, fault: Fault::Crash { node, for_ms: pause() } });
+    if all_stop {
+        for node in rest {
+            faults.push(Timed { at_ms, fault: Fault::Crash { node, for_ms: pause() } });
+        }
     }
     faults
 }

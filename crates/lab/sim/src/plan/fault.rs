@@ -34,17 +34,17 @@ pub enum DataFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Damage {
-    /// It is deleted.
+    /// The file is deleted.
     Deleted,
-    /// It is cut to 0 bytes.
+    /// The file is cut to 0 bytes.
     Emptied,
-    /// It is cut within its data.
+    /// The file is cut within its data.
     Truncated,
     /// A block of 4 KiB is zeroed.
     Zeroed,
     /// A bit is flipped.
     Flipped,
-    /// It is replaced by a copy from up to three seconds before.
+    /// The file is replaced by a copy from up to three seconds before.
     OlderCopy,
 }
 

@@ -75,7 +75,7 @@ impl Client {
             },
             Intent::CloseSession => Call::CloseSession { session: self.session.take()? },
             Intent::Acquire { lock, ttl_ms, wait_ms, in_session } => {
-                let session = self.session.filter(|_| in_session);
+                let session = if in_session { self.session } else { None };
                 Call::Acquire { lock, owner: self.name(), ttl_ms, wait_ms, session }
             }
             Intent::GuardedWrite { lock } => {

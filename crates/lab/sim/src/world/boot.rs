@@ -184,13 +184,14 @@ impl World {
             feature_level: machine.feature_level(),
             time_offset: machine.head().time_offset,
         };
-        Ok((self.process(node, (machine, wal), directory, recovered), is_loaded))
+        Ok((self.process(node, machine, wal, directory, recovered), is_loaded))
     }
 
     fn process(
         &mut self,
         node: usize,
-        (machine, wal): (Machine, Wal),
+        machine: Machine,
+        wal: Wal,
         directory: Directory,
         recovered: Recovered,
     ) -> Process {
@@ -249,7 +250,7 @@ impl World {
         self.cut_off(node);
         self.nodes[node].paused_until = None;
         if self.plan.settings.stored_log_bytes.is_some() {
-            self.nodes[node].evicted = process.replica.raft().stored().1;
+            self.nodes[node].evicted = process.replica.raft().stored().evicted;
         }
         let me = &mut self.nodes[node];
         if me.state_rng.below(2) == 0 && me.store.end_in_persist(&mut me.state_rng) {

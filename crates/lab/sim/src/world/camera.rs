@@ -16,8 +16,8 @@ impl World {
         for (at, node) in self.nodes.iter().enumerate() {
             let id = at as u64 + 1;
             let before = film.card(id);
-            let Some(process) = node.process.as_ref().filter(|_| node.paused_until.is_none())
-            else {
+            let running = if node.paused_until.is_none() { node.process.as_ref() } else { None };
+            let Some(process) = running else {
                 let role = if node.process.is_some() { "paused" } else { "down" };
                 if before.is_none_or(|card| card.role != role) {
                     let before = before.cloned().unwrap_or_default();

@@ -129,14 +129,15 @@ impl World {
         let raft = process.replica.raft();
         let is_ours = |entry: &Entry| raft.term_at(entry.index) == Some(entry.term);
         let is_right = result.as_ref().map_or(is_damaged, |entries| entries.iter().all(is_ours));
-        if !is_right && read.from > raft.stored().0 {
+        if !is_right && read.from > raft.stored().origin {
             let what = result.map_or_else(|error| error.to_string(), |_| "other entries".into());
             return Err(Broken::new(
                 "log-is-readable",
                 format!("n{}: {read:?}: {what}", boot.node + 1),
             ));
         }
-        if result.as_ref().is_err_and(|error| error.is_damage()) && read.from > raft.stored().0 {
+        if result.as_ref().is_err_and(|error| error.is_damage()) && read.from > raft.stored().origin
+        {
             self.give(boot.node, Event::LogDamaged);
         }
         let mut entries = result.unwrap_or_default();

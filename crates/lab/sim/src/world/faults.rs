@@ -39,9 +39,6 @@ impl World {
 
     /// Returns whether it had an effect.
     fn carry_fault_out(&mut self, fault: &Fault) -> bool {
-        // Events are postponed to this instant, so it must not lie after the end of all faults.
-        let last = self.faults_end();
-        let until = |for_ms: u64| self.now.after(Duration::from_millis(for_ms)).min(last);
         match *fault {
             Fault::Crash { node, for_ms } => {
                 let node = index(node);
@@ -64,72 +61,12 @@ impl World {
             Fault::Rot { node, how, places } => self.rot(index(node), how, places),
             Fault::Alarm { node } => self.raise_alarm(index(node)),
             Fault::Panic { node, .. } => self.plant_panic(index(node)),
-            Fault::Pause { node, for_ms } => {
-                let node = index(node);
-                let until = until(for_ms);
-                let me = &mut self.nodes[node];
-                let runs = me.process.is_some() && me.paused_until.is_none();
-                if runs {
-                    me.paused_until = Some(until);
-                    self.note(Some(node), "is paused");
-                }
-                runs
-            }
-            Fault::Disk { node, kind, after, .. } => {
-                let node = index(node);
-                let runs = self.nodes[node].process.is_some();
-                if runs {
-                    let kind = match kind {
-                        DiskFault::Write => FileFault::Write,
-                        DiskFault::Sync => FileFault::Sync,
-                        DiskFault::SyncDirectory => FileFault::SyncDirectory,
-                        DiskFault::Full => FileFault::Full,
-                    };
-                    let me = &mut self.nodes[node];
-                    let files =
-                        if me.state_rng.below(4) == 0 { &me.store.files } else { &me.files };
-                    files.fail(kind, after);
-                }
-                runs
-            }
-            Fault::Stall { node, for_ms } => {
-                let node = index(node);
-                let until = until(for_ms);
-                self.nodes[node].stalled_until = until.max(self.nodes[node].stalled_until);
-                self.note(Some(node), "its disk is paused");
-                true
-            }
-            Fault::SlowApply { node, for_ms } => {
-                let node = index(node);
-                let until = until(for_ms);
-                self.nodes[node].slow_until = until.max(self.nodes[node].slow_until);
-                true
-            }
-            Fault::Short { node, for_ms } => {
-                let node = index(node);
-                let until = until(for_ms);
-                self.nodes[node].short_until = until;
-                self.note(Some(node), "is low on disk space");
-                self.check_disk_space(node);
-                let looks = for_ms / 1_000;
-                for look in 1..=looks {
-                    let at = LOOK_INTERVAL * u32::try_from(look).unwrap_or(1);
-                    self.after(at, WorldEvent::DiskCheck { node });
-                }
-                true
-            }
-            Fault::Partition { ref side, silent, .. } => {
-                let cuts = self.cut_side(side, true);
-                if !silent {
-                    for &(a, b) in &cuts {
-                        self.break_connection(a, b);
-                    }
-                }
-                if !cuts.is_empty() {
-                    self.note(None, &format!("partition: {side:?} and the others"));
-                }
-                !cuts.is_empty()
-            }
+            Fault::Pause { node, for_ms } => self.pause_node(index(node), for_ms),
+            Fault::Disk { node, kind, after, .. } => self.fail_disk(index(node), kind, after),
+            Fault::Stall { node, for_ms } => self.stall_disk(index(node), for_ms),
+            Fault::SlowApply { node, for_ms } => self.slow_down_applier(index(node), for_ms),
+            Fault::Short { node, for_ms } => self.run_low_on_space(index(node), for_ms),
+            Fault::Partition { ref side, silent, .. } => self.partition_network(side, silent),
             Fault::OneWay { from, to, .. } => {
                 self.cut(index(from), index(to), true);
                 self.note(None, &format!("messages from n{from} to n{to} are lost"));
@@ -157,6 +94,78 @@ impl World {
             }
             Fault::RepairTime { node } => self.repair_time(index(node)),
         }
+    }
+
+    /// When a fault that begins now ends. Events are postponed to this instant, so it must not lie
+    /// after the end of all faults.
+    fn end_of_fault(&self, for_ms: u64) -> Instant {
+        self.now.after(Duration::from_millis(for_ms)).min(self.faults_end())
+    }
+
+    fn pause_node(&mut self, node: usize, for_ms: u64) -> bool {
+        let until = self.end_of_fault(for_ms);
+        let me = &mut self.nodes[node];
+        let runs = me.process.is_some() && me.paused_until.is_none();
+        if runs {
+            me.paused_until = Some(until);
+            self.note(Some(node), "is paused");
+        }
+        runs
+    }
+
+    fn fail_disk(&mut self, node: usize, kind: DiskFault, after: u64) -> bool {
+        let runs = self.nodes[node].process.is_some();
+        if runs {
+            let kind = match kind {
+                DiskFault::Write => FileFault::Write,
+                DiskFault::Sync => FileFault::Sync,
+                DiskFault::SyncDirectory => FileFault::SyncDirectory,
+                DiskFault::Full => FileFault::Full,
+            };
+            let me = &mut self.nodes[node];
+            let files = if me.state_rng.below(4) == 0 { &me.store.files } else { &me.files };
+            files.fail(kind, after);
+        }
+        runs
+    }
+
+    fn stall_disk(&mut self, node: usize, for_ms: u64) -> bool {
+        let until = self.end_of_fault(for_ms);
+        self.nodes[node].stalled_until = until.max(self.nodes[node].stalled_until);
+        self.note(Some(node), "its disk is paused");
+        true
+    }
+
+    fn slow_down_applier(&mut self, node: usize, for_ms: u64) -> bool {
+        let until = self.end_of_fault(for_ms);
+        self.nodes[node].slow_until = until.max(self.nodes[node].slow_until);
+        true
+    }
+
+    fn run_low_on_space(&mut self, node: usize, for_ms: u64) -> bool {
+        let until = self.end_of_fault(for_ms);
+        self.nodes[node].short_until = until;
+        self.note(Some(node), "is low on disk space");
+        self.check_disk_space(node);
+        let looks = for_ms / 1_000;
+        for look in 1..=looks {
+            let at = LOOK_INTERVAL * u32::try_from(look).unwrap_or(1);
+            self.after(at, WorldEvent::DiskCheck { node });
+        }
+        true
+    }
+
+    fn partition_network(&mut self, side: &[u64], silent: bool) -> bool {
+        let cuts = self.cut_side(side, true);
+        if !silent {
+            for &(a, b) in &cuts {
+                self.break_connection(a, b);
+            }
+        }
+        if !cuts.is_empty() {
+            self.note(None, &format!("partition: {side:?} and the others"));
+        }
+        !cuts.is_empty()
     }
 
     pub(super) fn fault_ends(&mut self, at: usize) {

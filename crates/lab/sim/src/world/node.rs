@@ -72,7 +72,7 @@ pub(super) struct Node {
     /// The number of process starts.
     pub(super) boots: u64,
     pub(super) process: Option<Box<Process>>,
-    /// It is not started: its disk is permanently lost, it was removed, or it has not joined yet.
+    /// The node is not started: its disk is permanently lost, it was removed, or it has not joined yet.
     pub(super) lost: bool,
     /// Its disk was damaged by a fault.
     pub(super) damaged: bool,

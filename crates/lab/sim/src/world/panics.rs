@@ -112,8 +112,8 @@ impl World {
         }
         let voters = status.membership.voters.clone();
         let can_lead = |other: &Node| {
-            let process = other.process.as_ref().filter(|_| other.panics_at.is_none());
-            process.is_some_and(|process| voters.contains(&process.directory.node_id))
+            let Some(process) = &other.process else { return false };
+            other.panics_at.is_none() && voters.contains(&process.directory.node_id)
         };
         let is_only_fault =
             matches!(&self.plan.faults[..], [only] if matches!(only.fault, Fault::Panic { .. }));

@@ -60,7 +60,10 @@ impl Process {
     /// The indexes of the retained bases to which the log reaches back.
     fn bases(&self) -> Vec<LogIndex> {
         let heads = self.store.retained().into_iter().flat_map(|base| View::new(base as _).head());
-        heads.map(|head| head.index).filter(|at| self.replica.raft().stored().0 <= *at).collect()
+        heads
+            .map(|head| head.index)
+            .filter(|at| self.replica.raft().stored().origin <= *at)
+            .collect()
     }
 
     /// The term, vote and log before a turn, if all its events are those of repairs.
@@ -348,11 +351,12 @@ impl World {
         };
         let running = |id: NodeId| {
             let node = &self.nodes[place(id)];
-            node.process.as_deref().filter(|_| !node.wiped && !node.lost)
+            if node.wiped || node.lost { None } else { node.process.as_deref() }
         };
         let members = membership.members().into_iter();
         let members = Vec::from_iter(members.filter_map(|id| Some((id, running(id)?))));
-        let log_start = members.iter().map(|(_, member)| member.replica.raft().stored().0).max();
+        let log_start =
+            members.iter().map(|(_, member)| member.replica.raft().stored().origin).max();
         // After a snapshot, a member's rows count as a copy only from the next anchor on.
         let is_new = |id: NodeId| {
             let installed = self.nodes[place(id)].installed;

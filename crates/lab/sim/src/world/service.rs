@@ -20,7 +20,7 @@ use super::{
 
 /// A node may be without a leader for this many of the longest election timeouts.
 const TIMEOUTS_MAX: u32 = 3;
-/// It may always be for this long: as long as a call waits for a leader.
+/// A node may always be without a leader for as long as a call waits for one.
 const LEADERLESS_MIN: Duration = Duration::from_secs(2);
 /// The time until the next turn of the replica, and more.
 const SLACK: Duration = Duration::from_millis(100);
@@ -88,9 +88,10 @@ impl World {
         };
         let service = if let Call::Register { service, .. } = &open.call { service } else { "" };
         let grant = Grant::to_confirm(outcome, service, self.now.since(open.asked));
-        let Some(grant) = grant.filter(|_| (open.id, open.attempt) == (at.call, at.attempt)) else {
+        let Some(grant) = grant else { return false };
+        if open.id != at.call || open.attempt != at.attempt {
             return false;
-        };
+        }
         let answer = answers::answer(&open.call, result);
         open.confirming = Some(Confirming { grant, answer, sequence, since: self.now });
         // Whatever follows, the request has taken effect.

@@ -95,7 +95,7 @@ impl World {
         self.check_stopped(node, &jobs)?;
         self.check_retained(node, &jobs.repair)?;
         if let Some(term) = led_in {
-            self.promises.led(now, (node, term), &renewed, &appends(&jobs))?;
+            self.promises.led(now, node, term, &renewed, &appends(&jobs))?;
         }
         self.carry_out(node, jobs);
         self.check_leaderless(node, shown)?;
@@ -126,7 +126,7 @@ impl World {
         let offset = process.machine.head().time_offset;
         let known = process.replica.cluster_time(self.nodes[node].clock.monotonic(self.now)).time;
         let known = (known != quorate_types::LogTime::ZERO).then(|| known.after(offset));
-        self.checks.times.check_leap((node, self.now), known, raft, self.speeds)?;
+        self.checks.times.check_leap(node, self.now, known, raft, self.speeds)?;
         self.checks.times.proposed_at(self.now, raft, &appends, offset, self.speeds)?;
         let grown = self.checks.stepped(node, raft, status, &process.grown, &durable)?;
         self.nodes[node].process.as_deref_mut().expect("as above").grown = grown;

@@ -67,7 +67,10 @@ impl World {
     }
 
     fn forward_unknown(&mut self, rng: &mut Rng) {
-        let Some(leader) = self.leader().filter(|_| self.nodes.len() > 1) else { return };
+        let Some(leader) = self.leader() else { return };
+        if self.nodes.len() <= 1 {
+            return;
+        }
         let op = Some(Op::RaiseStateFormat(RaiseStateFormat { state_format: TEST_LEVEL + 1 }));
         let command = match rng.below(2) {
             0 => Command { version: 1, op, ..Default::default() }.encode_to_vec(),

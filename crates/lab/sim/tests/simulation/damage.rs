@@ -15,7 +15,8 @@ fn plan(seed: u64, case: (DataFile, Damage), leader: bool) -> Plan {
     settings.retained_log_bytes = if case.0 == DataFile::Spare { 1_000 } else { 1 << 20 };
     settings.segment_bytes = if case.0 == DataFile::NewestSegment { 32_768 } else { 8_192 };
     plan.intents.truncate(100);
-    plan.faults = damage_episode(&plan.settings, 5_000, case, leader, &mut Rng::new(seed));
+    let (file, how) = case;
+    plan.faults = damage_episode(&plan.settings, 5_000, file, how, leader, &mut Rng::new(seed));
     plan
 }
 

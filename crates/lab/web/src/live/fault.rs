@@ -24,7 +24,7 @@ pub enum Error {
     /// There is no such fault, or no lab.
     #[error("{0}")]
     NotFound(String),
-    /// It could not be carried out now.
+    /// The fault could not be carried out now.
     #[error("{0}")]
     Failed(String),
 }

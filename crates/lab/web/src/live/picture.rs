@@ -294,7 +294,7 @@ impl Card {
             applied: status.applied_index,
             log: if self.seen.log_omitted { self.shown.log.clone() } else { Some(log.collect()) },
             disk_ms: (responds && self.seen.sync_us > 0).then(|| self.seen.sync_us as f64 / 1e3),
-            load: self.load.filter(|_| responds),
+            load: if responds { self.load } else { None },
             details: self.details(&status, state),
         }
     }

@@ -207,7 +207,7 @@ impl Round {
             let Some(call) = known.call(&intent) else { continue };
             let Clients { any, nodes } = &self.clients;
             let node = nodes.get(rng.below(nodes.len() as u64 + 1) as usize);
-            let node = node.filter(|_| group == 0 && matches!(call, Call::Get { .. }));
+            let node = if group == 0 && matches!(call, Call::Get { .. }) { node } else { None };
             let outcome = self.call(known.id(), lane, node.unwrap_or(any), &call).await;
             known.learn(&call, &outcome);
             match outcome {

@@ -44,7 +44,7 @@ impl Call {
     ) -> (Self, Option<Extension>) {
         load.in_flight.fetch_add(1, Ordering::Relaxed);
         load.picks.fetch_add(1, Ordering::Relaxed);
-        raise(&load.asked);
+        raise(&load.has_sent);
         let (sent, extension) = load.monitor.begin(request, role, clock.now());
         let is_extended = extension.is_some();
         let reading = Reading::NotBegun;
@@ -60,7 +60,7 @@ impl Call {
     /// Records headers without a status.
     pub(crate) fn responded(&mut self) {
         let now = self.clock.now();
-        raise(&self.load.spoke);
+        raise(&self.load.has_response);
         if let Some(took) = self.load.monitor.responded(&mut self.sent, now) {
             self.answered(took, now);
         }
@@ -118,10 +118,10 @@ impl Call {
         self.has_ended = true;
         let load = &self.load;
         if matches!(outcome, Outcome::Status(_)) {
-            raise(&load.spoke);
+            raise(&load.has_response);
         }
         let counted = load.monitor.end(&self.sent, outcome, self.reading, now);
-        let since = self.sent.waits_since().filter(|_| !self.sent.has_response());
+        let since = if self.sent.has_response() { None } else { self.sent.waits_since() };
         let waited = since.map(|since| now.since(since));
         match (counted, waited) {
             // The response would have taken longer than this, for example if a hedge was faster.

@@ -59,31 +59,32 @@ impl Bound {
     pub(super) fn first_with_capacity(
         &self,
         ready: &[Arc<Backend>],
-        (home, now): (usize, Instant),
+        home: usize,
+        now: Instant,
         order: impl Iterator<Item = usize>,
     ) -> Option<usize> {
-        let takes_others = |place: usize| ready[place].load().success_rate(now) >= SUCCESS_RATE_MIN;
-        let in_flight = |place: usize| ready[place].load().in_flight();
+        let takes_others = |index: usize| ready[index].load().success_rate(now) >= SUCCESS_RATE_MIN;
+        let in_flight = |index: usize| ready[index].load().in_flight();
         let mut all = None;
-        for place in order {
-            let own = in_flight(place);
+        for index in order {
+            let own = in_flight(index);
             // An idle endpoint always has capacity.
             let has_capacity = own == 0 || {
                 let all = *all.get_or_insert_with(|| {
-                    (0..ready.len()).map(|place| u64::from(in_flight(place))).sum::<u64>()
+                    (0..ready.len()).map(|index| u64::from(in_flight(index))).sum::<u64>()
                 });
-                f64::from(own) + 1.0 <= self.capacity(place, all)
+                f64::from(own) + 1.0 <= self.capacity(index, all)
             };
-            if has_capacity && (place == home || takes_others(place)) {
-                return Some(place);
+            if has_capacity && (index == home || takes_others(index)) {
+                return Some(index);
             }
         }
         None
     }
 
     /// How many calls an endpoint may have when there are `all` plus one in flight.
-    pub(super) fn capacity(&self, place: usize, all: u64) -> f64 {
-        (self.shares[place] * (all + 1) as f64).ceil()
+    pub(super) fn capacity(&self, index: usize, all: u64) -> f64 {
+        (self.shares[index] * (all + 1) as f64).ceil()
     }
 }
 

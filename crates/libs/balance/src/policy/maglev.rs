@@ -111,7 +111,7 @@ impl Picker for Table {
             .map(|number| self.places[((at + number * step) % size) as usize] as usize);
         let in_turn = (1..ready.len()).map(|number| (home + number) % ready.len());
         // All can be full only because of concurrent picks.
-        bound.first_with_capacity(ready, (home, call.now), walk.chain(in_turn)).unwrap_or(home)
+        bound.first_with_capacity(ready, home, call.now, walk.chain(in_turn)).unwrap_or(home)
     }
 }
 
@@ -129,8 +129,11 @@ fn table(size: u32, ready: &[&Endpoint], all: &[Endpoint]) -> Box<[u32]> {
         return own;
     }
     let whole: Vec<&Endpoint> = all.iter().collect();
-    let part = |(whose, heir): (&u32, &u32)| places[*whose as usize].unwrap_or(*heir);
-    fill(size, &whole).iter().zip(&own).map(part).collect()
+    fill(size, &whole)
+        .iter()
+        .zip(&own)
+        .map(|(owner, fallback)| places[*owner as usize].unwrap_or(*fallback))
+        .collect()
 }
 
 /// An endpoint while the table is filled.
@@ -151,14 +154,16 @@ fn fill(size: u32, endpoints: &[&Endpoint]) -> Box<[u32]> {
     order.sort_by_key(|(_, endpoint)| endpoint.id());
     let heaviest = endpoints.iter().map(|endpoint| endpoint.weight()).max().unwrap_or(1);
     let size = u64::from(size);
-    let filler = |(place, endpoint): (u32, &&Endpoint)| Filler {
-        place,
-        weight: u128::from(endpoint.weight()),
-        next: bounded::point(endpoint.id(), 0) % size,
-        skip: 1 + bounded::point(endpoint.id(), 1) % (size - 1),
-        target: u128::from(heaviest),
-    };
-    let mut fillers: Vec<Filler> = order.into_iter().map(filler).collect();
+    let mut fillers: Vec<Filler> = order
+        .into_iter()
+        .map(|(place, endpoint)| Filler {
+            place,
+            weight: u128::from(endpoint.weight()),
+            next: bounded::point(endpoint.id(), 0) % size,
+            skip: 1 + bounded::point(endpoint.id(), 1) % (size - 1),
+            target: u128::from(heaviest),
+        })
+        .collect();
     let mut table = vec![FREE; size as usize];
     let mut free = if fillers.is_empty() { 0 } else { size };
     let mut round = 0_u128;

@@ -121,7 +121,7 @@ impl Picker for Ring {
         let (before, from) = self.places.split_at(at);
         let order = from.iter().chain(before).map(|place| *place as usize);
         // All can be full only because of concurrent picks.
-        bound.first_with_capacity(ready, (home, call.now), order).unwrap_or(home)
+        bound.first_with_capacity(ready, home, call.now, order).unwrap_or(home)
     }
 }
 

@@ -57,24 +57,39 @@ impl<P: Policy> ZoneAware<P> {
 
     /// The share of the calls that stay in the zone.
     fn local_share(&self, candidates: &Candidates<'_>) -> f64 {
-        let local = |endpoint: &&Endpoint| *endpoint.zone() == *self.zone;
-        let weigh = |endpoints: &mut dyn Iterator<Item = &Endpoint>, wanted: bool| -> f64 {
-            let chosen = endpoints.filter(|endpoint| local(endpoint) == wanted);
-            chosen.map(|endpoint| f64::from(endpoint.weight())).sum()
-        };
-        let ready =
-            |wanted| weigh(&mut candidates.ready.iter().map(|backend| backend.endpoint()), wanted);
-        let health = |wanted| {
-            let all = weigh(&mut candidates.all.iter(), wanted);
-            if all > 0.0 { (ready(wanted) / all * self.overprovisioning).min(1.0) } else { 0.0 }
-        };
-        let own = health(true);
-        let others = health(false);
+        let ready = self.weights(candidates.ready.iter().map(|backend| backend.endpoint()));
+        let all = self.weights(candidates.all.iter());
+        let own = self.health(ready.local, all.local);
+        let others = self.health(ready.others, all.others);
         let kept = if own + others < 1.0 { own / (own + others) } else { own };
         let Some(clients) = self.client_share else { return kept };
-        let endpoints = ready(true) / (ready(true) + ready(false));
+        let endpoints = ready.local / (ready.local + ready.others);
         kept * (endpoints / clients).min(1.0)
     }
+
+    fn weights<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint>) -> Weights {
+        let mut weights = Weights { local: 0.0, others: 0.0 };
+        for endpoint in endpoints {
+            let weight = f64::from(endpoint.weight());
+            if *endpoint.zone() == *self.zone {
+                weights.local += weight;
+            } else {
+                weights.others += weight;
+            }
+        }
+        weights
+    }
+
+    /// The available share of a weight, times the overprovisioning factor; at most 1.
+    fn health(&self, ready: f64, all: f64) -> f64 {
+        if all > 0.0 { (ready / all * self.overprovisioning).min(1.0) } else { 0.0 }
+    }
+}
+
+/// The sums of the weights in the local zone and in all others.
+struct Weights {
+    local: f64,
+    others: f64,
 }
 
 impl<P: Policy> Policy for ZoneAware<P> {
@@ -92,8 +107,9 @@ impl<P: Policy> Policy for ZoneAware<P> {
 
     fn picker(&self, candidates: &Candidates<'_>) -> Box<dyn Picker> {
         let is_local = |endpoint: &Endpoint| *endpoint.zone() == *self.zone;
-        let part = |wanted: bool| Part::new(&self.inner, candidates, |e| is_local(e) == wanted);
-        match (part(true), part(false)) {
+        let local = Part::new(&self.inner, candidates, is_local);
+        let others = Part::new(&self.inner, candidates, |endpoint| !is_local(endpoint));
+        match (local, others) {
             (Some(local), Some(others)) => {
                 let share = self.local_share(candidates);
                 Box::new(Zones {

@@ -59,6 +59,15 @@ type Responder = Option<Arc<str>>;
 /// Encodes the request for an attempt.
 type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
 
+/// The encoded response to one attempt.
+type AttemptResult = Result<tonic::Response<Bytes>, Status>;
+
+/// An attempt that waits for the response of its node.
+struct InFlight<'a, F> {
+    node: Picked,
+    response: Pin<&'a mut F>,
+}
+
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
@@ -125,7 +134,6 @@ impl Client {
         take: &mut DecodeResponse<'_>,
     ) -> Result<Responder, Error> {
         self.retries.called();
-        let batches = method.is_small && self.stack.batches() && matches!(limit, Limit::Within(_));
         let mut attempts = Attempts::new(self, method.effect, limit);
         loop {
             let began = Instant::now();
@@ -138,41 +146,17 @@ impl Client {
             };
             let started = Instant::now();
             let request = encode();
-            let send_to = |node: &Picked, attempts: &Attempts<'_>, request: Bytes| {
-                let message = self.message(request, attempts);
-                raw::unary(attempts.with_layers(node.clone()), method, message, batches)
-            };
             // The rare cases are boxed, so that the future of a call stays small.
-            let silence = attempts.hedge_delay();
-            let (at, response) = if let (None, Some(token)) = (silence, attempts.waits_with_jwt()) {
-                let first = send_to(&node, &attempts, request);
-                let again = || send_to(&node, &attempts, encode());
+            let (at, response) = if let Some(credential) = attempts.waits_with_jwt() {
+                let first = attempts.send(&node, method, request);
+                let again = || attempts.send(&node, method, encode());
                 let mut in_doubt = false;
-                let waiting = across_tokens((token, started), first, again, &mut in_doubt);
+                let waiting = across_tokens(credential, started, first, again, &mut in_doubt);
                 let response = Box::pin(waiting).await;
                 attempts.in_doubt |= in_doubt;
                 (node, response)
             } else {
-                let mut first = pin!(send_to(&node, &attempts, request.clone()));
-                match silence {
-                    None => (node, first.await),
-                    Some(silence) => match timeout(silence, &mut first).await {
-                        Ok(response) => (node, response),
-                        Err(_) => match self.pick_hedge_node(&node, &attempts) {
-                            None => (node, first.await),
-                            Some(other) => {
-                                if silence >= BREAKER_TIME_MIN / 2 {
-                                    node.is_silent(silence);
-                                }
-                                let mut second = Box::pin(send_to(&other, &attempts, request));
-                                let first = (node, first);
-                                let second = (other, second.as_mut());
-                                Box::pin(attempts.first_decisive_response(first, second, silence))
-                                    .await
-                            }
-                        },
-                    },
-                }
+                attempts.send_hedged(node, method, request).await
             };
             release_permit(permit, &response);
             let status = match response {
@@ -208,7 +192,9 @@ impl Client {
         if let Some(left) = attempts.left() {
             message.set_timeout(left);
         }
-        if let (Limit::Within(_), Some(left)) = (attempts.limit, attempts.left()) {
+        if matches!(attempts.limit, Limit::Within(_))
+            && let Some(left) = attempts.left()
+        {
             // An attempt that is abandoned after this time without any response from its node counts
             // as a failure.
             if left >= BREAKER_TIME_MIN {
@@ -231,10 +217,10 @@ impl Client {
     fn pick_hedge_node(&self, node: &Picked, attempts: &Attempts<'_>) -> Option<Picked> {
         let mut avoid = self.stack.refusing();
         avoid.push(Arc::clone(node.shared_address()));
-        let useless = avoid.len();
+        let excluded = avoid.len();
         avoid.extend_from_slice(&attempts.failed_at);
         let other = self.router.try_pick(&avoid)?;
-        let is_another = !avoid[..useless].contains(other.shared_address());
+        let is_another = !avoid[..excluded].contains(other.shared_address());
         let other = other.intercepted(&self.interceptors).for_attempt(attempts.failures + 2);
         (is_another && self.retries.allows()).then_some(other)
     }
@@ -345,8 +331,10 @@ impl<'a> Attempts<'a> {
     /// or if the call is expected to wait.
     fn hedge_delay(&self) -> Option<Duration> {
         let may_repeat = matches!(self.limit, Limit::Within(_)) && self.effect != Effect::Once;
-        let may_repeat = may_repeat && self.client.stack.hedges();
-        self.left().filter(|_| may_repeat).map(|left| left / HEDGE_DELAY_DIVISOR)
+        if !may_repeat || !self.client.stack.hedges() {
+            return None;
+        }
+        self.left().map(|left| left / HEDGE_DELAY_DIVISOR)
     }
 
     /// The credential, if the call may wait in a queue for longer than its token is valid.
@@ -355,31 +343,69 @@ impl<'a> Attempts<'a> {
         self.client.credential.as_deref().filter(|token| waits && token.is_renewable())
     }
 
-    /// The first response that decides the call. If the first response does not, the other node has
-    /// this much time left: it may stay silent until the end of the call, while further nodes could
-    /// be asked.
-    async fn first_decisive_response<R>(
+    /// Sends one attempt to a node.
+    fn send(
+        &self,
+        node: &Picked,
+        method: Method,
+        request: Bytes,
+    ) -> impl Future<Output = AttemptResult> + use<> {
+        let batches = method.is_small
+            && self.client.stack.batches()
+            && matches!(self.limit, Limit::Within(_));
+        let message = self.client.message(request, self);
+        raw::unary(self.with_layers(node.clone()), method, message, batches)
+    }
+
+    /// Sends one attempt, and a hedge to another node if the first stays silent. Returns the response
+    /// that counts, with its node.
+    async fn send_hedged(
         &mut self,
-        (first_at, mut first): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),
-        (second_at, mut second): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),
+        node: Picked,
+        method: Method,
+        request: Bytes,
+    ) -> (Picked, AttemptResult) {
+        let hedge_delay = self.hedge_delay();
+        let mut first = pin!(self.send(&node, method, request.clone()));
+        let Some(silence) = hedge_delay else { return (node, first.await) };
+        if let Ok(response) = timeout(silence, &mut first).await {
+            return (node, response);
+        }
+        let Some(other) = self.client.pick_hedge_node(&node, self) else {
+            return (node, first.await);
+        };
+        if silence >= BREAKER_TIME_MIN / 2 {
+            node.is_silent(silence);
+        }
+        let mut hedge = Box::pin(self.send(&other, method, request));
+        let first = InFlight { node, response: first };
+        let second = InFlight { node: other, response: hedge.as_mut() };
+        Box::pin(self.first_decisive_response(first, second, silence)).await
+    }
+
+    /// The first response that decides the call. If the first response does not, the other node gets
+    /// only `silence` more: it may stay silent until the end of the call, while further nodes could
+    /// be asked.
+    async fn first_decisive_response<F: Future<Output = AttemptResult>>(
+        &mut self,
+        mut first: InFlight<'_, F>,
+        mut second: InFlight<'_, F>,
         silence: Duration,
-    ) -> (Picked, Result<R, Status>) {
+    ) -> (Picked, AttemptResult) {
         let (first_responded, answer) = tokio::select! {
             biased;
-            answer = &mut first => (true, answer),
-            answer = &mut second => (false, answer),
+            answer = &mut first.response => (true, answer),
+            answer = &mut second.response => (false, answer),
         };
-        let (at, other_at) =
-            if first_responded { (first_at, second_at) } else { (second_at, first_at) };
+        let (at, other) = if first_responded { (first.node, second) } else { (second.node, first) };
         let Err(status) = answer else { return (at, answer) };
         let error = Error::from(status.clone());
         if !decides_both(self.effect, &error) {
-            let other = async { if first_responded { second.await } else { first.await } };
-            if let Ok(answer) = timeout(silence, other).await {
+            if let Ok(answer) = timeout(silence, other.response).await {
                 self.in_doubt |= error.outcome_unknown();
-                return (other_at, answer);
+                return (other.node, answer);
             }
-            self.failed_at.push(Arc::clone(other_at.shared_address()));
+            self.failed_at.push(Arc::clone(other.node.shared_address()));
         }
         // The outcome of the other attempt is unknown.
         self.in_doubt = true;
@@ -482,7 +508,7 @@ impl<'a> Attempts<'a> {
         }
         // The pause that one node requests does not apply to others: it counts only after all were
         // tried.
-        let requested = error.retry_after().filter(|_| all_tried && !redirected);
+        let requested = if all_tried && !redirected { error.retry_after() } else { None };
         match (is_circuit_open(error), all_tried) {
             (true, false) => Duration::ZERO,
             // Leave time for the attempt that ignores the breakers.

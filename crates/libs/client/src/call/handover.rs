@@ -15,7 +15,8 @@ use quorate_proto::command::v1::Reason;
 /// The response to the latest attempt that `send` has begun. Sets `in_doubt` if an earlier one may
 /// have taken effect.
 pub(super) async fn across_tokens<R, F: Future<Output = Result<R, Status>>>(
-    (credential, mut sent_at): (&Credential, Instant),
+    credential: &Credential,
+    mut sent_at: Instant,
     first: F,
     mut send: impl FnMut() -> F,
     in_doubt: &mut bool,
@@ -41,7 +42,8 @@ pub(super) async fn across_tokens<R, F: Future<Output = Result<R, Status>>>(
                 return response;
             }
         }
-        (old, sent_at) = (new, now);
+        old = new;
+        sent_at = now;
     }
 }
 

@@ -126,8 +126,13 @@ struct Connected<R> {
     cluster: Option<Arc<str>>,
 }
 
-/// The end of a connection: the node, the time at which the connection was opened, and the reason.
-type Broken = (Arc<str>, Instant, Error);
+/// The end of a connection.
+struct Broken {
+    address: Arc<str>,
+    /// When the connection was opened.
+    since: Instant,
+    error: Error,
+}
 
 impl<Q: Resume> Resuming<Q> {
     pub(crate) const fn new(client: Client, request: Q) -> Self {
@@ -142,7 +147,7 @@ impl<Q: Resume> Resuming<Q> {
         }
     }
 
-    /// The same stream, whose start this cluster has just reported.
+    /// Names the cluster that the stream's start position comes from.
     pub(crate) fn starting_in(self, cluster: Option<Arc<str>>) -> Self {
         Self { cluster, ..self }
     }
@@ -151,7 +156,8 @@ impl<Q: Resume> Resuming<Q> {
     pub(crate) fn opened(
         client: Client,
         request: Q,
-        (address, cluster): (Arc<str>, Option<Arc<str>>),
+        address: Arc<str>,
+        cluster: Option<Arc<str>>,
         responses: Streaming<Q::Response>,
     ) -> Self {
         let connected = Connected { address, since: Instant::now(), responses, cluster };
@@ -201,7 +207,7 @@ impl<Q: Resume> Resuming<Q> {
 
     /// Handles the end of a connection: the stream is resumed, or ends with the error.
     fn broken(&mut self, broken: Broken) -> Result<(), Error> {
-        let error = &broken.2;
+        let error = &broken.error;
         if self.request.begins_anew(error) {
             self.breaks += 1;
             self.state = StreamState::Disconnected;
@@ -210,7 +216,7 @@ impl<Q: Resume> Resuming<Q> {
         // A stream that fails in the middle may fail at the same position repeatedly.
         if !error.is_transient() || error.is_fault() || !self.request.survives(error) {
             self.state = StreamState::Ended;
-            return Err(broken.2);
+            return Err(broken.error);
         }
         if error.fact("token") == Some("expired") {
             self.renewals += 1;
@@ -272,7 +278,11 @@ impl<Q: Resume> Stream for Resuming<Q> {
                             this.client.review_token(status.into(), connected.since)
                         }
                     };
-                    let broken = (Arc::clone(&connected.address), connected.since, error);
+                    let broken = Broken {
+                        address: Arc::clone(&connected.address),
+                        since: connected.since,
+                        error,
+                    };
                     if let Err(error) = this.broken(broken) {
                         return Poll::Ready(Some(Err(error)));
                     }
@@ -291,7 +301,7 @@ async fn connect<Q: Resume>(
 ) -> Result<Connected<Q::Response>, Error> {
     let within = if opened { client.reconnect_timeout } else { client.timeout };
     let limit = Limit::Outage { first: within, established: within };
-    if let Some((address, since, error)) = broken {
+    if let Some(Broken { address, since, error }) = broken {
         let mut attempts = Attempts::new(&client, Effect::Read, limit);
         attempts.failed(Some(&address), since, error).await?;
     }
@@ -311,7 +321,9 @@ async fn connect<Q: Resume>(
             Ok(Ok(response)) => {
                 let cluster = client.history.responded(response.metadata());
                 // A stream may end without a response, and has still confirmed its start.
-                cluster.iter().for_each(|cluster| client.history.record(cluster, &request, &()));
+                if let Some(cluster) = &cluster {
+                    client.history.record(cluster, &request, &());
+                }
                 let address = node.address().into();
                 let responses = response.into_inner();
                 return Ok(Connected { address, since, responses, cluster });

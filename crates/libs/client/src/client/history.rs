@@ -48,22 +48,44 @@ struct Memory {
 #[derive(Debug)]
 struct Seen {
     cluster: Arc<str>,
-    /// The lowest and the highest of all, and of those that a reader has passed.
-    all: (u64, u64),
-    read: (u64, u64),
-    /// The last one that was listed, and the last one that was written.
+    all: Bounds,
+    /// The numbers that a reader has passed.
+    read: Bounds,
+    /// The last number that was listed.
     listed: u64,
+    /// The last number that this client has written.
     written: u64,
+}
+
+/// The lowest and the highest of some numbers.
+#[derive(Debug)]
+struct Bounds {
+    low: u64,
+    high: u64,
+}
+
+impl Bounds {
+    const EMPTY: Self = Self { low: u64::MAX, high: 0 };
+
+    fn contains(&self, value: u64) -> bool {
+        (self.low..=self.high).contains(&value)
+    }
+
+    fn widen(&mut self, value: u64) {
+        self.low = self.low.min(value);
+        self.high = self.high.max(value);
+    }
 }
 
 impl Seen {
     fn includes(&self, Kept { value, role, .. }: Kept<'_>) -> bool {
-        let is_in = |(low, high)| (low..=high).contains(&value);
         match role {
             // That this client has written or listed later events does not mean that it has read these.
-            Role::Cursor => is_in(self.read) || value == self.listed || value == self.written,
-            Role::Condition => is_in(self.all),
-            Role::Choice => value <= self.all.1,
+            Role::Cursor => {
+                self.read.contains(value) || value == self.listed || value == self.written
+            }
+            Role::Condition => self.all.contains(value),
+            Role::Choice => value <= self.all.high,
         }
     }
 }
@@ -148,13 +170,11 @@ impl Memory {
         let known = self.recent.remove(&key).or_else(|| self.older.remove(&key));
         let mut seen = known.filter(|seen| seen.cluster == *cluster).unwrap_or_else(|| {
             let cluster = Arc::clone(cluster);
-            let none = (u64::MAX, 0);
-            Seen { cluster, all: none, read: none, listed: 0, written: 0 }
+            Seen { cluster, all: Bounds::EMPTY, read: Bounds::EMPTY, listed: 0, written: 0 }
         });
-        let widen = |(low, high): (u64, u64)| (low.min(value), high.max(value));
-        seen.all = widen(seen.all);
+        seen.all.widen(value);
         match how {
-            How::Read => seen.read = widen(seen.read),
+            How::Read => seen.read.widen(value),
             How::Listed => seen.listed = value,
             How::Written => seen.written = value,
             How::Mentioned => {}

@@ -26,11 +26,11 @@ pub(crate) struct Shown<'a> {
 pub(crate) enum How {
     /// A reader of the counter's events has passed it.
     Read,
-    /// It was the last one when the client asked.
+    /// The number was the counter's latest when the client asked.
     Listed,
-    /// It was the last one after a write of the client.
+    /// The number was the counter's latest after a write of the client.
     Written,
-    /// In another way.
+    /// A response has contained the number for another reason.
     Mentioned,
 }
 
@@ -61,16 +61,18 @@ impl Visitor<'_> {
     }
 
     fn keys<'a>(&mut self, keys: impl IntoIterator<Item = &'a kv::KeyValue>) {
-        keys.into_iter().for_each(|kv| self.add(Counter::Key, &kv.key, kv.version, How::Listed));
+        for kv in keys {
+            self.add(Counter::Key, &kv.key, kv.version, How::Listed);
+        }
     }
 
     fn of_keys(&mut self, response: &dyn Any) {
         if let Some(range) = response.downcast_ref::<kv::RangeResponse>() {
             self.keys(&range.kvs);
         } else if let Some(put) = response.downcast_ref::<kv::PutResponse>() {
-            put.prev_kv
-                .iter()
-                .for_each(|kv| self.add(Counter::Key, &kv.key, kv.version + 1, How::Written));
+            if let Some(kv) = &put.prev_kv {
+                self.add(Counter::Key, &kv.key, kv.version + 1, How::Written);
+            }
         } else if let Some(watch) = response.downcast_ref::<kv::WatchResponse>() {
             self.keys(watch.events.iter().flat_map(|event| &event.kv));
         } else if let Some(txn) = response.downcast_ref::<kv::TxnResponse>() {
@@ -83,8 +85,12 @@ impl Visitor<'_> {
                 }
             }
         } else if let Some(write) = response.downcast_ref::<transaction::WriteResponse>() {
-            write.keys.iter().for_each(|txn| self.of_keys(txn));
-            write.events.iter().for_each(|append| self.appended(append));
+            if let Some(txn) = &write.keys {
+                self.of_keys(txn);
+            }
+            if let Some(append) = &write.events {
+                self.appended(append);
+            }
         }
     }
 

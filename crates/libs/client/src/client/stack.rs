@@ -221,12 +221,12 @@ impl Stack {
     pub(crate) fn with_breaker(&self, picked: Picked, left: Option<Duration>) -> Node {
         let uses_breaker =
             self.uses_breakers() && left.is_some_and(|left| left >= BREAKER_TIME_MIN);
-        match self.breakers.as_ref().filter(|_| uses_breaker) {
-            Some(breakers) => {
+        match &self.breakers {
+            Some(breakers) if uses_breaker => {
                 let address = Arc::clone(picked.shared_address());
                 Either::Left(breakers.layer.layer_for(&address, picked))
             }
-            None => Either::Right(picked),
+            _ => Either::Right(picked),
         }
     }
 

@@ -25,10 +25,18 @@ pub struct LogFollower {
     client: Client,
     position: Position,
     stream: Resuming<Position>,
-    /// While the nodes are asked in turn for an entry: the error to return, and the remaining nodes.
-    search: Option<(Error, Vec<String>)>,
+    search: Option<Search>,
     /// The searches since the last response.
     searches: u32,
+}
+
+/// Asks the nodes in turn for an entry that one of them has removed.
+#[derive(Debug)]
+struct Search {
+    /// The error to return if no node has the entry.
+    error: Error,
+    /// The addresses of the nodes that were not asked yet.
+    remaining: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -89,21 +97,21 @@ impl LogFollower {
     /// has received a snapshot has no older entries.
     fn node_to_ask(&mut self, error: Error) -> Result<Client, Error> {
         let reason = error.reason();
-        let (mut verdict, mut nodes) = match self.search.take() {
+        let mut search = match self.search.take() {
             Some(search) => search,
             None if reason == Some(Reason::LogTruncated) => {
                 self.searches = self.searches.saturating_add(1);
-                (error.clone(), self.client.endpoints())
+                Search { error: error.clone(), remaining: self.client.endpoints() }
             }
             None => return Err(error),
         };
         if reason.is_some_and(|reason| reason != Reason::LogTruncated)
             && self.searches < SEARCHES_MAX
         {
-            verdict = error;
+            search.error = error;
         }
-        let Some(address) = nodes.pop() else { return Err(verdict) };
-        self.search = Some((verdict, nodes));
+        let Some(address) = search.remaining.pop() else { return Err(search.error) };
+        self.search = Some(search);
         self.client.at(&address)
     }
 }

@@ -278,7 +278,10 @@ fn parse_time(text: &str) -> Option<Timestamp> {
         return None;
     };
     let has_zone = matches!(rest, [.., b'Z' | b'z'] | [.., b'+' | b'-', _, _, b':', _, _]);
-    let time: Timestamp = text.parse().ok().filter(|_| has_zone)?;
+    if !has_zone {
+        return None;
+    }
+    let time: Timestamp = text.parse().ok()?;
     (-62_135_596_800..=253_402_300_799).contains(&time.seconds).then_some(time)
 }
 

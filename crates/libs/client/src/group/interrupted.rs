@@ -53,7 +53,10 @@ struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let Some(fetch) = self.fetch.take().filter(|_| !std::thread::panicking()) else { return };
+        let Some(fetch) = self.fetch.take() else { return };
+        if std::thread::panicking() {
+            return;
+        }
         let due = Instant::now() + RESUME_WINDOW;
         *self.owner.slot() = Some((due, fetch));
         let owner = Arc::downgrade(self.owner);

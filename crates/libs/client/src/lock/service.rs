@@ -212,6 +212,7 @@ impl Entry for LockEvent {
         let holder = token.map(|fencing_token| Holder { fencing_token, ..Holder::default() });
         let name = self.lock.map(|lock| lock.name).unwrap_or_default();
         let lock = Some(Lock { name, holder, ..Default::default() });
-        Self { kind: token.map_or(Kind::Freed, |_| Kind::Left).into(), lock, revision }
+        let kind = if token.is_some() { Kind::Left } else { Kind::Freed };
+        Self { kind: kind.into(), lock, revision }
     }
 }

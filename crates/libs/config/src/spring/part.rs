@@ -116,7 +116,11 @@ impl Part {
             }
         };
         let profiles = || -> Result<Vec<String>, String> {
-            items().into_iter().map(|item| check_profile(&item).map(|()| item)).collect()
+            let names = items();
+            for name in &names {
+                check_profile(name).map_err(|error| error.to_string())?;
+            }
+            Ok(names)
         };
         // Spring's relaxed binding ignores case, `-` and `_`.
         let relaxed = name.replace(['-', '_'], "").to_ascii_lowercase();

@@ -2,21 +2,28 @@
 
 use crate::format::depth::{DEPTH_MAX, too_deep};
 
+/// A name that Spring does not allow for a profile.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "\"{name:.100}\" is not the name of a profile; use letters and digits, with - _ . + or @ \
+     between them"
+)]
+pub struct InvalidProfile {
+    name: String,
+}
+
 /// Checks the name of a profile by Spring's rule.
 ///
 /// # Errors
-/// A sentence that names it and states the rule.
-pub fn check_profile(name: &str) -> Result<(), String> {
+/// If the name breaks that rule.
+pub fn check_profile(name: &str) -> Result<(), InvalidProfile> {
     if name.starts_with(char::is_alphanumeric)
         && name.ends_with(char::is_alphanumeric)
         && name.chars().all(|c| c.is_alphanumeric() || "-_.+@".contains(c))
     {
         return Ok(());
     }
-    Err(format!(
-        "\"{name:.100}\" is not the name of a profile; use letters and digits, with - _ . + or @ \
-         between them"
-    ))
+    Err(InvalidProfile { name: name.to_owned() })
 }
 
 /// Evaluates all of an expression, so that its errors do not depend on `active`.

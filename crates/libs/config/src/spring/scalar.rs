@@ -94,7 +94,10 @@ fn number(text: &str) -> Result<Option<Scalar>, String> {
     // Without `_`, Rust's grammar of floats is that of YAML. An exponent has no `_`.
     let exponent = unsigned.split_once(['e', 'E']).map(|(_, exponent)| exponent);
     let is_float = exponent.map_or(unsigned.contains('.'), |exponent| !exponent.contains('_'));
-    Ok(unsigned.replace('_', "").parse::<f64>().ok().filter(|_| is_float).map(float))
+    if !is_float {
+        return Ok(None);
+    }
+    Ok(unsigned.replace('_', "").parse::<f64>().ok().map(float))
 }
 
 /// A number such as `1:30`. An integer wraps at 32 bits, as it does in SnakeYAML.

@@ -47,8 +47,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After how many attempts an event is parked: after about a quarter of an hour.
 const ATTEMPTS: u32 = 20;
-/// From which attempt on the status reports an event, and for how long it reports a failure: until the next attempt.
+/// From this attempt on, the status reports an event that fails.
 const ATTEMPTS_REPORTED: u32 = 5;
+
+/// How long the status reports a failure: longer than the pause before the next attempt.
 const FAILED_FOR: Duration = PAUSE_MAX.saturating_mul(2);
 /// How many events are handled at the same time before more are fetched.
 const EVENTS_MANY: usize = 100;
@@ -257,7 +259,7 @@ impl<P: Process> ProcessManager<P> {
         Ok(identity)
     }
 
-    /// That of the consumer group, if it exists.
+    /// The progress of the consumer group, if it exists.
     async fn progress(&self) -> Result<Option<Progress>, quorate_client::Error> {
         let request = DescribeRequest { group: self.group.clone(), stale: false };
         match self.cluster.client.groups().describe(request).await {
@@ -271,7 +273,7 @@ impl<P: Process> ProcessManager<P> {
 struct Run<'a, P> {
     manager: &'a ProcessManager<P>,
     selection: Selection,
-    /// That of the cluster at the start.
+    /// The identity of the cluster at the start.
     identity: String,
     /// How many missed events are accepted.
     missed: AtomicU64,
@@ -356,7 +358,7 @@ impl<P: Process> Run<'_, P> {
             }
         };
         drop(fetch);
-        // Those that take longer are delivered again after their timeout.
+        // Events that take longer are delivered again after their timeout.
         let _unfinished = timeout(DRAIN, handling.count()).await;
         Err(error)
     }
@@ -364,9 +366,11 @@ impl<P: Process> Run<'_, P> {
     /// Waits for events that follow no gap, also while the cluster cannot be reached.
     async fn fetch(&self, consumer: &Consumer) -> Result<Vec<Delivery>, ProcessError> {
         let fetched = self.manager.retry(|| async { Ok(consumer.fetch().await?) }).await;
-        // Also after an error, which a restore may have caused.
+        // The check also follows an error, which a restore may have caused.
         let checked = self.manager.retry(|| self.check()).await;
-        if let (Ok(deliveries), Err(gap @ ProcessError::Gap(_))) = (&fetched, &checked) {
+        if let Ok(deliveries) = &fetched
+            && let Err(gap @ ProcessError::Gap(_)) = &checked
+        {
             let release = |delivery: &Delivery| Settlement {
                 position: delivery.event.as_ref().map_or(0, |event| event.position),
                 delivery_id: delivery.delivery_id,
@@ -387,16 +391,7 @@ impl<P: Process> Run<'_, P> {
         let is_parked = || async { Ok(self.manager.records.is_parked(position).await?) };
         let (mut settlement, mut stop) = match reacted {
             Ok(Ok(())) => (settlement(Action::Acknowledge, None, ""), None),
-            Ok(Err(error)) => {
-                tracing::warn!(process = P::NAME, position, %error, "event failed");
-                if delivery.attempt >= ATTEMPTS_REPORTED {
-                    let problem =
-                        format!("the event at position {position} keeps failing: {error}");
-                    self.manager.status.fail_for(problem, FAILED_FOR);
-                }
-                let pause = backoff::doubled(PAUSE, delivery.attempt, PAUSE_MAX);
-                (settlement(Action::Retry, Some(pause), &error.to_string()), None)
-            }
+            Ok(Err(error)) => (self.retry_later(position, delivery.attempt, &error), None),
             Err(error) => (stopping(&error), Some(error)),
         };
         if settlement.action() == Action::Retry && self.manager.retry(is_parked).await? {
@@ -416,7 +411,19 @@ impl<P: Process> Run<'_, P> {
         stop.map_or(Ok(()), Err)
     }
 
-    /// The inner error is that of the process.
+    /// Reports that the process has failed on an event, and returns the settlement that retries it.
+    fn retry_later(&self, position: u64, attempt: u32, error: &BoxError) -> Settlement {
+        tracing::warn!(process = P::NAME, position, %error, "event failed");
+        if attempt >= ATTEMPTS_REPORTED {
+            let problem = format!("the event at position {position} keeps failing: {error}");
+            self.manager.status.fail_for(problem, FAILED_FOR);
+        }
+        let pause = backoff::doubled(PAUSE, attempt, PAUSE_MAX);
+        settlement(Action::Retry, Some(pause), &error.to_string())
+    }
+
+    /// Passes an event to the process. The outer error stops the manager; the inner one comes from the
+    /// process, and the event is retried.
     async fn react(
         &self,
         event: RecordedEvent,

@@ -26,15 +26,15 @@ pub struct Applier<V, P> {
 /// Events that follow each other.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Batch<'a> {
-    /// The events are all that the store has for the projection after this position,
+    /// The position after which the batch begins.
     pub after: u64,
-    /// in their order,
+    /// All events that the store has for the projection between `after` and `through`, in order.
     pub events: &'a [RecordedEvent],
-    /// up to this position.
+    /// The last position that the batch covers.
     pub through: u64,
     /// Whether a subscription has reached the live end.
     pub caught_up: bool,
-    /// Their store and selection, which must be those of the view; `None` is not checked.
+    /// The store and selection of the events, which must be those of the view; `None` is not checked.
     pub origin: Option<&'a Origin>,
     /// Whether removed events can be missing.
     pub evidence: Evidence,
@@ -45,12 +45,12 @@ pub struct Batch<'a> {
 /// What is known about removed events.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Evidence {
-    /// Nothing.
+    /// Removed events may be missing.
     #[default]
     None,
-    /// The batch lacks none.
+    /// The batch lacks no event.
     Complete,
-    /// Neither does the view, as it was when the batch began.
+    /// The batch lacks no event, and neither does the view as it was when the batch began.
     Surveyed,
 }
 
@@ -159,7 +159,7 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
         Ok((view, progress, Checkpoint { position, origin, ..Checkpoint::default() }))
     }
 
-    /// Applies events and saves the view with its position. Those before the position `tried` were
+    /// Applies events and saves the view with its position. Events before the position `tried` were
     /// applied before, but not saved.
     async fn save(&self, batch: Batch<'_>, tried: u64) -> Result<Progress, Failure> {
         let Batch { after, events, through, caught_up, evidence, parked, .. } = batch;
@@ -184,8 +184,8 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
                 }
                 next += 1;
             }
-            let all = next == events.len();
-            let reached = if all { through } else { events[next - 1].position };
+            let is_last_part = next == events.len();
+            let reached = if is_last_part { through } else { events[next - 1].position };
             plant!(PositionAheadOfView => let reached = through);
             let origin = &mut checkpoint.origin;
             let verified = origin.verified;
@@ -195,9 +195,9 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
             {
                 origin.verified = verified.max(reached);
             }
-            let activate = all && caught_up && !progress.active;
+            let activate = is_last_part && caught_up && !progress.active;
             let is_new = progress.position.is_none() || origin.verified > verified;
-            if all && done >= through && !is_new && !activate {
+            if is_last_part && done >= through && !is_new && !activate {
                 return Ok(progress);
             }
             if let Some(last) = events[first..next].last() {
@@ -213,7 +213,7 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
             progress.position = Some(checkpoint.position);
             progress.origin = Some(checkpoint.origin.clone());
             match self.views.commit(P::NAME, P::VERSION, view, checkpoint).await {
-                Ok(()) if all => return Ok(progress),
+                Ok(()) if is_last_part => return Ok(progress),
                 Ok(()) | Err(ViewError::Superseded) => {}
                 Err(ViewError::Refused(error)) => {
                     let last = next.checked_sub(1).map_or(0, |last| events[last].position);

@@ -31,7 +31,7 @@ pub(super) struct Audit<'a, V, P> {
 #[derive(Default)]
 pub(super) struct AuditState {
     is_live: bool,
-    /// Of the events since the view was last saved.
+    /// The evidence for the events since the view was last saved.
     pub(super) evidence: Evidence,
     /// Events up to this position may be missing.
     accepted: u64,
@@ -162,8 +162,8 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
         let mut position = floor;
         if survey.removals.iter().any(|removal| removal.is_exact && removal.bound > floor) {
             let begun = self.applier.views.begin(P::NAME, P::VERSION).await;
-            position =
-                begun.map_err(ProjectionError::View)?.1.position.unwrap_or_default().max(floor);
+            let (_view, progress) = begun.map_err(ProjectionError::View)?;
+            position = progress.position.unwrap_or_default().max(floor);
         }
         let is_unseen = |removal: &Removal| {
             let is_in_batch =

@@ -29,9 +29,9 @@ struct Saved<T> {
     view: Arc<T>,
     progress: Progress,
     commits: u64,
-    /// That of its last projector.
+    /// The store of the view's last projector.
     store: Option<Arc<dyn Store>>,
-    /// Why that has stopped.
+    /// Why that projector has stopped.
     stopped: Option<String>,
 }
 
@@ -39,7 +39,7 @@ struct Saved<T> {
 #[derive(Debug)]
 pub struct Draft<T> {
     view: Arc<T>,
-    /// Those of the original.
+    /// The number of commits when the copy was made. A later commit supersedes the draft.
     commits: u64,
 }
 
@@ -104,7 +104,9 @@ impl<T> MemoryView<T> {
             }
             (Arc::clone(&saved.view), saved.progress.origin.clone(), saved.store.clone())
         };
-        if let (Some(origin), Some(store)) = (origin, store) {
+        if let Some(origin) = origin
+            && let Some(store) = store
+        {
             let identity = store.identity().await?;
             if origin.is_obsolete || origin.store != identity {
                 return Err(Restored::new(&identity).into());
@@ -182,7 +184,10 @@ impl<T: Clone + Send + Sync + 'static> Views for MemoryView<T> {
 
     fn started(&self, store: &Arc<dyn Store>) {
         let store = Some(Arc::clone(store));
-        self.current.send_modify(|saved| (saved.store, saved.stopped) = (store, None));
+        self.current.send_modify(|saved| {
+            saved.store = store;
+            saved.stopped = None;
+        });
     }
 
     fn stopped(&self, reason: &ProjectionError) {

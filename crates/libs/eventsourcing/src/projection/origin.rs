@@ -45,7 +45,7 @@ fn filter_digest(filter: &EventFilter) -> String {
 }
 
 impl Origin {
-    /// Of a view without events.
+    /// The origin of a view without events.
     pub(super) fn new(store: String, selection: &Selection) -> Self {
         let mut filters = selection.filters();
         if filters.is_empty() {
@@ -54,7 +54,7 @@ impl Origin {
         Self { store, filters: filters.iter().map(filter_digest).collect(), ..Self::default() }
     }
 
-    /// Of a view with the same store and selection, but without events.
+    /// The origin of a view with the same store and selection, but without events.
     pub(super) fn emptied(&self) -> Self {
         Self { store: self.store.clone(), filters: self.filters.clone(), ..Self::default() }
     }
@@ -64,11 +64,12 @@ impl Origin {
         (&self.store, &self.filters) == (&other.store, &other.filters)
     }
 
+    /// Records the last event that the view has read.
     pub(super) fn pass(&mut self, event: &RecordedEvent) {
         self.last = Some((event.position, event_digest(event)));
     }
 
-    /// Of a view at this position whose events no store has.
+    /// The origin of a view at this position whose events no store has.
     pub(super) fn unknown(self, position: u64) -> Self {
         // No event has this digest.
         Self { last: Some((position, String::new())), ..self }
@@ -94,7 +95,7 @@ impl Origin {
         Ok(self)
     }
 
-    /// Where a view with this origin and position continues. `now` is that of a new view.
+    /// Where a view with this origin and position continues. `now` is the origin of a new view.
     pub(super) async fn resume(
         self,
         position: u64,

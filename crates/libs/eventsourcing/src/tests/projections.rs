@@ -34,7 +34,7 @@ async fn a_projection_stops_at_an_unknown_type_unless_it_ignores_it() {
     let old = projector(Selection::of::<Account>().ignore::<Account>("Closed"));
     let ProjectionError::UnknownType(unknown) = old.run().await else { panic!("another error") };
     assert_eq!((unknown.kind.as_str(), unknown.position, *view.read()), ("FeeCharged", 2, 1));
-    assert!(old.status().check().is_err_and(|reason| reason.contains("FeeCharged")));
+    assert!(old.status().check().is_err_and(|reason| reason.to_string().contains("FeeCharged")));
     assert!(view.read_at(3).await.is_err_and(|error| error.to_string().contains("FeeCharged")));
     assert_eq!(*view.read_at(1).await.expect("the view has it"), 1);
 
@@ -53,10 +53,10 @@ async fn a_parked_event_is_recorded_and_passed_over_also_by_a_new_view() {
     };
     let view = MemoryView::default();
     let (first, status) = (projector(&view), RunStatus::default());
-    assert_eq!(status.check(), Err("not running".to_owned()));
+    assert_eq!(status.check(), Err(crate::Unhealthy::NotRunning));
     let panicked = first.run().await;
     assert!(matches!(panicked, ProjectionError::Event { position: 2, .. }), "{panicked}");
-    assert!(first.status().check().is_err_and(|reason| reason.contains("planted")));
+    assert!(first.status().check().is_err_and(|reason| reason.to_string().contains("planted")));
     assert_eq!(*view.read(), 1, "the panic has left no change");
 
     for position in [0, 5, u64::MAX] {
@@ -78,7 +78,7 @@ async fn a_parked_event_is_recorded_and_passed_over_also_by_a_new_view() {
                 assert_eq!(*read.expect("it has continued"), 2);
             }
         }
-        assert_eq!(projector.status().check(), Err("not running".to_owned()));
+        assert_eq!(projector.status().check(), Err(crate::Unhealthy::NotRunning));
     }
     let parked = first.parked().await.expect("they can be read");
     let parked = Vec::from_iter(parked.iter().map(|event| (event.position, event.reason.as_str())));
@@ -108,7 +108,7 @@ async fn a_panic_outside_an_event_ends_a_healthy_projector_with_its_message() {
 
     let projector = Projector::new(MemoryStore::new(), MemoryView::new(1), Late);
     assert!(matches!(projector.run().await, ProjectionError::Panic(_)));
-    assert!(projector.status().check().is_err_and(|reason| reason.contains("planted")));
+    assert!(projector.status().check().is_err_and(|reason| reason.to_string().contains("planted")));
 
     let view = MemoryView::new(0);
     let projector = Projector::new(MemoryStore::new(), view.clone(), Late);

@@ -117,11 +117,11 @@ impl Target {
         let name = HeaderName::try_from(name)
             .map_err(|_| Error::new("header", "a name is not an HTTP token"))?;
         let text = value.trim();
-        let is_host = || text.parse::<Authority>().is_ok() && !text.contains('@');
-        let mut value = HeaderValue::try_from(text)
-            .ok()
-            .filter(|_| name != header::HOST || is_host())
-            .ok_or_else(|| Error::new("header", format!("the value of {name} is malformed")))?;
+        let malformed = || Error::new("header", format!("the value of {name} is malformed"));
+        if name == header::HOST && (text.parse::<Authority>().is_err() || text.contains('@')) {
+            return Err(malformed());
+        }
+        let mut value = HeaderValue::try_from(text).map_err(|_| malformed())?;
         value.set_sensitive(true);
         self.headers.insert(name, value);
         Ok(self)

@@ -89,7 +89,14 @@ type When = dyn Fn(&Status) -> bool + Send + Sync;
 pub struct GrpcFallbackLayer {
     give: Arc<Give>,
     when: Option<Arc<When>>,
-    counters: Arc<[AtomicU64; 3]>,
+    counters: Arc<Counters>,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    calls: AtomicU64,
+    failed: AtomicU64,
+    replaced: AtomicU64,
 }
 
 impl GrpcFallbackLayer {
@@ -112,7 +119,7 @@ impl GrpcFallbackLayer {
     /// The statistics.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let [calls, failed, replaced] = &*self.counters;
+        let Counters { calls, failed, replaced } = &*self.counters;
         Stats {
             calls: calls.load(Relaxed),
             failed: failed.load(Relaxed),
@@ -154,19 +161,20 @@ service!(
     BoxError,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let layer = self.layer.clone();
-        layer.counters[0].fetch_add(1, Relaxed);
-        let (uri, extensions) = (request.uri().clone(), request.extensions().clone());
+        layer.counters.calls.fetch_add(1, Relaxed);
+        let uri = request.uri().clone();
+        let extensions = request.extensions().clone();
         let call = self.inner.call(request);
         Box::pin(async move {
             let answered = call.await.map_err(Into::into);
             let Some(status) = layer.failure(&answered) else { return answered };
-            layer.counters[1].fetch_add(1, Relaxed);
+            layer.counters.failed.fetch_add(1, Relaxed);
             let code = status.code();
             let path = uri.path().to_owned();
             match (layer.give)(Failed { uri, extensions, status }).await {
                 None => answered,
                 Some(mut given) => {
-                    layer.counters[2].fetch_add(1, Relaxed);
+                    layer.counters.replaced.fetch_add(1, Relaxed);
                     tracing::debug!(path, ?code, "call failed, using the fallback response");
                     given.extensions_mut().insert(InsteadOf(code));
                     Ok(given)

@@ -14,7 +14,8 @@ use quorate_types::{Duration, Instant, Rng};
 /// ```
 /// use quorate_resilience::{outlier::{Detector, Event, ValidConfig}, Duration, Instant, Rng};
 ///
-/// let (mut detector, mut rng) = (Detector::new(ValidConfig::default(), Instant::ZERO), Rng::new(7));
+/// let mut detector = Detector::new(ValidConfig::default(), Instant::ZERO);
+/// let mut rng = Rng::new(7);
 /// let tally = detector.insert("10.0.0.1:80");
 /// let woken = (0..5).map(|_| tally.record(false)).last();
 /// assert_eq!(woken, Some(true));

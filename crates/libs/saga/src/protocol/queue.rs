@@ -179,7 +179,9 @@ impl Queue {
             None => keys.then(Delete::key(key)),
         };
         let mut write = self.write(keys, events);
-        if let (Guard::Deleted { after }, Some(append)) = (guard, &mut write.events) {
+        if let Guard::Deleted { after } = guard
+            && let Some(append) = &mut write.events
+        {
             // The key is also missing once another operator has restored the saga and it has ended.
             let own = Filter::default().stream_prefix(self.name()).tag(tag(id));
             append.condition = Some(AppendCondition { none_match: vec![own.into()], after });

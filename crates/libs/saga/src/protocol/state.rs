@@ -216,7 +216,7 @@ impl Entry {
     #[must_use]
     pub fn of(event: &RecordedEvent) -> Option<Self> {
         let kind = EventType::named(&event.r#type)?;
-        let data = event.data.as_deref().filter(|_| kind != EventType::SagaStarted);
+        let data = if kind == EventType::SagaStarted { None } else { event.data.as_deref() };
         let data: Value =
             data.and_then(|bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default();
         let text = |field: &str| data[field].as_str().unwrap_or_default().to_owned();

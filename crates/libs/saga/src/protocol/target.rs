@@ -139,7 +139,10 @@ impl FromStr for Target {
 fn split_authority(authority: &str, default_port: u16) -> Option<(String, u16)> {
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !authority.ends_with(']') => {
-            (host, port.parse().ok().filter(|_| consists_of(port, ""))?)
+            if !consists_of(port, "") {
+                return None;
+            }
+            (host, port.parse().ok()?)
         }
         _ => (authority, default_port),
     };

@@ -156,7 +156,7 @@ impl Slot {
             (false, _) => Some(self.failures.checked_sub(1)? / ATTEMPTS_PER_REPORT),
         };
         let result = Some(LoadResult { token, shown: self.shown, round });
-        result.filter(|_| result != self.reported_result)
+        if result == self.reported_result { None } else { result }
     }
 
     fn due(&self, stopping: bool) -> Option<Callback> {
@@ -265,8 +265,10 @@ impl Machine {
         let mut started = Vec::new();
         for (number, slot) in (0..).zip(&mut self.slots) {
             slot.retry_at = slot.retry_at.filter(|at| now < *at);
-            let due = slot.due(self.stopping);
-            let Some(callback) = due.filter(|_| slot.retry_at.is_none()) else { continue };
+            if slot.retry_at.is_some() {
+                continue;
+            }
+            let Some(callback) = slot.due(self.stopping) else { continue };
             if callback == Callback::Discard && matches!(slot.held, Held::Loaded(_)) {
                 slot.held = Held::Warm;
                 self.discarded += 1;
@@ -331,11 +333,14 @@ impl Machine {
         (!report.steps.is_empty()).then_some(report)
     }
 
-    /// The same for the results of loads. A failure does not give the grant away, so the attempts
+    /// The next report of load results. A failure does not give the grant away, so the attempts
     /// continue whether or not the cluster has learned of it (rule S9).
     #[must_use]
     pub fn report_loads(&self) -> Option<Report> {
-        let session = self.session.filter(|_| !self.stopping)?;
+        if self.stopping {
+            return None;
+        }
+        let session = self.session?;
         let mut report = Report { session, ..Report::default() };
         let due =
             (0..).zip(&self.slots).filter_map(|(shard, slot)| Some((shard, slot.due_result()?)));
@@ -360,8 +365,10 @@ impl Machine {
 
     /// Decides on a call for a shard.
     pub fn enter(&mut self, now: Instant, shard: u32) -> Admission {
-        let is_live = self.is_live(now);
-        let Some(slot) = self.slots.get_mut(shard as usize).filter(|_| is_live) else {
+        if !self.is_live(now) {
+            return Admission::Refuse;
+        }
+        let Some(slot) = self.slots.get_mut(shard as usize) else {
             return Admission::Refuse;
         };
         match slot.goal(self.stopping) {

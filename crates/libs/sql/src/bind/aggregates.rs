@@ -124,11 +124,9 @@ impl Caller<'_, '_> {
     }
 
     fn check(&mut self, mut arguments: Vec<Expr>, has_any: bool) -> Result<Expr> {
-        use Aggregation::{Avg, Collect, Count, First, Last, Max, Min, Spread, Sum};
+        use Aggregation::{Avg, Count, First, Last, Max, Min, Spread, Sum};
         let name = self.name;
         let span = self.span;
-        let text = |text: &str| literal(Value::String(text.into()), Type::String);
-        let is_true = |flag: &Expr| flag.kind == ExprKind::Literal(Value::Bool(true));
         if name == "COUNT" && arguments.len() > 1 {
             self.conditions
                 .extend(arguments.iter().map(|argument| call("IS NOT NULL", [argument.clone()])));
@@ -183,59 +181,55 @@ impl Caller<'_, '_> {
                 self.array(a, nulls)
             }
             ("LISTAGG" | "STRING_AGG", [a, rest @ ..]) if rest.len() < 2 => {
-                let separator = rest.first().cloned().unwrap_or_else(|| text(","));
-                let separator = literal(constant(separator, &Type::String, span)?, Type::String);
-                let texts = self.array(&self.typed(a.clone().cast(&Type::String))?, false)?;
-                Ok(call("ARRAY_JOIN", [texts, separator]))
+                self.joined_text(a, rest.first())
             }
-            ("COLLECT", [a]) => {
-                let mut ty =
-                    self.typed(Expr::call("MAP", vec![a.clone(), integer(1, Type::Int)]))?.ty;
-                if let Type::Map(_, kind) = &mut ty {
-                    *kind = MapKind::Multiset;
-                }
-                let empty = literal(Value::List([].into()), ty.clone());
-                Ok(call("COALESCE", [self.emit(Collect, Some(a), ty)?, empty]))
-            }
-            ("JSON_ARRAYAGG", [a, is_json, nulls]) => {
-                let array = self.array(a, is_true(nulls))?;
-                Ok(call(
-                    "COALESCE",
-                    [
-                        self.typed(Expr::call("JSON_STRING", vec![array, is_json.clone()]))?,
-                        text("[]"),
-                    ],
-                ))
-            }
+            ("COLLECT", [a]) => self.multiset(a),
+            ("JSON_ARRAYAGG", [a, is_json, nulls]) => self.json_array(a, is_json, nulls),
             ("JSON_OBJECTAGG", [key, value, is_json, nulls])
                 if key.ty == Type::String && !self.distinct =>
             {
-                self.conditions
-                    .extend((!is_true(nulls)).then(|| call("IS NOT NULL", [value.clone()])));
-                let arrays = vec![self.array(key, true)?, self.array(value, true)?];
-                let map = self.typed(Expr::call("MAP_FROM_ARRAYS", arrays))?;
-                Ok(call(
-                    "COALESCE",
-                    [
-                        self.typed(Expr::call("JSON_STRING", vec![map, is_json.clone()]))?,
-                        text("{}"),
-                    ],
-                ))
+                self.json_object(key, value, is_json, nulls)
             }
-            _ => {
-                let usage = match name {
-                    "COUNT" => "(*) or COUNT([DISTINCT] value, ..)",
-                    "PERCENTILE" => "(number, fraction [, frequency])",
-                    "PERCENTILE_CONT" | "PERCENTILE_DISC" => {
-                        "(fraction) WITHIN GROUP (ORDER BY value)"
-                    }
-                    "LISTAGG" | "STRING_AGG" => "(value [, separator])",
-                    "JSON_OBJECTAGG" => "(KEY string VALUE value)",
-                    _ => "(value)",
-                };
-                fail(span, format!("expected {name}{usage}"))
-            }
+            _ => fail(span, format!("expected {name}{}", usage(name))),
         }
+    }
+
+    fn joined_text(&mut self, value: &Expr, separator: Option<&Expr>) -> Result<Expr> {
+        let separator = separator.cloned().unwrap_or_else(|| text(","));
+        let separator = literal(constant(separator, &Type::String, self.span)?, Type::String);
+        let texts = self.array(&self.typed(value.clone().cast(&Type::String))?, false)?;
+        Ok(call("ARRAY_JOIN", [texts, separator]))
+    }
+
+    fn multiset(&mut self, value: &Expr) -> Result<Expr> {
+        let mut ty = self.typed(Expr::call("MAP", vec![value.clone(), integer(1, Type::Int)]))?.ty;
+        if let Type::Map(_, kind) = &mut ty {
+            *kind = MapKind::Multiset;
+        }
+        let empty = literal(Value::List([].into()), ty.clone());
+        Ok(call("COALESCE", [self.emit(Aggregation::Collect, Some(value), ty)?, empty]))
+    }
+
+    fn json_array(&mut self, value: &Expr, is_json: &Expr, nulls: &Expr) -> Result<Expr> {
+        let array = self.array(value, is_true(nulls))?;
+        let json = self.typed(Expr::call("JSON_STRING", vec![array, is_json.clone()]))?;
+        Ok(call("COALESCE", [json, text("[]")]))
+    }
+
+    fn json_object(
+        &mut self,
+        key: &Expr,
+        value: &Expr,
+        is_json: &Expr,
+        nulls: &Expr,
+    ) -> Result<Expr> {
+        if !is_true(nulls) {
+            self.conditions.push(call("IS NOT NULL", [value.clone()]));
+        }
+        let arrays = vec![self.array(key, true)?, self.array(value, true)?];
+        let map = self.typed(Expr::call("MAP_FROM_ARRAYS", arrays))?;
+        let json = self.typed(Expr::call("JSON_STRING", vec![map, is_json.clone()]))?;
+        Ok(call("COALESCE", [json, text("{}")]))
     }
 
     /// The type of a sum of this number, with at least so many places if it is a DECIMAL.
@@ -343,4 +337,24 @@ impl Caller<'_, '_> {
         let call = self.call(function, argument, ty)?;
         self.defer(call)
     }
+}
+
+/// The arguments that an aggregate function takes, for an error message.
+fn usage(name: &str) -> &'static str {
+    match name {
+        "COUNT" => "(*) or COUNT([DISTINCT] value, ..)",
+        "PERCENTILE" => "(number, fraction [, frequency])",
+        "PERCENTILE_CONT" | "PERCENTILE_DISC" => "(fraction) WITHIN GROUP (ORDER BY value)",
+        "LISTAGG" | "STRING_AGG" => "(value [, separator])",
+        "JSON_OBJECTAGG" => "(KEY string VALUE value)",
+        _ => "(value)",
+    }
+}
+
+fn text(text: &str) -> Expr {
+    literal(Value::String(text.into()), Type::String)
+}
+
+fn is_true(flag: &Expr) -> bool {
+    flag.kind == ExprKind::Literal(Value::Bool(true))
 }

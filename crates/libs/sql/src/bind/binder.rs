@@ -306,13 +306,7 @@ impl<'a> Binder<'a> {
         }
         let everything =
             Select { items: vec![Item::All(query.span, Vec::new())], ..Select::default() };
-        select(
-            all,
-            (&everything, &query.order),
-            Nesting::default(),
-            &mut self.budget,
-            &mut self.rank,
-        )
+        select(all, &everything, &query.order, Nesting::default(), &mut self.budget, &mut self.rank)
     }
 
     fn select(
@@ -326,7 +320,7 @@ impl<'a> Binder<'a> {
         let input = self.joins(&syntax.from, filter).map_err(|error| out_of_reach(error, outer))?;
         let subplans = &self.subplans(syntax, &input, outer)?;
         let nesting = Nesting { outer, subplans };
-        let selected = select(input, (syntax, order), nesting, &mut self.budget, &mut self.rank);
+        let selected = select(input, syntax, order, nesting, &mut self.budget, &mut self.rank);
         let selected = selected.map_err(|error| error.or_at(span))?;
         self.budget.charge(&selected.relation.plan, span).map(|()| selected)
     }
@@ -355,14 +349,14 @@ impl<'a> Binder<'a> {
         for (index, join) in joins.iter().enumerate() {
             let (mut next, lateral) = match &join.table {
                 Table::Unnest(list, numbered) => {
-                    all = from::unnest(all, (list, *numbered), join, &mut self.budget)?;
+                    all = from::unnest(all, list, *numbered, join, &mut self.budget)?;
                     self.budget.charge(&all.plan, join.span)?;
                     continue;
                 }
                 Table::Lateral(query) if index > 0 => {
                     // A later join could replace a missing row by NULLs, which the filter accepts.
-                    let filter =
-                        filter.filter(|_| !joins[index..].iter().any(|of| of.kind.pads(0)));
+                    let is_padded = joins[index..].iter().any(|of| of.kind.pads(0));
+                    let filter = if is_padded { None } else { filter };
                     let rows = &correlation::filtered(&all, filter, true, &mut self.budget);
                     let outer = Outer { input: &all, rows, parent: None, keyed: false };
                     self.correlated(query, Some(&outer)).map(|(next, on, _)| (next, on))?
@@ -377,7 +371,7 @@ impl<'a> Binder<'a> {
                 (0, _) => {
                     fail(join.span, "FOR SYSTEM_TIME AS OF belongs on the right side of a join")
                 }
-                _ => from::join(all, (next, lateral), join, &mut self.budget),
+                _ => from::join(all, next, lateral, join, &mut self.budget),
             }?;
             self.budget.charge(&all.plan, join.span)?;
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sqlparser::ast::Ident;
+use sqlparser::tokenizer::Span;
 
 use super::binder::Binder;
 use super::materialized::{materialize, remark};
@@ -227,24 +228,7 @@ impl Catalog {
                     query,
                 }
             }
-            Syntax::Set(inserts) => {
-                let mut members: Vec<(String, String)> = Vec::new();
-                for (at, (span, insert)) in inserts.iter().enumerate() {
-                    self.check_target(insert)?;
-                    self.persistent(insert, covered(sql, *span))?;
-                    // Several INSERTs may write to one stream, but their queries need distinct names.
-                    let stream = &insert.stream.value;
-                    let is_rival =
-                        |insert: &Insert| insert.name.is_none() && insert.stream.value == *stream;
-                    let name =
-                        match inserts[..at].iter().filter(|(_, insert)| is_rival(insert)).count() {
-                            0 => stream.clone(),
-                            rivals => format!("{stream}_{}", rivals + 1),
-                        };
-                    members.push((insert.name.clone().unwrap_or(name), covered(sql, *span).into()));
-                }
-                Statement::Set(members)
-            }
+            Syntax::Set(inserts) => self.statement_set(&inserts, sql)?,
             Syntax::Select { query, continuous, explain } => {
                 let query = binder.outermost(&query, continuous, sql)?;
                 if explain { Statement::Explain(query) } else { Statement::Select(query) }
@@ -260,6 +244,25 @@ impl Catalog {
             Syntax::Pause(name) => Statement::Pause(name),
             Syntax::Resume { name, options } => Statement::Resume { name, options: texts(options) },
         })
+    }
+
+    /// Checks each INSERT of a statement set, and names its query.
+    fn statement_set(&self, inserts: &[(Span, Insert)], sql: &str) -> Result<Statement, SqlError> {
+        let mut members: Vec<(String, String)> = Vec::new();
+        for (at, (span, insert)) in inserts.iter().enumerate() {
+            self.check_target(insert)?;
+            self.persistent(insert, covered(sql, *span))?;
+            // Several INSERTs may write to one stream, but their queries need distinct names.
+            let stream = &insert.stream.value;
+            let is_rival =
+                |insert: &Insert| insert.name.is_none() && insert.stream.value == *stream;
+            let name = match inserts[..at].iter().filter(|(_, insert)| is_rival(insert)).count() {
+                0 => stream.clone(),
+                rivals => format!("{stream}_{}", rivals + 1),
+            };
+            members.push((insert.name.clone().unwrap_or(name), covered(sql, *span).into()));
+        }
+        Ok(Statement::Set(members))
     }
 
     /// Refuses an INSERT whose target has the name of a source or view, if it is ambiguous: Flink would

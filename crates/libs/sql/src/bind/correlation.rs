@@ -211,7 +211,8 @@ pub(super) fn subplan(
 /// Appends the `early` attached columns, or else the others, and adds them to `places`.
 pub(super) fn attach(
     mut plan: Plan,
-    (found, early): (&Found, bool),
+    found: &Found,
+    early: bool,
     subplans: &[Subplan],
     places: &mut Places,
     budget: &mut Budget,

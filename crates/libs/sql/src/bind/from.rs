@@ -119,7 +119,8 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
 /// Joins each row with the elements of its own array or map.
 pub(super) fn unnest(
     left: Relation,
-    (list, numbered): (&ast::Expr, bool),
+    list: &ast::Expr,
+    numbered: bool,
     join: &Join,
     budget: &mut Budget,
 ) -> Result<Relation> {
@@ -184,7 +185,8 @@ fn joined_names(left: &[Name], right: &Relation, join: &Join) -> Result<Vec<Name
 /// A LATERAL subquery has the conditions `lateral`, and columns for them after its named ones.
 pub(super) fn join(
     left: Relation,
-    (right, mut lateral): (Relation, Vec<Expr>),
+    right: Relation,
+    mut lateral: Vec<Expr>,
     join: &Join,
     budget: &mut Budget,
 ) -> Result<Relation> {

@@ -156,7 +156,8 @@ impl Scope<'_> {
 pub(super) fn aggregate(
     plan: Plan,
     found: &mut Found,
-    (later, link): (Vec<&mut Located>, &mut Link),
+    later: Vec<&mut Located>,
+    link: &mut Link,
     names: &[Name],
     budget: &Budget,
 ) -> Result<Plan> {

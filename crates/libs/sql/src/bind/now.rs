@@ -60,7 +60,8 @@ impl Scope<'_> {
         ast: Option<&ast::Expr>,
         level: Level,
     ) -> Result<(Option<Located>, Comparisons)> {
-        let Some(clause) = ast.filter(|_| !self.budget.ends) else {
+        let sliding = if self.budget.ends { None } else { ast };
+        let Some(clause) = sliding else {
             return Ok((self.condition(ast, level)?, Vec::new()));
         };
         self.now = Some(column(NOW, &Type::Timestamp));

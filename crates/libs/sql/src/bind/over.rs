@@ -239,20 +239,19 @@ pub(super) fn overs(
     budget: &mut Budget,
     rank: &mut Option<Span>,
 ) -> Result<(Plan, Places)> {
-    let mut places = Places::new();
     let count = found
         .deferred
         .iter()
         .filter(|(deferred, _)| matches!(deferred, Deferred::Over(..)))
         .count();
     if count == 0 {
-        return Ok((plan, places));
+        return Ok((plan, Places::new()));
     }
     let mut exprs = plan.identity();
     let columns: Vec<_> =
         found.over_operands.into_iter().map(|operand| intern(&mut exprs, operand.expr)).collect();
     let carried: Vec<_> = carried.iter().map(|expr| intern(&mut exprs, expr.clone())).collect();
-    let mut plan = plan.project(exprs);
+    let plan = plan.project(exprs);
     let roles = plan.roles();
     let mut operators: Vec<Shared> = Vec::new();
     for ((deferred, span), index) in found.deferred.into_iter().zip(DEFERRED..) {
@@ -260,7 +259,8 @@ pub(super) fn overs(
         let order = over.order.iter_mut().map(|key| &mut key.column);
         order.chain(&mut over.partition).chain(call.columns_mut()).for_each(|n| *n = columns[*n]);
         over.partition.extend(&carried);
-        let time = plan.leading_time(&over.order).filter(|_| over.extent.preceding().is_some());
+        let time =
+            if over.extent.preceding().is_some() { plan.leading_time(&over.order) } else { None };
         // Alone, a ROW_NUMBER by log time may become a deduplication that keeps the watermark.
         let running = window_end(&roles, &over.partition).is_none()
             && time.is_some_and(|n| over.order.len() == 1 && roles[n].is_event_time() || count > 1);
@@ -286,8 +286,20 @@ pub(super) fn overs(
         }
     }
     operators.sort_by_key(|shared| shared.stage);
+    append_operators(plan, operators, &roles, budget, rank)
+}
+
+/// Appends the operators to the plan in their order, and returns the column of each call.
+fn append_operators(
+    mut plan: Plan,
+    operators: Vec<Shared>,
+    roles: &[Role],
+    budget: &mut Budget,
+    rank: &mut Option<Span>,
+) -> Result<(Plan, Places)> {
+    let mut places = Places::new();
     let mut arrival = None;
-    let mut restores = needs_arrival(&operators, &roles, budget).into_iter().peekable();
+    let mut restores = needs_arrival(&operators, roles, budget).into_iter().peekable();
     for (at, Shared { over, stage, span, calls }) in operators.into_iter().enumerate() {
         if stage == Stage::Whole && arrival.is_none() && restores.peek().is_some() {
             arrival = Some(plan.columns.len());

@@ -44,7 +44,7 @@ struct Navigator<'a> {
     input: &'a Relation,
     budget: &'a mut Budget,
     time: usize,
-    /// Those of the pattern, the one without a name, and the subsets.
+    /// The variables of the pattern, the one without a name, and the subsets.
     variables: Vec<Variable>,
     universal: usize,
     defining: Option<usize>,

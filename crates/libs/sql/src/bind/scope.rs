@@ -86,7 +86,7 @@ pub(super) enum Deferred {
     Over(Over, OverCall),
     /// The number of a row's grouping set, from 1.
     Set,
-    /// It is computed before WHERE if it is `early`, or else after GROUP BY.
+    /// The column is computed before WHERE if it is `early`, or else after GROUP BY.
     Attached { column: Attached, early: bool },
 }
 
@@ -156,9 +156,10 @@ impl Found {
 
 impl<'a> Scope<'a> {
     pub(super) fn new(input: &'a Relation, budget: &'a mut Budget) -> Self {
+        let now = if budget.ends { budget.now } else { None };
         Self {
             input,
-            now: budget.now.filter(|_| budget.ends).map(|now| integer(now, Type::Timestamp)),
+            now: now.map(|now| integer(now, Type::Timestamp)),
             budget,
             windows: &[],
             outer: None,
@@ -211,7 +212,8 @@ impl<'a> Scope<'a> {
     /// A constant interval in milliseconds, of at least `least`.
     pub(super) fn interval(&mut self, ast: &ast::Expr, least: i64) -> Result<i64> {
         let expr = self.located_as(ast, Level::Columns, &Type::Interval)?.expr;
-        match expr.as_integer().filter(|_| expr.ty == Type::Interval) {
+        let millis = if expr.ty == Type::Interval { expr.as_integer() } else { None };
+        match millis {
             None => {
                 fail(position(ast), "expected a constant interval, such as INTERVAL '10' SECOND")
             }

@@ -40,7 +40,8 @@ pub(super) struct Nesting<'a> {
 /// Sets `rank` to the position of a ROW_NUMBER that needs a limit.
 pub(super) fn select(
     input: Relation,
-    (select, order): (&Select, &[OrderByExpr]),
+    select: &Select,
+    order: &[OrderByExpr],
     Nesting { outer, subplans }: Nesting<'_>,
     budget: &mut Budget,
     rank: &mut Option<Span>,
@@ -49,11 +50,7 @@ pub(super) fn select(
     scope.windows = &select.windows;
     scope.outer = outer;
     scope.subplans = subplans;
-    for (index, NamedWindow { name, .. }) in select.windows.iter().enumerate() {
-        if select.windows[..index].iter().any(|other| other.name.value == name.value) {
-            return fail(name.span, format!("the window `{}` is defined twice", name.value));
-        }
-    }
+    check_window_names(&select.windows)?;
     [&select.filter, &select.having].into_iter().flatten().for_each(|clause| scope.require(clause));
     scope.group_by(select)?;
     let (names, mut outputs) = items(&mut scope, &select.items)?;
@@ -72,13 +69,7 @@ pub(super) fn select(
     let order = order.collect::<Result<_>>()?;
     let mut found = scope.found;
 
-    if let Some(span) = found.clock
-        && input.plan.waits_for_log_time()
-    {
-        let message = "PROCTIME() would differ in a replay, because these rows wait for log time or \
-            an idle timeout; use window_time, or a PROCTIME() column of the source";
-        return fail(span, message);
-    }
+    check_proctime(found.clock, &input)?;
     let has =
         |test: fn(&Deferred) -> bool| found.deferred.iter().any(|(deferred, _)| test(deferred));
     let groups =
@@ -98,7 +89,7 @@ pub(super) fn select(
     let (mut link, mut places);
     (plan, link, places) =
         decorrelate(plan, &mut conditions, &others.collect::<Vec<_>>(), outer, keyed);
-    plan = attach(plan, (&found, true), subplans, &mut places, budget)?;
+    plan = attach(plan, &found, true, subplans, &mut places, budget)?;
     let exprs = later.iter_mut().map(|bound| &mut bound.expr).chain(found.exprs());
     exprs.chain(&mut conditions).chain(&mut link.inner).for_each(|expr| relocate(expr, &places));
     let placed = |Located { mut expr, .. }, places: &_| {
@@ -107,14 +98,14 @@ pub(super) fn select(
     };
     plan = slide(plan.filter(all_of(conditions)), filter_times, |time| placed(time, &places));
     if groups {
-        plan = aggregate(plan, &mut found, (later, &mut link), &input.names, budget)?;
+        plan = aggregate(plan, &mut found, later, &mut link, &input.names, budget)?;
         if let Some(outer) = outer
             && is_single
         {
             plan = link.pad(plan, outer);
         }
     }
-    plan = attach(plan, (&found, false), subplans, &mut places, budget)?;
+    plan = attach(plan, &found, false, subplans, &mut places, budget)?;
     found.exprs().for_each(|expr| relocate(expr, &places));
     plan = plan.filter(having.map(|bound| placed(bound, &places)));
     plan = slide(plan, having_times, |time| placed(time, &places));
@@ -130,6 +121,27 @@ pub(super) fn select(
     link.inner = plan.identity().split_off(width);
     let relation = Relation { plan, names };
     Ok(Selected { relation, order, link, is_single })
+}
+
+fn check_window_names(windows: &[NamedWindow]) -> Result<()> {
+    for (index, NamedWindow { name, .. }) in windows.iter().enumerate() {
+        if windows[..index].iter().any(|other| other.name.value == name.value) {
+            return fail(name.span, format!("the window `{}` is defined twice", name.value));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a call of PROCTIME() whose result would not be deterministic.
+fn check_proctime(call: Option<Span>, input: &Relation) -> Result<()> {
+    if let Some(span) = call
+        && input.plan.waits_for_log_time()
+    {
+        let message = "PROCTIME() would differ in a replay, because these rows wait for log time or \
+            an idle timeout; use window_time, or a PROCTIME() column of the source";
+        return fail(span, message);
+    }
+    Ok(())
 }
 
 fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<Name>, Vec<Located>)> {

@@ -27,33 +27,7 @@ pub(super) fn source(
     budget: &mut Budget,
 ) -> Result<Relation> {
     check_width(schema.columns.len(), name.span)?;
-    // As in Flink, every time attribute has three places.
-    let widened = |name: &Ident, ty: &Type| match &schema.watermark {
-        Some((time, _)) if time.value == name.value && ty.is_millis() => Type::Timestamp,
-        _ => ty.clone(),
-    };
-    let mut fields = Vec::new();
-    let mut formulas = Vec::new();
-    for (index, (name, content)) in schema.columns.iter().enumerate() {
-        if schema.columns[..index].iter().any(|(other, _)| other.value == name.value) {
-            return fail(name.span, format!("the column `{}` is declared twice", name.value));
-        }
-        let (ty, origin, not_null) = match content {
-            Content::Field { ty, metadata: None, not_null } => (ty, Origin::Data, *not_null),
-            Content::Field { ty, metadata: Some(key), not_null } => {
-                (ty, origin(key, ty)?, *not_null)
-            }
-            Content::Computed(ast) if is_proctime(ast) => {
-                (&Type::Timestamp, Origin::RecordTime, false)
-            }
-            Content::Computed(ast) => {
-                formulas.push((name, ast));
-                continue;
-            }
-        };
-        let column = Column { name: name.value.clone(), ty: widened(name, ty) };
-        fields.push(Field { column, origin, not_null });
-    }
+    let Declared { mut fields, formulas } = declared_columns(schema)?;
     let mut row = Relation::unit();
     row.plan.columns.extend(fields.iter().map(|field| field.column.clone()));
     row.names.extend(fields.iter().map(|field| Name::new(&field.column.name)));
@@ -72,23 +46,19 @@ pub(super) fn source(
     let event_key = fields.len();
     if format == Format::Changes && !is_primary {
         let column = Column { name: "EVENT_KEY()".into(), ty: Type::String };
-        row.plan.columns.push(column.clone());
-        row.names.push(Name { hidden: true, ..Name::new(&column.name) });
-        fields.push(Field { column, origin: Origin::Key(Binary::Utf8), not_null: false });
+        add_hidden(&mut row, &mut fields, column, Origin::Key(Binary::Utf8));
     }
     let mut scope = Scope::new(&row, budget);
     scope.now = Some(column(fields.len(), &Type::Timestamp));
     let computed = formulas.iter().map(|(name, ast)| {
         let expr = scope.bind(ast, Level::Columns)?;
-        let ty = widened(name, &expr.ty);
+        let ty = widened(schema, name, &expr.ty);
         expr.cast(&ty).or_else(|message| fail(name.span, message))
     });
     let computed = computed.collect::<Result<Vec<_>>>()?;
     if computed.iter().flat_map(Expr::reads).any(|n| n == fields.len()) {
         let column = Column { name: "CURRENT_TIMESTAMP".into(), ty: Type::Timestamp };
-        row.plan.columns.push(column.clone());
-        row.names.push(Name { hidden: true, ..Name::new(&column.name) });
-        fields.push(Field { column, origin: Origin::RecordTime, not_null: false });
+        add_hidden(&mut row, &mut fields, column, Origin::RecordTime);
     }
     for ((name, _), expr) in formulas.iter().zip(&computed) {
         row.plan.columns.push(Column { name: name.value.clone(), ty: expr.ty.clone() });
@@ -125,6 +95,55 @@ pub(super) fn source(
         row.plan = row.plan.then(Step::Upsert { key, is_primary, content });
     }
     Ok(Relation { plan: row.plan.pick(declared), names })
+}
+
+/// The columns that a schema declares.
+struct Declared<'a> {
+    /// The columns that are read from an event.
+    fields: Vec<Field>,
+    /// The name and the expression of each computed column.
+    formulas: Vec<(&'a Ident, &'a ast::Expr)>,
+}
+
+fn declared_columns(schema: &Schema) -> Result<Declared<'_>> {
+    let mut fields = Vec::new();
+    let mut formulas = Vec::new();
+    for (index, (name, content)) in schema.columns.iter().enumerate() {
+        if schema.columns[..index].iter().any(|(other, _)| other.value == name.value) {
+            return fail(name.span, format!("the column `{}` is declared twice", name.value));
+        }
+        let (ty, origin, not_null) = match content {
+            Content::Field { ty, metadata: None, not_null } => (ty, Origin::Data, *not_null),
+            Content::Field { ty, metadata: Some(key), not_null } => {
+                (ty, origin(key, ty)?, *not_null)
+            }
+            Content::Computed(ast) if is_proctime(ast) => {
+                (&Type::Timestamp, Origin::RecordTime, false)
+            }
+            Content::Computed(ast) => {
+                formulas.push((name, &**ast));
+                continue;
+            }
+        };
+        let column = Column { name: name.value.clone(), ty: widened(schema, name, ty) };
+        fields.push(Field { column, origin, not_null });
+    }
+    Ok(Declared { fields, formulas })
+}
+
+/// The type of a column. As in Flink, every time attribute has three places.
+fn widened(schema: &Schema, name: &Ident, ty: &Type) -> Type {
+    match &schema.watermark {
+        Some((time, _)) if time.value == name.value && ty.is_millis() => Type::Timestamp,
+        _ => ty.clone(),
+    }
+}
+
+/// Adds a field that the plan needs and the schema does not declare.
+fn add_hidden(row: &mut Relation, fields: &mut Vec<Field>, column: Column, origin: Origin) {
+    row.plan.columns.push(column.clone());
+    row.names.push(Name { hidden: true, ..Name::new(&column.name) });
+    fields.push(Field { column, origin, not_null: false });
 }
 
 fn format(schema: &Schema) -> Result<Format> {

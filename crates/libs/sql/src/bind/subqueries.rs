@@ -87,15 +87,13 @@ impl Scope<'_> {
 
     fn subplan(&self, ast: &ast::Expr) -> Result<usize> {
         let found = self.subplans.iter().position(|subplan| Some(subplan.id) == subquery_id(ast));
-        found.filter(|_| self.level > Level::Columns).map_or_else(
-            || {
-                fail(
-                    position(ast),
-                    "a subquery is not supported here; use it in the select list, WHERE or HAVING",
-                )
-            },
-            Ok,
-        )
+        match found {
+            Some(index) if self.level > Level::Columns => Ok(index),
+            _ => fail(
+                position(ast),
+                "a subquery is not supported here; use it in the select list, WHERE or HAVING",
+            ),
+        }
     }
 
     fn join(

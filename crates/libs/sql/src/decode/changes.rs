@@ -133,7 +133,7 @@ impl ChangeDecoder {
         let data = message.payload;
         // The tombstones of a table without a primary key have no key.
         if data == b"null" || (data.is_empty() && !event.is_redacted) {
-            // It repeats a deletion, so it is no error if its key is not the declared one.
+            // A tombstone repeats a deletion, so it is no error if its key is not the declared one.
             return Ok([self.delete(event, Message::plain(b"")).ok(), None]);
         } else if data.is_empty() {
             return Ok([Some(self.upsert(event, message)?), None]);

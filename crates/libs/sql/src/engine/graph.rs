@@ -26,7 +26,7 @@ const FORMAT: u64 = 1;
 
 /// How a projection gets one of its values.
 pub(super) enum Projected {
-    /// It moves a column that nothing reads afterwards.
+    /// Moves a column that nothing reads afterwards.
     Taken(usize),
     Computed(Expr),
 }

@@ -34,11 +34,11 @@ pub struct Counts {
 pub enum Pushed {
     /// No source selects the event.
     Ignored,
-    /// It was processed.
+    /// The event was processed.
     Accepted,
     /// An operator dropped it as late. The caller sends it to the output for late events.
     Late,
-    /// It does not fit a source, for this reason.
+    /// The event does not fit a source, for this reason.
     Skipped(String),
 }
 

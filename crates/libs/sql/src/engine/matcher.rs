@@ -99,7 +99,8 @@ impl Matcher {
     /// Makes a row the current one. `history` has the values that each PREV will need, oldest first.
     pub(super) fn load(
         &mut self,
-        (number, row): (i64, Row),
+        number: i64,
+        row: Row,
         history: &mut Vec<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {

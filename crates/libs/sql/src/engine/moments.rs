@@ -111,7 +111,7 @@ pub(super) fn spread(
             let scatter = squares.times(Pair(count as f64, 0.0)).plus(sum.times(sum), -1.0).0;
             let variance = scatter.max(0.0) / (count as f64 * freedom as f64) + 0.0;
             let spread = fit_float(if root { variance.sqrt() } else { variance }, ty);
-            spread.ok().filter(|_| scatter.is_finite())
+            if scatter.is_finite() { spread.ok() } else { None }
         }
         (Moments::Exact(sum, squares, scale), _) => {
             let scatter = squares.checked_mul(count.into())?.checked_sub(sum.checked_mul(sum)?)?;

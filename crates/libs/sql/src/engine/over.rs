@@ -138,7 +138,7 @@ impl Over {
         self.aggregates.charge(out)?;
         for mut row in peers {
             let mut results = results.iter().cloned();
-            let before = partition.next.checked_sub(1).filter(|_| self.lag > 0);
+            let before = if self.lag > 0 { partition.next.checked_sub(1) } else { None };
             let before = before.and_then(|number| self.rows.get(&(partition.id, number)));
             let ties = before.filter(|before| {
                 before[self.time] == row[self.time] && ties(before, &row, &self.ties)

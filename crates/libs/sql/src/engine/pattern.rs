@@ -157,7 +157,7 @@ impl Recognizer {
             }
             let deadline = matcher.pattern.within.map_or(END, |within| time + within);
             let new = Attempt { start, deadline, branches: Vec::new(), found: None };
-            matcher.load((start, row), &mut partition.history, out)?;
+            matcher.load(start, row, &mut partition.history, out)?;
             matcher.advance(&mut partition.attempts, new, out)
         })
     }

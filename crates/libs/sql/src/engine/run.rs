@@ -104,7 +104,7 @@ impl Stateful for Saved {
     }
 }
 
-/// The same with the rules of time zones, which are in `Out` because expressions read them.
+/// The saved state with the rules of time zones, which are in `Out` because expressions read them.
 struct Zoned<'a>(&'a mut Saved, &'a mut Zones);
 
 impl Stateful for Zoned<'_> {

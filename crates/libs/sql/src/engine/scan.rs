@@ -25,7 +25,7 @@ pub(super) struct Scan {
 
 /// Why an event gives no row.
 pub(super) enum Unread {
-    /// It does not fit, for this reason.
+    /// The event does not fit, for this reason.
     Invalid(String),
     /// A limit of the query, which must not decide which events are skipped.
     Stopped(Stop),

@@ -145,7 +145,7 @@ pub(super) fn format(time: i64, parts: usize) -> String {
 }
 
 /// A timestamp with at least so many places. `nanos` are those within the millisecond.
-pub(super) fn format_places((time, nanos): (i64, i64), places: u8) -> String {
+pub(super) fn format_places(time: i64, nanos: i64, places: u8) -> String {
     let fraction = format!("{:09}", time.rem_euclid(SECOND) * MILLI_NANOS + nanos);
     match fraction.trim_end_matches('0').len().max(places.into()) {
         0 => format(time, 6),

@@ -39,11 +39,11 @@ pub(super) fn cast(expr: Expr, to: &Type, lenient: bool) -> Result<Expr, String>
         };
         return Err(format!("cannot cast {from} to {to}{hint}"));
     }
-    let code = prepared(to.clone(), move |a| match convert(a[0], &from, &to) {
+    let (ty, code) = prepared(to.clone(), move |a| match convert(a[0], &from, &to) {
         Err(_) if lenient => Ok(Value::Null),
         outcome => outcome,
     })?;
-    Ok(fold(if lenient { "TRY_CAST" } else { "CAST" }, code, vec![expr]))
+    Ok(fold(if lenient { "TRY_CAST" } else { "CAST" }, ty, code, vec![expr]))
 }
 
 /// Gives a text without a type, also in the constructor of a ROW, one that fits `context`.
@@ -181,7 +181,7 @@ fn truncate(value: &Value, from: &Type, to: &Type, places: u8) -> Outcome {
     };
     let is_kept = from.places().is_some_and(|given| given <= places);
     let unit = if is_kept { 1 } else { calendar::unit(places.into()) };
-    fit_instant((time - time.rem_euclid((unit / MILLI_NANOS).max(1)), nanos - nanos % unit), to)
+    fit_instant(time - time.rem_euclid((unit / MILLI_NANOS).max(1)), nanos - nanos % unit, to)
 }
 
 /// Reads a number, a truth value, a time, or bytes in Base64.
@@ -194,7 +194,7 @@ pub(crate) fn parse_value(text: &str, ty: &Type) -> Outcome {
             fit_integer(calendar::midnight(calendar::parse(text).ok_or_else(invalid)?), ty)
         }
         Type::TimestampOf(_) => {
-            fit_instant((calendar::parse(text).ok_or_else(invalid)?, calendar::finer(text)), ty)
+            fit_instant(calendar::parse(text).ok_or_else(invalid)?, calendar::finer(text), ty)
         }
         Type::Time(_) => {
             fit_integer(calendar::parse(&format!("1970-01-01 {text}")).ok_or_else(invalid)?, ty)
@@ -256,10 +256,11 @@ impl Value {
             (Self::Int(time), Type::Date) => calendar::format(*time, 3),
             (Self::Int(time), Type::Timestamp) => calendar::format(*time, 7),
             (Self::Int(_) | Self::Decimal(_), Type::TimestampOf(places)) => {
-                calendar::format_places(self.instant(), *places)
+                let (time, nanos) = self.instant();
+                calendar::format_places(time, nanos, *places)
             }
             (Self::Int(time), Type::Time(places)) => {
-                calendar::format_places((*time, 0), 1.min(*places)).split_off("1970-01-01 ".len())
+                calendar::format_places(*time, 0, 1.min(*places)).split_off("1970-01-01 ".len())
             }
             (Self::Int(span), Type::Interval) => {
                 let sign = if *span < 0 { '-' } else { '+' };

@@ -122,7 +122,10 @@ fn write(time: i64, nanos: i64, pieces: &[Piece]) -> String {
 fn number(text: &mut &str, least: usize, most: usize) -> Option<i64> {
     let digits;
     (digits, *text) = text.split_at(text.bytes().take(most).take_while(u8::is_ascii_digit).count());
-    calendar::digits(digits.as_bytes()).filter(|_| digits.len() >= least)
+    if digits.len() < least {
+        return None;
+    }
+    calendar::digits(digits.as_bytes())
 }
 
 /// Takes one of the words, and returns its index.
@@ -182,7 +185,10 @@ fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
     {
         parts[3] = parts[3] % 12 + 12 * half;
     }
-    let time = join(parts).filter(|_| text.is_empty())?;
+    if !text.is_empty() {
+        return None;
+    }
+    let time = join(parts)?;
     let actual = i64::from(day_in_cycle(time).weekday().number_days_from_monday());
     weekday.is_none_or(|named| named == actual).then_some(time - ahead)
 }
@@ -225,7 +231,7 @@ pub(super) fn parse(a: &[Expr], ty: Type, finish: fn(i64) -> i64) -> Resolved {
     parse_then(a, ty, move |time, _, _| Ok(finish(time)))
 }
 
-/// The same if `finish` needs the arguments.
+/// Like `parse`, for a `finish` that needs the arguments.
 pub(super) fn parse_then(
     a: &[Expr],
     ty: Type,

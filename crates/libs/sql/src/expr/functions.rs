@@ -351,11 +351,13 @@ fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
 
 fn accept_all(parameters: &str, arguments: &[Expr]) -> Option<Vec<Type>> {
     let mut kinds = parameters.trim_end_matches(", ...").split_terminator(", ");
-    let repeated = kinds.clone().last().filter(|_| parameters.ends_with("..."));
+    let repeated = if parameters.ends_with("...") { kinds.clone().last() } else { None };
     let types = arguments
         .iter()
         .map(|argument| accepts(kinds.next().or(repeated)?.trim_matches(['[', ']']), argument));
-    types.collect::<Option<_>>().filter(|_| kinds.all(|kind| kind.starts_with('[')))
+    let types = types.collect::<Option<Vec<_>>>()?;
+    let is_rest_optional = kinds.all(|kind| kind.starts_with('['));
+    is_rest_optional.then_some(types)
 }
 
 impl Expr {
@@ -377,7 +379,7 @@ impl Expr {
             .ok_or_else(|| refusal(name, &arguments))?;
         let mut typed = arguments.iter_mut().zip(&types).filter(|(_, ty)| **ty != Type::Null);
         typed.try_for_each(|(argument, ty)| coerce(argument, ty))?;
-        let resolved = match rule {
+        let (ty, code) = match rule {
             Fixed(ty, code) => (ty.clone(), code.clone()),
             Text(code) => (Type::String, Strict(*code)),
             Test(code) => (Type::Boolean, Lazy(*code)),
@@ -389,7 +391,7 @@ impl Expr {
             Part(part) => times::extract(part, &arguments)?,
             Custom(resolve) => resolve(&mut arguments)?,
         };
-        Ok(fold(name, resolved, arguments))
+        Ok(fold(name, ty, code, arguments))
     }
 
     /// Connects one or more operands in a tree of the least height.

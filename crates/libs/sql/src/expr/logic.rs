@@ -181,10 +181,10 @@ impl Expr {
     pub(crate) fn same_as(self, other: Self) -> Self {
         let boxed = |expr: Self| {
             let code = Code::Lazy(|a, row| Ok(Value::List([a[0].eval(row)?].into())));
-            fold("ARRAY", (Type::Array(expr.ty.clone().into()), code), vec![expr])
+            fold("ARRAY", Type::Array(expr.ty.clone().into()), code, vec![expr])
         };
         let equal = Code::Binary(|a, b, _| Ok(Value::Bool(a == b)));
-        fold("=", (Type::Boolean, equal), vec![boxed(self), boxed(other)])
+        fold("=", Type::Boolean, equal, vec![boxed(self), boxed(other)])
     }
 
     /// The value of a scalar subquery that has `count` rows.
@@ -195,6 +195,6 @@ impl Expr {
                 "a scalar subquery has {count} rows; aggregate it, or add LIMIT 1"
             ))),
         });
-        fold("SINGLE_VALUE", (self.ty.clone(), code), vec![self, count])
+        fold("SINGLE_VALUE", self.ty.clone(), code, vec![self, count])
     }
 }

@@ -71,7 +71,7 @@ impl Argument {
                 let nanos = i64::from(*nanos) % MILLI_NANOS;
                 let places = 3 + 3 * u8::from(nanos != 0) + 3 * u8::from(nanos % 1_000 != 0);
                 let time = seconds.saturating_mul(SECOND).saturating_add(millis);
-                of(Type::timestamp(places), fit_instant((time, nanos), &Type::timestamp(places)))
+                of(Type::timestamp(places), fit_instant(time, nanos, &Type::timestamp(places)))
             }
             Self::Timestamp { nanos, .. } => {
                 Err(format!("expected 0 to 999999999 nanoseconds, found {nanos}"))
@@ -200,11 +200,13 @@ impl Parameters {
         let mut expr = self.get(placeholder)?.clone();
         adopt(&mut expr, ty)?;
         let fits = expr.ty == *ty || expr.ty.is_integer() && ty.is_integer();
-        let value = constant(&expr).filter(|_| fits).cloned();
-        value.ok_or_else(|| format!("expected {ty} for {placeholder}, found {}", expr.ty))
+        match constant(&expr) {
+            Some(value) if fits => Ok(value.clone()),
+            _ => Err(format!("expected {ty} for {placeholder}, found {}", expr.ty)),
+        }
     }
 
-    /// The same as a STRING if it has no type.
+    /// A parameter's expression, read as a STRING if it has no type.
     fn plain(&self, ast: &ast::Expr) -> Option<&Expr> {
         self.of(ast).map(|expr| readings(expr).map_or(expr, |all| &all[0]))
     }

@@ -209,7 +209,7 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
-    /// It finds its groups only if it `extracts`.
+    /// The pattern finds its groups only if it `extracts`.
     pub(super) fn new(pattern: &str, extracts: bool, row: &Input<'_>) -> Outcome<Self> {
         let refuse = |why: &str| failure(format!("the pattern {} {why}", excerpt(pattern)));
         if pattern.len() > MAX_PATTERN_BYTES {

@@ -60,13 +60,13 @@ fn fit_rare(number: i64, ty: &Type) -> Outcome {
     match ty {
         Type::TinyInt if i8::try_from(number).is_err() => Err(overflow(ty)),
         Type::SmallInt if i16::try_from(number).is_err() => Err(overflow(ty)),
-        Type::Time(_) | Type::TimestampOf(_) => fit_instant((number, 0), ty),
+        Type::Time(_) | Type::TimestampOf(_) => fit_instant(number, 0, ty),
         _ => Ok(Value::Int(number)),
     }
 }
 
 /// A time from milliseconds and the nanoseconds within the last. A TIME wraps around midnight.
-pub(super) fn fit_instant((time, nanos): (i64, i64), ty: &Type) -> Outcome {
+pub(super) fn fit_instant(time: i64, nanos: i64, ty: &Type) -> Outcome {
     match ty {
         Type::Time(_) => Ok(Value::Int(time.rem_euclid(DAY))),
         _ if !TIMES.contains(&time) => Err(overflow(ty)),

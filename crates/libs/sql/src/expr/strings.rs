@@ -123,7 +123,7 @@ pub(super) fn replace(a: &[&Value]) -> Outcome {
 pub(super) fn split_index(a: &[&Value]) -> Outcome {
     let text = a[0].str();
     let separator = a[1].str();
-    let index = usize::try_from(a[2].int()).ok().filter(|_| !text.is_empty());
+    let index = if text.is_empty() { None } else { usize::try_from(a[2].int()).ok() };
     string_or_null(index.and_then(|index| match separator.as_bytes() {
         [] => text.split(char::is_whitespace).nth(index),
         [byte] => text.split(char::from(*byte)).nth(index),

@@ -118,7 +118,7 @@ pub(super) fn shift<const OP: char>(a: &mut [Expr]) -> Resolved {
         let a = a.instant();
         let b = b.instant();
         let time = if OP == '+' { a.0.checked_add(b.0) } else { a.0.checked_sub(b.0) };
-        fit_instant((time.ok_or_else(|| overflow(ty))?, a.1 + b.1), ty)
+        fit_instant(time.ok_or_else(|| overflow(ty))?, a.1 + b.1, ty)
     });
     let is_precise = matches!(ty, Type::TimestampOf(4..));
     Ok((ty, if is_precise { precise } else { Code::Binary(integers::<OP>) }))
@@ -218,7 +218,7 @@ pub(super) fn add(a: &mut [Expr]) -> Resolved {
     };
     prepared(ty.clone(), move |a| {
         let (time, nanos) = a[2].instant();
-        fit_instant((unit.add(time, a[1].int()).ok_or_else(|| overflow(&ty))?, nanos), &ty)
+        fit_instant(unit.add(time, a[1].int()).ok_or_else(|| overflow(&ty))?, nanos, &ty)
     })
 }
 
@@ -254,6 +254,6 @@ pub(super) fn from_number(a: &mut [Expr]) -> Resolved {
                 _ => Some(Value::Decimal(millis.rescaled(6, Rounding::ToZero)?).instant()),
             }
         });
-        Ok(time.and_then(|time| fit_instant(time, &ty).ok()).unwrap_or_default())
+        Ok(time.and_then(|(time, nanos)| fit_instant(time, nanos, &ty).ok()).unwrap_or_default())
     })
 }

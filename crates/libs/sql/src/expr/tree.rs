@@ -12,7 +12,7 @@ use crate::value::{Type, Value};
 /// A larger constant is computed for each row, so that a short query cannot have a huge plan.
 const MAX_FOLDED_BYTES: usize = 1024;
 
-/// The same for a constant that takes more work.
+/// A constant that takes more steps is computed for each row.
 const MAX_FOLDED_STEPS: u64 = 2048;
 
 /// An expression over the columns of a row.
@@ -64,13 +64,13 @@ type LazyClosure = dyn Fn(&[Expr], &Input<'_>) -> Outcome + Send + Sync;
 pub(super) enum Code {
     /// Takes up to four values.
     Strict(fn(&[&Value]) -> Outcome),
-    /// The same with something that was prepared once, such as a compiled pattern.
+    /// Like `Strict`, with something that was prepared once, such as a compiled pattern.
     Prepared(Arc<Closure>),
     /// Takes two values and the type of the result.
     Binary(fn(&Value, &Value, &Type) -> Outcome),
     /// Takes the arguments and the row, and evaluates what it needs.
     Lazy(fn(&[Expr], &Input<'_>) -> Outcome),
-    /// The same with something that was prepared once.
+    /// Like `Lazy`, with something that was prepared once.
     PreparedLazy(Arc<LazyClosure>),
     /// A field of a ROW.
     Field(usize),
@@ -165,7 +165,7 @@ pub(super) fn constant_text(expr: &Expr) -> &str {
 
 /// A call, or its value if the arguments are constant. A call that fails is kept, because it may be
 /// in a branch that no row takes.
-pub(super) fn fold(name: &'static str, (ty, code): (Type, Code), arguments: Vec<Expr>) -> Expr {
+pub(super) fn fold(name: &'static str, ty: Type, code: Code, arguments: Vec<Expr>) -> Expr {
     let is_constant = arguments.iter().all(|argument| constant(argument).is_some());
     let given: usize = arguments.iter().filter_map(constant).map(weight).sum();
     let call = Expr { ty, kind: ExprKind::Call(Function { name, code }, arguments) };
@@ -182,7 +182,7 @@ impl Expr {
     pub(crate) fn field(self, index: usize) -> Self {
         let Type::Row(fields) = &self.ty else { return literal(Type::Null, Value::Null) };
         let field = fields[index].clone();
-        fold(".", (field.ty, Code::Field(index)), vec![self, text_literal(&field.name)])
+        fold(".", field.ty, Code::Field(index), vec![self, text_literal(&field.name)])
     }
 
     /// Visits the columns that the expression reads, each with its field if only that is read.

@@ -52,7 +52,7 @@ pub(super) fn convert(a: &mut [Expr]) -> Resolved {
             .ok_or("CONVERT_TZ needs a date to choose the offset; use a TIMESTAMP")?;
         return metered(ty.clone(), move |a, row| {
             let (time, nanos) = a[0].instant();
-            fit_instant((converted(time, a, row)?.int(), nanos), &ty)
+            fit_instant(converted(time, a, row)?.int(), nanos, &ty)
         });
     }
     // As in Flink, the text must have seconds, and the rest of it is ignored.

@@ -115,12 +115,6 @@ fn translate<'p>(
 fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<View> {
     let (label, items, rest) = match (&plan.step, inputs) {
         (Step::Scan { source, used }, _) => return script.source(source, &plan.columns, used),
-        (Step::View(view), _) => {
-            return refuse(
-                format!("the materialized view `{}`", view.name),
-                "Kafka's protocol does not serve its rows; write its query in place of its name",
-            );
-        }
         (Step::Filter(condition), [input]) => {
             check_row_number(condition, &plan.inputs[0])?;
             let condition = expression(condition, &input.columns)?;
@@ -170,29 +164,10 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
         (Step::SetOperation { except, all }, [left, right]) => {
             let [first, second] =
                 [left, right].map(|side| compared(plan, &side.columns, 0..plan.columns.len()));
-            let operator =
-                [["INTERSECT", "INTERSECT ALL"], ["EXCEPT", "EXCEPT ALL"]][usize::from(*except)];
+            let operator = if *except { "EXCEPT" } else { "INTERSECT" };
+            let all = if *all { " ALL" } else { "" };
             let second = format!("SELECT {} FROM {}", second?.join(", "), right.name);
-            (
-                "combined",
-                first?,
-                format!("FROM {}\n{} {second}", left.name, operator[usize::from(*all)]),
-            )
-        }
-        (Step::Analytic { .. }, _) => {
-            return refuse(
-                "OVER in another order than time, or with this function or frame,",
-                "a streaming job of Flink has only the top-N with ROW_NUMBER",
-            );
-        }
-        (Step::Settle { .. }, _) => {
-            return refuse("a window over a plain timestamp", "Flink needs a WATERMARK");
-        }
-        (Step::Stamp(_) | Step::Slide(..), _) => {
-            return refuse(
-                "CURRENT_TIMESTAMP, NOW() or CURRENT_WATERMARK",
-                "in Flink it depends on the clock of a machine; use event time",
-            );
+            ("combined", first?, format!("FROM {}\n{operator}{all} {second}", left.name))
         }
         (Step::Join { kind, keys, condition, timing }, [left, right]) => {
             let sides = [("l", left), ("r", right)].into_iter();
@@ -205,33 +180,45 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
             let kind = format!("{kind:?}").to_uppercase();
             ("joined", items, format!("FROM {} l {kind} JOIN {} r\nON {on}", left.name, right.name))
         }
-        (Step::Over { .. }, _) => {
-            return refuse(
-                "OVER, or an order by time alone,",
-                "Flink drops other rows as late, and orders rows with equal times differently",
-            );
-        }
-        (Step::LocalTime { .. }, _) => {
-            return refuse(
-                "ZONE of a window",
-                "Flink has one zone for a whole job; set 'table.local-time-zone' by hand",
-            );
-        }
-        (Step::Match(_), _) => {
-            return refuse(
-                "MATCH_RECOGNIZE",
-                "Flink's greedy quantifiers give no rows back, and it drops other rows as late",
-            );
-        }
-        (Step::LogTime, _) => {
-            return refuse(
-                "PROCTIME()",
-                "in Flink it is the clock of a machine, not log time; use event time",
-            );
-        }
-        _ => return refuse("VALUES, or a SELECT without FROM,", "only sources are translated"),
+        (step, _) => return refuse_step(step),
     };
     Ok(script.view(label, &plan.columns, &items, &rest))
+}
+
+/// Explains why a step has no translation.
+fn refuse_step(step: &Step) -> Result<View> {
+    match step {
+        Step::View(view) => refuse(
+            format!("the materialized view `{}`", view.name),
+            "Kafka's protocol does not serve its rows; write its query in place of its name",
+        ),
+        Step::Analytic { .. } => refuse(
+            "OVER in another order than time, or with this function or frame,",
+            "a streaming job of Flink has only the top-N with ROW_NUMBER",
+        ),
+        Step::Settle { .. } => refuse("a window over a plain timestamp", "Flink needs a WATERMARK"),
+        Step::Stamp(_) | Step::Slide(..) => refuse(
+            "CURRENT_TIMESTAMP, NOW() or CURRENT_WATERMARK",
+            "in Flink it depends on the clock of a machine; use event time",
+        ),
+        Step::Over { .. } => refuse(
+            "OVER, or an order by time alone,",
+            "Flink drops other rows as late, and orders rows with equal times differently",
+        ),
+        Step::LocalTime { .. } => refuse(
+            "ZONE of a window",
+            "Flink has one zone for a whole job; set 'table.local-time-zone' by hand",
+        ),
+        Step::Match(_) => refuse(
+            "MATCH_RECOGNIZE",
+            "Flink's greedy quantifiers give no rows back, and it drops other rows as late",
+        ),
+        Step::LogTime => refuse(
+            "PROCTIME()",
+            "in Flink it is the clock of a machine, not log time; use event time",
+        ),
+        _ => refuse("VALUES, or a SELECT without FROM,", "only sources are translated"),
+    }
 }
 
 /// Flink merges a filter into the top-N below it, which must then have a range of numbers.

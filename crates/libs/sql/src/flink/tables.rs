@@ -140,7 +140,7 @@ impl Script<'_> {
         columns: &[Column],
         used: &[bool],
     ) -> Result<View> {
-        let rule = source.watermark.filter(|_| self.timed);
+        let rule = if self.timed { source.watermark } else { None };
         check(source, self.timed)?;
         let mut taken: Vec<_> = columns.iter().map(|column| column.name.clone()).collect();
         let headers = unique(&mut taken, "headers");

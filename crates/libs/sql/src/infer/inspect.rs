@@ -134,9 +134,10 @@ impl Inspector {
             }
         }
         for (source, read) in inferred.iter().filter(|(source, _)| selects(source)) {
-            let Some(data) = object(event.data).filter(|_| noted.len() <= MAX_NOTES) else {
+            if noted.len() > MAX_NOTES {
                 continue;
-            };
+            }
+            let Some(data) = object(event.data) else { continue };
             let mut report = |path: &[&str], what: &str| {
                 let name = &source.name;
                 let path = path.join(".");

@@ -84,8 +84,8 @@ impl Sample {
         self.statement(stream, stream, "")
     }
 
-    /// The same for people: with the implicit times as comments, and with another name, such as
-    /// `trips_source`, if that of the stream `is_taken`.
+    /// Like `source`, but for people: with the implicit times as comments, and with another name,
+    /// such as `trips_source`, if that of the stream `is_taken`.
     pub fn free_source(&self, stream: &str, is_taken: impl Fn(&str) -> bool) -> String {
         let stem = &stream[..stream.floor_char_boundary(MAX_NAME_BYTES - 16)];
         let others = (2_u64..).map(|number| format!("{stem}_source{number}"));

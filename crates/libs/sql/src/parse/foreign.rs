@@ -111,7 +111,10 @@ impl Reader<'_> {
         let token = |index| self.parser.token_at(index);
         let place = (u64::from(error.line), u64::from(error.column)).into();
         let at = (0..self.tokens).find(|index| token(*index).span.start == place);
-        let Some(at) = at.filter(|_| error.message.starts_with("expected")) else { return error };
+        let Some(at) = at else { return error };
+        if !error.message.starts_with("expected") {
+            return error;
+        }
         let fits = |(index, part): (usize, &str)| match &token(index).token {
             _ if part == "_" => true,
             word @ Token::Word(_) => is_among(word, part),

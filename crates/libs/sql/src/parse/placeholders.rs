@@ -38,7 +38,7 @@ pub(super) fn find(tokens: &mut Vec<TokenWithSpan>) -> Result<Placeholders> {
                 open.pop();
                 continue;
             }
-            // It is the name of a column, or a quantifier or an anchor.
+            // The token is the name of a column, or a quantifier or an anchor.
             (Token::Placeholder(_), _) if tokens[at - 1].token == Token::Period => continue,
             (Token::Placeholder(text), _)
                 if text.len() == 1 && enclosing().any(|word| is_among(word, "PATTERN")) =>
@@ -82,7 +82,8 @@ pub(super) fn check(placeholders: &Placeholders, parameters: &Parameters) -> Res
     for (name, span) in placeholders {
         let Err(message) = parameters.get(name) else { continue };
         let is_missing = parameters.placeholders().all(|given| given != name);
-        let hint = match surplus.filter(|_| is_missing) {
+        let given_instead = if is_missing { surplus } else { None };
+        let hint = match given_instead {
             Some(other) if other.starts_with('$') && name.starts_with(':') => {
                 " with that name; a value without a name is only for ? or $1".to_owned()
             }

@@ -56,7 +56,7 @@ pub(crate) struct Select {
     pub(crate) having: Option<Box<Expr>>,
     pub(crate) windows: Vec<NamedWindow>,
     pub(crate) qualify: Option<Box<Expr>>,
-    /// Those of all clauses but FROM.
+    /// The subqueries of all clauses but FROM.
     pub(crate) subqueries: Vec<Subquery>,
 }
 

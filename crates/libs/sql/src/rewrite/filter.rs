@@ -107,16 +107,7 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
                 let own = condition.take().into_iter().flat_map(Expr::conjuncts);
                 *condition = all_of(own.chain(conditions.drain(..)).collect());
             }
-            conditions.retain(|condition| {
-                let is_mark = |expr: &Expr| expr.as_column() == Some(width);
-                *kind = match condition.as_call() {
-                    _ if *kind != JoinKind::Mark => return true,
-                    Some(("NOT", [mark])) if is_mark(mark) => JoinKind::Anti,
-                    _ if is_mark(condition) => JoinKind::Semi,
-                    _ => return true,
-                };
-                false
-            });
+            absorb_mark(kind, conditions, width);
             below.into()
         }
         Step::TopN { numbered: true, limit, .. } => {
@@ -147,6 +138,21 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
         }
         _ => Vec::new(),
     }
+}
+
+/// Turns a mark join into a semi or anti join if a condition tests its mark, and removes that
+/// condition. The mark follows the `width` columns of the left input.
+fn absorb_mark(kind: &mut JoinKind, conditions: &mut Vec<Expr>, width: usize) {
+    conditions.retain(|condition| {
+        let is_mark = |expr: &Expr| expr.as_column() == Some(width);
+        *kind = match condition.as_call() {
+            _ if *kind != JoinKind::Mark => return true,
+            Some(("NOT", [mark])) if is_mark(mark) => JoinKind::Anti,
+            _ if is_mark(condition) => JoinKind::Semi,
+            _ => return true,
+        };
+        false
+    });
 }
 
 /// Removes and returns the conditions that read only `allowed` columns.

@@ -59,7 +59,7 @@ fn lower_step(mut plan: Plan) -> Plan {
             *numbered = false;
             Plan::node(plan.step, plan.inputs).append(integer(1, Type::BigInt))
         }
-        // It numbers all rows by time.
+        // This step numbers all rows by time.
         Step::TopN { limit: UNLIMITED, window_end: None, partition, order, .. }
             if plan.inputs[0].leading_time(&order).is_some() =>
         {

@@ -164,29 +164,34 @@ impl Plan {
             Step::Over { time, .. } => {
                 keep(&|n, role| n == *time || role.is_window() && input[*time] == Role::Last)
             }
-            Step::Join { kind, timing, .. } => {
-                let left = self.inputs[0].columns.len();
-                let mut roles = keep(&|n, role| {
-                    !kind.pads(usize::from(n >= left))
-                        && match *timing {
-                            Timing::Always => false,
-                            Timing::Interval { times, .. } => {
-                                role.is_time() && (n == times.0 || n == left + times.1)
-                            }
-                            Timing::Window { .. } => role.is_window(),
-                            Timing::AsOf { times } => n == times.0,
-                            Timing::Latest | Timing::Recorded => n < left,
-                        }
-                });
-                if matches!(timing, Timing::Interval { .. }) {
-                    // Rows have waited, so that all kinds of time are now only bound by the watermark.
-                    for role in roles.iter_mut().filter(|role| role.is_time()) {
-                        *role = Role::Time { lateness: 0 };
-                    }
+            Step::Join { kind, timing, .. } => self.roles_after_join(&input, *kind, *timing),
+        }
+    }
+
+    /// `input` has the roles of the left input, and then those of the right.
+    fn roles_after_join(&self, input: &[Role], kind: JoinKind, timing: Timing) -> Vec<Role> {
+        let left = self.inputs[0].columns.len();
+        let mut roles = Vec::with_capacity(input.len());
+        for (n, role) in input.iter().enumerate() {
+            let is_padded = kind.pads(usize::from(n >= left));
+            let is_kept = match timing {
+                Timing::Always => false,
+                Timing::Interval { times, .. } => {
+                    role.is_time() && (n == times.0 || n == left + times.1)
                 }
-                roles
+                Timing::Window { .. } => role.is_window(),
+                Timing::AsOf { times } => n == times.0,
+                Timing::Latest | Timing::Recorded => n < left,
+            };
+            roles.push(role.only_if(is_kept && !is_padded));
+        }
+        if matches!(timing, Timing::Interval { .. }) {
+            // Rows have waited, so that all kinds of time are now only bound by the watermark.
+            for role in roles.iter_mut().filter(|role| role.is_time()) {
+                *role = Role::Time { lateness: 0 };
             }
         }
+        roles
     }
 }
 

@@ -323,9 +323,11 @@ impl Facts {
         for (side, kept) in [(0, &left), (1, &right)] {
             let padding = &paddings[1 - side];
             self.add(&[kept.identity], padding);
-            for (l, r) in keys.iter().copied().chain(ends).filter(|_| !kind.pads(side)) {
-                let pair = [left.columns[l], right.columns[r]];
-                self.add(&[padding, &[pair[side]][..]].concat(), &[pair[1 - side]]);
+            if !kind.pads(side) {
+                for (l, r) in keys.iter().copied().chain(ends) {
+                    let pair = [left.columns[l], right.columns[r]];
+                    self.add(&[padding, &[pair[side]][..]].concat(), &[pair[1 - side]]);
+                }
             }
         }
         let identity = self.identity_of(&[left.identity, right.identity]);
@@ -338,9 +340,9 @@ fn recoverable(expr: &Expr) -> Option<usize> {
     match expr.as_call() {
         Some(("ARRAY", [inner])) => recoverable(inner),
         Some(("CAST", [inner])) => {
-            let from = exact_digits(&inner.ty)?;
-            let to = exact_digits(&expr.ty)?;
-            recoverable(inner).filter(|_| from.1 <= to.1)
+            let (_, from_scale) = exact_digits(&inner.ty)?;
+            let (_, to_scale) = exact_digits(&expr.ty)?;
+            if from_scale <= to_scale { recoverable(inner) } else { None }
         }
         Some(_) => expr.as_shifted().map(|(column, _)| column),
         None => expr.as_column(),

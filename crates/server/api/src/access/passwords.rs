@@ -15,7 +15,6 @@ use quorate_proto::{
     command::v1::{ChangeAccount, Reason, Refusal, change_account::Change, command::Op},
     refusal,
 };
-use quorate_replica::to_refusal;
 use quorate_state_machine::{Requirement, validate};
 
 /// The longest password that etcd accepts, in bytes. Every signed JWT is longer.
@@ -97,10 +96,9 @@ impl Api {
         if !call.is_confidential() {
             return Err(denied(refusal(Reason::Unauthenticated, EXPOSED)));
         }
-        let find = || self.node.view().password_by_name(user).map_err(to_refusal);
-        let found = self.node.read_intact(call.deadline, find).await?;
+        let found = self.node.read(call.deadline, |view| view.password_by_name(user)).await?;
         let stored = found.as_ref().map(|(_, stored)| stored);
-        let key = self.passwords.check(call.address(), (user, password), stored).await;
+        let key = self.passwords.check(call.address(), user, password, stored).await;
         let Some((key, (actor, stored))) = key.map_err(denied)?.zip(found) else {
             let message = "the user is unknown, or the password is wrong";
             return Err(denied(refusal(Reason::Unauthenticated, message)));
@@ -119,11 +117,14 @@ impl Api {
     #[must_use]
     pub fn login_principal(&self, credential: &[u8], connection: &Caller) -> Option<Principal> {
         let text = credential.strip_prefix(b"Bearer ").unwrap_or(credential);
-        let token = LoginToken::parse(text).filter(|_| connection.is_confidential())?;
+        let token = LoginToken::parse(text)?;
+        if !connection.is_confidential() {
+            return None;
+        }
         let now = self.node.time_of_day();
         let idle_ms = u64::try_from(self.passwords.options.token_ttl.as_millis()).ok()?;
-        let sent = (token_sha256(text), token.expires_ms());
-        let is_valid = connection.uses_login(sent, now.as_millis(), idle_ms);
+        let hash = token_sha256(text);
+        let is_valid = connection.uses_login(hash, token.expires_ms(), now.as_millis(), idle_ms);
         is_valid.then(|| Principal::Login(Arc::new(token)))
     }
 }

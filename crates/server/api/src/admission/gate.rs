@@ -110,7 +110,7 @@ impl Admission {
                 || (principal == Principal::Anonymous && self.quotas.memory.is_enforced())
         });
         let is_forwarded = matches!(principal, Principal::Forwarded(..));
-        let overload = self.overload.as_ref().filter(|_| !is_forwarded && !is_unproven);
+        let overload = if is_forwarded || is_unproven { None } else { self.overload.as_ref() };
         let mut slot = None;
         let tenant = connection.as_ref().map_or(Tenant::UNLIMITED, Caller::tenant);
         if !kind.is_exempt() {
@@ -126,18 +126,15 @@ impl Admission {
                 return Err(Rejection::Refused(refusal));
             }
         }
-        // Calls that are not subject to the adaptive limit use the fixed ones.
         // A credential names the call's own tenant, who may be another one than the connection's.
         let tenant =
             if operation.permission == Permission::Public { tenant } else { Tenant::UNLIMITED };
-        let permit = slot.is_none().then(|| match is_unproven {
-            _ if kind.is_exempt() && operation.name.starts_with(REFLECTION_SERVICE) => {
-                self.quotas.admit_reflection(class, connection.as_ref(), is_unproven)
-            }
-            true => self.quotas.admit_unproven(class, connection.as_ref()),
-            false => self.quotas.admit((kind, class), connection.as_ref(), tenant),
-        });
-        let permit = permit.transpose().map_err(Rejection::Refused)?;
+        let permit = if slot.is_some() {
+            None
+        } else {
+            let permit = self.fixed_permit(operation, connection.as_ref(), tenant, is_unproven);
+            Some(permit.map_err(Rejection::Refused)?)
+        };
         let at = Instant::now();
         let deadline = Deadline::of(timeout, kind, at);
         let ticket = Ticket {
@@ -146,7 +143,7 @@ impl Admission {
             deadline,
             slot,
             // A call that may wait changes its permit after the request was read.
-            permit: permit.clone().filter(|_| kind != Kind::Wait),
+            permit: if kind == Kind::Wait { None } else { permit.clone() },
             overload: overload.cloned(),
             drain: Arc::clone(&self.drain),
         };
@@ -170,6 +167,24 @@ impl Admission {
             guard: None,
         };
         Ok((AdmittedCall(call), ticket))
+    }
+
+    /// Takes a permit of the fixed limits, for a call that is not subject to the adaptive one.
+    fn fixed_permit(
+        &self,
+        operation: &Operation,
+        connection: Option<&Caller>,
+        tenant: Tenant,
+        is_unproven: bool,
+    ) -> Result<Arc<Permit>, Refusal> {
+        let Operation { name, kind, class, .. } = *operation;
+        if kind.is_exempt() && name.starts_with(REFLECTION_SERVICE) {
+            self.quotas.admit_reflection(class, connection, is_unproven)
+        } else if is_unproven {
+            self.quotas.admit_unproven(class, connection)
+        } else {
+            self.quotas.admit((kind, class), connection, tenant)
+        }
     }
 
     /// The memory that the node holds for its connections.
@@ -303,16 +318,13 @@ impl Ticket {
             request = timeout_at(limit, request) => request.map_err(|_| deadline::passed())?,
             () = self.drain.requests.cancelled() => return Err(draining()),
         };
-        match self.overload.as_ref().filter(|_| had_slot) {
-            Some(overload) => {
-                self.slot = Some(
-                    overload.acquire_slot(class, call.tenant).map_err(|why| why.refusal(class))?,
-                );
-            }
-            None if call.is_unproven => {
-                self.permit = Some(call.quotas.admit_unproven(class, call.connection.as_ref())?);
-            }
-            None => self.permit = Some(call.quotas.admit((kind, class), None, call.tenant)?),
+        if had_slot && let Some(overload) = &self.overload {
+            let slot = overload.acquire_slot(class, call.tenant);
+            self.slot = Some(slot.map_err(|cause| cause.refusal(class))?);
+        } else if call.is_unproven {
+            self.permit = Some(call.quotas.admit_unproven(class, call.connection.as_ref())?);
+        } else {
+            self.permit = Some(call.quotas.admit((kind, class), None, call.tenant)?);
         }
         // Time spent waiting for the caller does not count as this node's latency.
         self.at = Instant::now();

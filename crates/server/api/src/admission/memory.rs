@@ -46,7 +46,7 @@ impl Memory {
         Self::new(Arc::clone(&call.quotas), call.connection.clone(), call.operation)
     }
 
-    /// The same before the caller is authenticated.
+    /// The quotas of a call whose caller is not authenticated yet.
     #[must_use]
     pub fn of_admitted(call: &AdmittedCall) -> Self {
         Self::of(&call.0)

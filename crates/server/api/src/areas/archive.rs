@@ -125,8 +125,7 @@ impl Api {
         validate(&op)?;
         self.authorize(&call, &op).await?;
         self.barrier(call.deadline).await?;
-        let has_news = || self.node.view().report_has_news(&request).map_err(to_refusal);
-        if !self.node.read_intact(call.deadline, has_news).await? {
+        if !self.node.read(call.deadline, |view| view.report_has_news(&request)).await? {
             return Ok(ReportArchiveResponse {});
         }
         self.change(request, call).await
@@ -173,11 +172,12 @@ impl Api {
                 let next =
                     self.node.read_log(record.complete_through(), 1).await.unwrap_or_default();
                 // The founding entries have no time.
-                let next = next.first().filter(|entry| entry.time_ms > 0);
-                let next = next.filter(|_| !record.complete_through().is_zero());
-                let since = next.map_or(record.last_time(), |entry| {
-                    LogTime::from_millis(entry.time_ms).before(head.time_offset)
-                });
+                let since = match next.first() {
+                    Some(entry) if entry.time_ms > 0 && !record.complete_through().is_zero() => {
+                        LogTime::from_millis(entry.time_ms).before(head.time_offset)
+                    }
+                    _ => record.last_time(),
+                };
                 lag = self.node.time_of_day().since(since);
             }
             let mut status = ArchiveStatus { lag: lag.try_into().ok(), ..record.status() };

@@ -98,7 +98,7 @@ impl Watch for SaveSnapshotRequest {
             }
             if let Err(refusal) = stream(view, queue, permit).await {
                 // This starts the repair for the client's next attempt, or finds that the rows are lost.
-                return node.await_repair(refusal, Some(Instant::now())).await;
+                return Err(node.start_repair(refusal));
             }
             node.metrics().record_backup(node.status().clock.unwrap_or_default().seconds);
             Ok::<_, Refusal>(())

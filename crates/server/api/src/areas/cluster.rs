@@ -80,8 +80,7 @@ impl Api {
         let _ = self.barrier(Some(call.deadline.map_or(timeout, |at| at.min(timeout)))).await;
         let hash =
             move |view: &View| view.hash_of_keys(Revision::new(revision)).map_err(to_refusal);
-        let attempt = || self.reads.run_hash(call.tenant, self.node.view(), hash);
-        let (hash, newest, oldest) = self.node.run_intact(call.deadline, attempt).await?;
+        let (hash, newest, oldest) = self.scan_for_hash(call, hash).await?;
         Ok(KeysHash { hash, revision: newest.value(), compact_revision: oldest.value() })
     }
 
@@ -172,10 +171,9 @@ impl Api {
         }
         let revision = Revision::new(request.revision);
         let hash = move |view: &View| view.state_hash(revision).map_err(to_refusal);
-        let attempt = || self.reads.run_hash(call.tenant, self.node.view(), hash);
-        let hash = self.node.run_intact(call.deadline, attempt);
+        let response = self.scan_for_hash(&call, hash).await?;
         let node_id = self.node.directory().node_id.value();
-        Ok(StateHashResponse { node_id, ..hash.await? })
+        Ok(StateHashResponse { node_id, ..response })
     }
 
     /// Compares the states of all members.
@@ -312,8 +310,7 @@ impl Api {
         call: &Call,
     ) -> Result<(), Refusal> {
         self.barrier(call.deadline).await?;
-        let roster = || self.node.view().roster().map_err(to_refusal);
-        let roster = self.node.read_intact(call.deadline, roster).await?;
+        let roster = self.node.read(call.deadline, |view| view.roster()).await?;
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
         let (leaving, rest): (Vec<u64>, Vec<u64>) =
             voters.map(|member| member.node_id).partition(|id| *id == node_id);
@@ -348,10 +345,10 @@ impl Api {
             });
             unresponsive = behind.map(|answer| answer.node_id).collect();
         }
-        let Some(first) = unresponsive.iter().min().filter(|_| lacks_majority(&unresponsive))
-        else {
+        if !lacks_majority(&unresponsive) {
             return Ok(());
-        };
+        }
+        let Some(first) = unresponsive.iter().min() else { return Ok(()) };
         let message = format!(
             "without node {node_id}, only {} of {voters} voters would respond: start, replace or remove \
              node {first} first",

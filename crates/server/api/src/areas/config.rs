@@ -58,7 +58,9 @@ impl Api {
     ) -> Result<String, Refusal> {
         self.barrier(call.deadline).await?;
         let render = Arc::new(render);
-        self.node.run_intact(call.deadline, || self.render(call.clone(), Arc::clone(&render))).await
+        self.node
+            .retry_after_repair(call.deadline, || self.render(call.clone(), Arc::clone(&render)))
+            .await
     }
 
     async fn render(
@@ -103,7 +105,7 @@ impl Api {
                 let view = view.for_viewer(rights);
                 self.reads.run_validation(call.tenant, view, |view| with_check(op, view)).await
             };
-            let checked = self.node.run_intact(call.deadline, check).await?;
+            let checked = self.node.retry_after_repair(call.deadline, check).await?;
             match self.propose_allowed(checked, rights, call).await {
                 Err(why)
                     if why.reason() == Reason::SchemaChanged && validations < VALIDATIONS_MAX => {}

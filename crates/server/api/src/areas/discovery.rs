@@ -79,9 +79,8 @@ impl Api {
             Renewed::For(ttl) => prost_types::Duration::try_from(ttl).ok(),
             Renewed::WithoutSession => None,
             Renewed::Gone => {
-                let other =
-                    || self.node.view().instance(&service, &instance_id).map_err(to_refusal);
-                if let Some(other) = self.node.read_intact(call.deadline, other).await? {
+                let find = |view: &View| view.instance(&service, &instance_id);
+                if let Some(other) = self.node.read(call.deadline, find).await? {
                     check_registration(&other, registration_id)?;
                 }
                 return Err(gone());

@@ -145,7 +145,7 @@ impl Watch for ReadRequest {
         }
         let task_api = Arc::clone(api);
         let tenant = call.tenant;
-        let produce = move |queue| read_all(task_api, tenant, (opened, last), request, queue);
+        let produce = move |queue| read_all(task_api, tenant, opened, last, request, queue);
         Ok(updates(api.scope(call), produce))
     }
 }
@@ -183,18 +183,21 @@ impl Watch for SubscribeRequest {
             check_past(time, head.time_of_day().max(api.node.time_of_day()))?;
             from = first_since(api, &call, view, self.stream.clone(), time).await?;
         }
-        let view = match (self.from_end, self.deletions) {
-            (false, false) => api.node.view(),
-            _ => api.view(false, &call).await?,
+        let view = if self.from_end || self.deletions {
+            api.view(false, &call).await?
+        } else {
+            api.node.view()
         };
-        let events = match self.from_end {
-            true => end(&view, &self.stream)?,
-            false if self.last_position > 0 => EventPlace {
+        let events = if self.from_end {
+            end(&view, &self.stream)?
+        } else if self.last_position > 0 {
+            EventPlace {
                 position: Position::new(self.last_position),
                 is_reached: true,
                 ..EventPlace::before(&self.stream, from)
-            },
-            false => EventPlace::before(&self.stream, from),
+            }
+        } else {
+            EventPlace::before(&self.stream, from)
         };
         let read_position =
             SubscriptionPosition { events, next_notice: first_notice(&view, &self, from)? };
@@ -202,10 +205,13 @@ impl Watch for SubscribeRequest {
         let cursor = Subscription::cursor(source, read_position, self.from_end);
         let cluster_id = Cell::new(cluster_id);
         let respond = move |update| subscribe_response(update, cluster_id.take());
-        let items = Vec::new();
-        let caught_up = true;
-        let registered =
-            Update { items, read_position, caught_up, fell_behind: false, fragment: false };
+        let registered = Update {
+            items: Vec::new(),
+            read_position,
+            caught_up: true,
+            fell_behind: false,
+            fragment: false,
+        };
         let opening = Vec::from_iter(self.from_end.then(|| respond(registered)));
         Ok(follow(api.scope(call), opening, cursor, respond))
     }
@@ -342,7 +348,8 @@ async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Re
 async fn read_all(
     api: Arc<Api>,
     tenant: Tenant,
-    (opened, last): (EventPlace, u64),
+    opened: EventPlace,
+    last: u64,
     request: ReadRequest,
     queue: Queue<WithEvents<ReadResponse>>,
 ) -> Result<(), Refusal> {

@@ -87,6 +87,14 @@ pub struct Fetched {
     pub codec: u32,
 }
 
+/// Decides whether a fetch waits after a read, and for which events.
+struct FetchStatus {
+    /// The position of the view that was read.
+    position: Position,
+    /// Whether the fetch has found so much that it need not wait.
+    is_enough: bool,
+}
+
 /// One result for each topic or partition of a request, in its order.
 pub type Each<T> = Vec<Result<T, Refusal>>;
 
@@ -105,7 +113,7 @@ impl Api {
 }
 
 impl Kafka<'_> {
-    /// What precedes the caller's names of topics and groups: `NAMESPACE/`, or nothing.
+    /// The prefix of the caller's names of topics and groups: `NAMESPACE/`, or nothing.
     #[must_use]
     pub fn namespace(self, call: &Call) -> String {
         let home = call.rights.as_ref().and_then(|rights| rights.home());
@@ -126,7 +134,9 @@ impl Kafka<'_> {
     pub fn coordinator_term(self) -> Option<u64> {
         let own = self.node_id();
         let coordinates = self.api.node.leader()?.value() == own
-            || self.read_brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
+            || self
+                .read_brokers(&self.api.node.view(), "")
+                .is_ok_and(|brokers| brokers.leader == Some(own));
         coordinates.then(|| self.api.node.term().value())
     }
 
@@ -169,7 +179,8 @@ impl Kafka<'_> {
     /// `UNAUTHENTICATED`, `PERMISSION_DENIED` or `NO_QUORUM`; `RATE_LIMITED` with the time to retry.
     pub async fn admit_batch(
         self,
-        (topic, partition): (&str, u32),
+        topic: &str,
+        partition: u32,
         writes: usize,
         call: &Call,
     ) -> Result<(), (Refusal, Option<Instant>)> {
@@ -177,8 +188,7 @@ impl Kafka<'_> {
         let partition = Some(partition);
         let wanted = Requirement::Partitions { access, topic, partition, writes };
         let rights = self.api.authorize(call, &wanted).await.map_err(|error| (error, None))?;
-        let admit = || self.api.rates.admit_batch(&self.api.node, &rights, &wanted);
-        let limited = self.api.node.read_intact(call.deadline, admit).await;
+        let limited = self.api.charge_batch(&wanted, &rights, call).await;
         let Some(limited) = limited.map_err(|error| (error, None))? else { return Ok(()) };
         let refusal = self.api.auth.refused(rights.user(), call.label(), limited.refusal);
         Err((refusal, Some(limited.until)))
@@ -250,8 +260,8 @@ impl Kafka<'_> {
         let mut is_due = false;
         let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {
-            let (found, (position, is_enough)) =
-                self.api.run_each_intact(call, || self.fetch_once(&fetch, call)).await?;
+            let (found, FetchStatus { position, is_enough }) =
+                self.api.read_each(call, || self.fetch_once(&fetch, call)).await?;
             if found.iter().any(Result::is_err) {
                 match is_current {
                     Some(is_current) => {
@@ -286,13 +296,12 @@ impl Kafka<'_> {
         }
     }
 
-    /// Reads the records from one view. Also returns the view's position, and whether the fetch
-    /// need not wait.
+    /// Reads the records from one view.
     async fn fetch_once(
         self,
         fetch: &Arc<Fetch>,
         call: &Call,
-    ) -> Result<(Each<Fetched>, (Position, bool)), Refusal> {
+    ) -> Result<(Each<Fetched>, FetchStatus), Refusal> {
         let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
         if fetch.partitions.len() <= SHORT_PARTITIONS_MAX {
             let located = locate(&view, fetch);
@@ -350,8 +359,7 @@ impl Kafka<'_> {
     /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
     pub async fn load_group(self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
         self.api.barrier(Some(Instant::now() + RETRY_TIMEOUT)).await?;
-        let read = || self.api.node.view().kafka_group(name).map_err(to_refusal);
-        self.api.node.read_intact(None, read).await
+        self.api.node.read(None, |view| view.kafka_group(name)).await
     }
 
     /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
@@ -370,8 +378,10 @@ impl Kafka<'_> {
     /// `PERMISSION_DENIED` if the caller may neither read nor write it; `UNAUTHENTICATED`, `NO_QUORUM`.
     pub async fn group(self, name: &str, call: &Call) -> Result<Option<(Group, u64)>, Refusal> {
         self.api.barrier(call.deadline).await?;
-        let read = || self.view_of_group(name, call)?.kafka_group(name).map_err(to_refusal);
-        self.api.node.read_intact(call.deadline, read).await
+        let read = |view: &View| {
+            self.view_of_group(view.clone(), name, call)?.kafka_group(name).map_err(to_refusal)
+        };
+        self.api.node.read(call.deadline, read).await
     }
 
     /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. The result
@@ -381,7 +391,7 @@ impl Kafka<'_> {
     /// As [`Kafka::group`].
     pub async fn committed(self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
         self.api.barrier(call.deadline).await?;
-        let view = || self.view_of_group(group, call);
+        let view = || self.view_of_group(self.api.node.view(), group, call);
         let name = group.to_owned();
         let read = move |view: &View| view.committed_offsets(&name).map_err(to_refusal);
         self.api.scan_views(call.tenant, call.deadline, view, read).await
@@ -403,8 +413,8 @@ impl Kafka<'_> {
         self.api.node.directory().node_id.value()
     }
 
-    fn view_of_group(self, name: &str, call: &Call) -> Result<View, Refusal> {
-        let view = self.api.authorized_view(self.api.node.view(), call, &Permission::Credential)?;
+    fn view_of_group(self, view: View, name: &str, call: &Call) -> Result<View, Refusal> {
+        let view = self.api.authorized_view(view, call, &Permission::Credential)?;
         let wanted = |access| RequiredAccess::new(access, Kind::Group, Names::exact(name));
         if view.viewer().is_some_and(|rights| rights.allows(&wanted(Access::Write))) {
             return Ok(view);
@@ -484,11 +494,11 @@ fn read_records(
     view: &View,
     fetch: &Fetch,
     located: Each<(Partition, u64)>,
-) -> Result<(Each<Fetched>, (Position, bool)), Refusal> {
+) -> Result<(Each<Fetched>, FetchStatus), Refusal> {
     let mut bytes = 0;
     let mut is_full = false;
     let bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
-    let mut read = |(partition, offset): (Partition, u64), from: &FetchFrom| {
+    let mut read = |partition: Partition, offset: u64, from: &FetchFrom| {
         let mut events = Vec::new();
         if offset < partition.end && bytes < bytes_max {
             let of = Selection { stream: &partition.stream, ..Selection::default() };
@@ -510,8 +520,12 @@ fn read_records(
         };
         Ok(Fetched { partition, events, codec })
     };
-    let found = located.into_iter().zip(&fetch.partitions).map(|(at, from)| read(at?, from));
+    let found = located.into_iter().zip(&fetch.partitions).map(|(located, from)| {
+        let (partition, offset) = located?;
+        read(partition, offset, from)
+    });
     let found = found.collect();
     let position = view.head().map_err(to_refusal)?.position;
-    Ok((found, (position, is_full || bytes >= fetch.bytes_min.min(bytes_max))))
+    let is_enough = is_full || bytes >= fetch.bytes_min.min(bytes_max);
+    Ok((found, FetchStatus { position, is_enough }))
 }

@@ -25,7 +25,7 @@ use quorate_replica::{
     streaming::{Changes, Cursor, Guard as _, StreamScope, Updates, follow, for_tenant, updates},
 };
 use quorate_runtime::boxed;
-use quorate_state_machine::{Keyspace, Require, Requires};
+use quorate_state_machine::{Keyspace, Require, Requires, View};
 use quorate_types::{Duration, KeyRange, Revision};
 
 /// A watch keeps several copies of its range. So it counts as one more stream for each this many bytes
@@ -145,12 +145,11 @@ impl Api {
         is_alone: bool,
         mut call: Call,
     ) -> Result<Updates<WatchResponse>, Refusal> {
-        let find = || -> Result<_, Refusal> {
-            let rights =
-                self.auth.rights(&self.node.view(), &call.principal, call.rights.as_ref())?;
+        let find = |view: &View| -> Result<_, Refusal> {
+            let rights = self.auth.rights(view, &call.principal, call.rights.as_ref())?;
             Ok((self.tenants.of(&rights)?, rights))
         };
-        let (tenant, rights) = self.node.read_intact(call.deadline, find).await?;
+        let (tenant, rights) = self.node.read(call.deadline, find).await?;
         call.tenant = tenant;
         call.rights = Some(rights);
         let for_range = (request.key.len() + request.range_end.len()) / RANGE_BYTES_PER_STREAM;

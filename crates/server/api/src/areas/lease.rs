@@ -94,7 +94,7 @@ impl Api {
     /// `UNAUTHENTICATED` or `NO_QUORUM`.
     pub async fn lease(&self, lease_id: i64, call: &Call) -> Result<Option<SessionInfo>, Refusal> {
         self.barrier(call.deadline).await?;
-        self.node.read_intact(call.deadline, || find(&self.view_of_leases(call)?, lease_id)).await
+        self.read_as(call, &Permission::Credential, |view| find(view, lease_id)).await
     }
 
     /// The ids of the caller's leases.
@@ -142,11 +142,6 @@ impl Api {
     ) -> Updates<LeaseRenewal> {
         self.renew_each(lease_ids, call, renew)
     }
-
-    /// This node's state, in which the leases of other users are missing.
-    fn view_of_leases(&self, call: &Call) -> Result<View, Refusal> {
-        self.authorized_view(self.node.view(), call, &Permission::Credential)
-    }
 }
 
 fn find(view: &View, lease_id: i64) -> Result<Option<SessionInfo>, Refusal> {
@@ -154,8 +149,14 @@ fn find(view: &View, lease_id: i64) -> Result<Option<SessionInfo>, Refusal> {
 }
 
 /// The session of a lease in this node's state, if the caller may renew it.
-fn renewable(api: &Api, call: &Call, lease_id: i64) -> Result<Option<SessionId>, Refusal> {
-    let view = api.view_of_leases(call)?;
+fn renewable(
+    api: &Api,
+    view: &View,
+    call: &Call,
+    lease_id: i64,
+) -> Result<Option<SessionId>, Refusal> {
+    // The caller's view lacks the leases of other users.
+    let view = api.authorized_view(view.clone(), call, &Permission::Credential)?;
     let Some(lease) = find(&view, lease_id)? else { return Ok(None) };
     let may = view.may_renew(lease.session).map_err(to_refusal)?;
     Ok((may == Some(true)).then_some(lease.session))
@@ -166,7 +167,8 @@ async fn renew(api: Arc<Api>, call: Arc<Call>, lease_id: i64) -> Result<LeaseRen
     let mut is_current = false;
     loop {
         let revision = api.applied_revision();
-        let session = api.node.read_intact(deadline, || renewable(&api, &call, lease_id)).await?;
+        let session =
+            api.node.read(deadline, |view| renewable(&api, view, &call, lease_id)).await?;
         let ttl = match session {
             Some(session) => api.unless_ended(api.node.renew(session, deadline).await)?,
             None => None,

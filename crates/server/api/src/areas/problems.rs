@@ -44,7 +44,7 @@ impl Api {
         self.problems.wait_for(LogIndex::new(committed), call.deadline).await;
         let is_behind = self.node.status().applied_index < committed;
         let found = self.problems.latest(Some(&rights));
-        let list = self.list((survey.as_deref(), &nodes), found, is_behind);
+        let list = self.list(survey.as_deref(), &nodes, found, is_behind);
         Ok(ListProblemsResponse { status: Some(self.status_of(nodes, rights)), ..list })
     }
 
@@ -54,7 +54,7 @@ impl Api {
     pub fn last_problems(&self, rights: Option<&Arc<Rights>>) -> ListProblemsResponse {
         let survey = self.surveys.last();
         let nodes = survey.as_ref().map_or(&[][..], |last| &last.nodes);
-        self.list((survey.as_deref(), nodes), self.problems.latest(rights.map(Arc::as_ref)), false)
+        self.list(survey.as_deref(), nodes, self.problems.latest(rights.map(Arc::as_ref)), false)
     }
 
     /// Scans this node's state for the problems of applications, until the future is dropped.
@@ -81,7 +81,8 @@ impl Api {
 
     fn list(
         &self,
-        (survey, nodes): (Option<&Survey>, &[NodeStatus]),
+        survey: Option<&Survey>,
+        nodes: &[NodeStatus],
         found: Found,
         is_behind: bool,
     ) -> ListProblemsResponse {

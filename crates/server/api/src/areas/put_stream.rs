@@ -39,7 +39,7 @@ use quorate_replica::{
     Needs, Proposal,
     streaming::{Guard as _, Queue, StreamScope, Updates, updates},
 };
-use quorate_state_machine::{COMMAND_BYTES_MAX, validate_streamed_put};
+use quorate_state_machine::{COMMAND_BYTES_MAX, Rights, View, validate_streamed_put};
 use quorate_types::Duration;
 
 /// The maximum number of messages that are read before other tasks can run.
@@ -121,7 +121,7 @@ impl Api {
         let api = Arc::clone(self);
         updates(scope, async move |queue| {
             let rights = api.rights(&call)?;
-            PutStream::new(api, (call, rights), requests, queue).run().await
+            PutStream::new(api, call, rights, requests, queue).run().await
         })
     }
 }
@@ -131,7 +131,7 @@ struct PutStream<S> {
     api: Arc<Api>,
     call: Call,
     /// The stream's id belongs to this user.
-    rights: Arc<quorate_state_machine::Rights>,
+    rights: Arc<Rights>,
     /// A message that is delayed until this instant, because its namespace has exceeded its rate of
     /// writes.
     throttled: Option<(Instant, PutStreamRequest)>,
@@ -165,7 +165,8 @@ where
 {
     fn new(
         api: Arc<Api>,
-        (call, rights): (Call, Arc<quorate_state_machine::Rights>),
+        call: Call,
+        rights: Arc<Rights>,
         requests: S,
         responses: Queue<PutStreamResponse>,
     ) -> Self {
@@ -234,7 +235,10 @@ where
             if self.waiting.len() >= ENTRY_PUTS_MAX || self.waiting_bytes >= ENTRY_BYTES_MAX {
                 return;
             }
-            let (Some(requests), None) = (&mut self.requests, &self.throttled) else { return };
+            if self.throttled.is_some() {
+                return;
+            }
+            let Some(requests) = &mut self.requests else { return };
             let ready = poll_fn(|context| {
                 Poll::Ready(match Pin::new(&mut *requests).poll_next(context) {
                     Poll::Ready(request) => Some(request),
@@ -267,13 +271,11 @@ where
         let api = &self.api;
         let call = &mut self.call;
         let limited = async {
-            let rights =
-                || api.auth.rights(&api.node.view(), &call.principal, call.rights.as_ref());
-            let rights = api.node.read_intact(call.deadline, rights).await?;
+            let find = |view: &View| api.auth.rights(view, &call.principal, call.rights.as_ref());
+            let rights = api.node.read(call.deadline, find).await?;
             call.rights = Some(rights);
             let rights = api.authorize(call, &request.puts).await?;
-            let admit = || api.rates.admit_batch(&api.node, &rights, &request.puts);
-            api.node.read_intact(call.deadline, admit).await
+            api.charge_batch(&request.puts, &rights, call).await
         };
         match limited.await {
             Err(refusal) => self.finish(Err(refusal)),
@@ -477,7 +479,8 @@ where
         let entry = self.window.pop_front().expect("its outcome came");
         self.window_bytes -= entry.bytes;
         self.acknowledged = true;
-        let id = self.id.filter(|_| !core::mem::replace(&mut self.id_sent, true));
+        let id = if self.id_sent { None } else { self.id };
+        self.id_sent = true;
         let first_sequence = done.first_sequence.min(entry.last_sequence() + 1);
         let response = PutStreamResponse {
             stream_id: id.map(|id| id.to_string()).unwrap_or_default(),

@@ -54,11 +54,12 @@ impl Api {
         F: Future<Output = Result<R, Refusal>> + Send + 'static,
     {
         let scope = self.guarded_scope(call.clone(), Vec::new());
-        let permits = (Arc::clone(&self.renewals), call.tenant);
+        let renewals = Arc::clone(&self.renewals);
+        let tenant = call.tenant;
         let api = Arc::clone(self);
         let call = Arc::new(call);
         let renew = move |request| renew(Arc::clone(&api), Arc::clone(&call), request);
-        updates(scope, move |queue| keep_alive(requests, renew, permits, queue))
+        updates(scope, move |queue| keep_alive(requests, renew, renewals, tenant, queue))
     }
 
     /// Describes a session or a lease, with its remaining time if that is requested.
@@ -73,7 +74,7 @@ impl Api {
         let with_time_left = request.with_time_left;
         let deadline = call.deadline;
         let mut response = self.read(request, call).await?;
-        if let (true, Some(session)) = (with_time_left, &response.session) {
+        if with_time_left && let Some(session) = &response.session {
             let left = self.node.time_left(SessionId::new(session.session_id), deadline).await;
             response.time_left = left.map_err(|refusal| self.refused(refusal))?.try_into().ok();
         }
@@ -127,7 +128,8 @@ type PendingRenewal<R> = oneshot::Receiver<Result<R, Refusal>>;
 async fn keep_alive<Q, R, F>(
     mut requests: impl Stream<Item = Result<Q, Refusal>> + Unpin,
     renew: impl Fn(Q) -> F,
-    (renewals, tenant): (Arc<FairSemaphore>, Tenant),
+    renewals: Arc<FairSemaphore>,
+    tenant: Tenant,
     queue: Queue<R>,
 ) -> Result<(), Refusal>
 where
@@ -174,16 +176,16 @@ async fn renew(
     let KeepAliveRequest { session_id } = request;
     let session = SessionId::new(session_id);
     let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
-    let may_use = || -> Result<_, Refusal> {
-        let view = api.authorized_view(api.node.view(), &call, &request)?;
+    let may_use = |view: &View| -> Result<_, Refusal> {
+        let view = api.authorized_view(view.clone(), &call, &request)?;
         let may = view.may_renew(session).map_err(to_refusal)?;
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|rights| !rights.is_restricted()).then_some(true)))
     };
-    let mut may = api.node.read_intact(Some(deadline), may_use).await?;
+    let mut may = api.node.read(Some(deadline), may_use).await?;
     if may.is_none() {
         api.barrier(Some(deadline)).await?;
-        may = api.node.read_intact(Some(deadline), may_use).await?;
+        may = api.node.read(Some(deadline), may_use).await?;
     }
     if may != Some(true) {
         return Ok(gone);

@@ -100,8 +100,8 @@ impl Subscriber {
             wanted.extend(required_accesses(&GetRequest { name, ..GetRequest::default() }));
         }
         api.barrier(call.deadline).await?;
-        let current = || revision(&api.node.view(), Keyspace::Instances);
-        let current = api.node.read_intact(call.deadline, current).await?;
+        let current =
+            api.node.read(call.deadline, |view| revision(view, Keyspace::Instances)).await?;
         *lock(&self.wanted.0) = wanted;
         *lock(&self.guard.allowed) = None;
         self.guard.check_intact().await?;

@@ -49,7 +49,7 @@ impl Authorizer {
         let principal = principal.client();
         if let Principal::Jwt(bearer) = principal {
             let resolve = |verified| self.rights(view, &Principal::Subject(verified), None);
-            return self.jwts.rights((&self.node, view), bearer, resolve);
+            return self.jwts.rights(&self.node, view, bearer, resolve);
         }
         let cached =
             self.cache.read().unwrap_or_else(PoisonError::into_inner).get(principal, version);
@@ -111,19 +111,15 @@ impl Authorizer {
         authorization: Authorization,
         what: Label,
     ) -> Result<(), Refusal> {
-        let caller = || match rights.jwt_caller() {
-            Some(caller) => (caller, Label { has_jwt: true, ..what }),
-            None => (rights.user(), what),
-        };
         match authorization {
             Authorization::Allowed => Ok(()),
             Authorization::Observed(denial) => {
-                self.denials.report(self.node.metrics(), caller(), &denial, false);
+                self.report_denial(rights, what, &denial, false);
                 Ok(())
             }
             Authorization::Denied(mut denial) => {
-                self.denials.report(self.node.metrics(), caller(), &denial, true);
-                // Only now, because the log would not recognize a repetition with another time.
+                self.report_denial(rights, what, &denial, true);
+                // The time is added after the report, so that the log recognizes repetitions.
                 if matches!(
                     denial.metadata.get("token").map(String::as_str),
                     Some("expired" | "early")
@@ -136,9 +132,17 @@ impl Authorizer {
         }
     }
 
+    /// Counts and logs a denial, under the caller that a JWT names if there is one.
+    fn report_denial(&self, rights: &Rights, mut what: Label, denial: &Refusal, is_enforced: bool) {
+        let jwt_caller = rights.jwt_caller();
+        what.has_jwt |= jwt_caller.is_some();
+        let user = jwt_caller.unwrap_or(rights.user());
+        self.denials.report(self.node.metrics(), user, what, denial, is_enforced);
+    }
+
     /// Reports a refusal if it is a denial, and returns it.
     pub(crate) fn refused(&self, user: &str, what: Label, refusal: Refusal) -> Refusal {
-        self.denials.report(self.node.metrics(), (user, what), &refusal, true);
+        self.denials.report(self.node.metrics(), user, what, &refusal, true);
         refusal
     }
 
@@ -146,7 +150,8 @@ impl Authorizer {
     pub(crate) fn check(
         &self,
         view: &View,
-        (principal, known): (&Principal, Option<&Arc<Rights>>),
+        principal: &Principal,
+        known: Option<&Arc<Rights>>,
         request: &dyn Requires,
         what: Label,
     ) -> Result<Arc<Rights>, Refusal> {

@@ -35,7 +35,8 @@ impl Denials {
     pub(crate) fn report(
         &self,
         metrics: &Metrics,
-        (user, label): (&str, Label),
+        user: &str,
+        label: Label,
         denial: &Refusal,
         is_enforced: bool,
     ) {

@@ -14,13 +14,13 @@ use crate::{
 };
 use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
 use quorate_replica::streaming::Guard;
-use quorate_state_machine::{RequiredAccess, Requirement, Requires, Rights};
+use quorate_state_machine::{RequiredAccess, Requirement, Requires, Rights, View};
 use quorate_types::{Duration, lock};
 
 /// The longest wait for an expiry without reading the wall clock, which may be set meanwhile.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// What an open call requires.
+/// Holds the requirements of an open call, to authorize it again.
 pub(crate) struct CallGuard {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) principal: Principal,
@@ -35,19 +35,19 @@ pub(crate) struct CallGuard {
 impl CallGuard {
     /// Authorizes the call, unless nothing has changed. Returns how long the call's token is still
     /// valid.
-    fn reauthorize(&self) -> Result<Option<Duration>, Refusal> {
+    pub(crate) fn reauthorize(&self, view: &View) -> Result<Option<Duration>, Refusal> {
         let Self { authorizer, principal, what, request, .. } = self;
-        let view = authorizer.node.view();
-        let left = |rights: &Rights| {
-            let expires = rights.expires().filter(|_| rights.head().mode == Mode::Enforce)?;
-            Some(expires.since(authorizer.now(rights)))
-        };
         let mut allowed = lock(&self.allowed);
-        let rights = authorizer.rights(&view, principal, allowed.as_ref())?;
+        let rights = authorizer.rights(view, principal, allowed.as_ref())?;
         let is_same = allowed.as_ref().is_some_and(|allowed| Arc::ptr_eq(allowed, &rights));
-        let valid_for = left(&rights);
+        let valid_for = match rights.expires() {
+            Some(expires) if rights.head().mode == Mode::Enforce => {
+                Some(expires.since(authorizer.now(&rights)))
+            }
+            _ => None,
+        };
         if !is_same || valid_for.is_some_and(|span| span.is_zero()) {
-            let authorization = authorizer.authorize(&view, &rights, &**request)?;
+            let authorization = authorizer.authorize(view, &rights, &**request)?;
             let what = Label { is_open: self.is_open.load(Relaxed), ..*what };
             authorizer.enforce(&rights, authorization, what)?;
             *allowed = Some(rights);
@@ -71,11 +71,11 @@ impl CallGuard {
 
 impl Guard for CallGuard {
     fn check(&self) -> Result<(), Refusal> {
-        self.reauthorize().map(drop)
+        self.reauthorize(&self.authorizer.node.view()).map(drop)
     }
 
     fn check_intact(&self) -> Pending<'_, Result<(), Refusal>> {
-        Box::pin(self.authorizer.node.read_intact(None, || self.check()))
+        Box::pin(self.authorizer.node.read(None, |view| self.reauthorize(view).map(drop)))
     }
 
     fn denied(&self) -> Pending<'_, Refusal> {
@@ -83,7 +83,7 @@ impl Guard for CallGuard {
             let mut changes = self.authorizer.node.feed().watch_permissions();
             loop {
                 let valid_for =
-                    match self.authorizer.node.read_intact(None, || self.reauthorize()).await {
+                    match self.authorizer.node.read(None, |view| self.reauthorize(view)).await {
                         Ok(valid_for) => valid_for,
                         Err(denial) => return denial,
                     };

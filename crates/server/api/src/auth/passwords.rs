@@ -90,7 +90,8 @@ impl Passwords {
     pub(crate) async fn check(
         self: &Arc<Self>,
         from: Source,
-        (user, text): (&str, &str),
+        user: &str,
+        text: &str,
         stored: Option<&PasswordHash>,
     ) -> Result<Option<DerivedKey>, Refusal> {
         let from = from.map(network_of);
@@ -167,7 +168,7 @@ mod tests {
         let stored = passwords.hash(None, "right").await.unwrap();
         let attempt = async |from: &str, user: &str, text: &str| {
             let stored = Some(&stored).filter(|_| user == "ada");
-            let checked = passwords.check(from.parse().ok(), (user, text), stored).await;
+            let checked = passwords.check(from.parse().ok(), user, text, stored).await;
             checked.ok().map(|key| key.is_some())
         };
         for _ in 0..50 {

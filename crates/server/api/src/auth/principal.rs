@@ -88,7 +88,9 @@ impl Principal {
 
     /// Replaces a JWT or the token of a login by the identity in its rights, which all its calls share.
     pub(crate) fn keep_verified(&mut self, rights: &Rights) {
-        if let (Self::Jwt(_), Some(identity)) = (&*self, rights.verified_jwt()) {
+        if matches!(self, Self::Jwt(_))
+            && let Some(identity) = rights.verified_jwt()
+        {
             *self = Self::Subject(Verified(Arc::clone(identity)));
         } else if matches!(self, Self::Login(_)) && rights.is_known() {
             *self = Self::of_password(rights.actor());

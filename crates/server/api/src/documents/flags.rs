@@ -239,7 +239,8 @@ fn check_rule(
         return Err(fault(path, "a rule has one operator; combine several with \"and\""));
     }
     let path = child_pointer(path, operator);
-    match (operands.as_str().filter(|_| operator == "$ref"), evaluators) {
+    let reference = if operator == "$ref" { operands.as_str() } else { None };
+    match (reference, evaluators) {
         (None, _) => check_rule(&path, operands, evaluators),
         (Some(name), Some(known)) if known.contains_key(name) => Ok(()),
         (Some(name), Some(_)) => Err(fault(&path, format!("$evaluators has no {name:?}"))),

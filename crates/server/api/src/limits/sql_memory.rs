@@ -82,7 +82,7 @@ impl SqlMemory {
         let mut tenants = BTreeMap::new();
         for (_, held) in counted() {
             let (bytes, share) = tenants.entry(held.tenant.id()).or_insert((0, usize::MAX));
-            *bytes = *bytes + held.bytes;
+            *bytes += held.bytes;
             *share = held.tenant.share(limit).min(*share);
         }
         let rank = |&(id, held): &(&u64, &Held)| {

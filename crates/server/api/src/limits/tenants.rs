@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use quorate_net::Tenant;
 use quorate_proto::command::v1::Refusal;
 use quorate_replica::{Handle, to_refusal};
-use quorate_state_machine::{Assignment, Rights};
+use quorate_state_machine::{Assignment, Rights, View};
 
 /// The bits of the number of namespaces, below those of its version.
 const COUNT_BITS: u32 = 16;
@@ -47,23 +47,27 @@ impl Tenants {
     /// fails by itself.
     #[must_use]
     pub fn of_name(&self, name: &str) -> Tenant {
-        self.find(name).unwrap_or(Tenant::UNLIMITED)
+        self.find(&self.node.view(), name).unwrap_or(Tenant::UNLIMITED)
     }
 
     /// The tenant of a persistent query: the namespace of its name, or else that of its user.
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub fn of_query(&self, query: &Assignment) -> Result<Tenant, Refusal> {
-        let tenant = self.find(&query.name)?;
+    pub async fn of_query(&self, query: &Assignment) -> Result<Tenant, Refusal> {
+        self.node.read(None, |view| self.find_for_query(view, query)).await
+    }
+
+    fn find_for_query(&self, view: &View, query: &Assignment) -> Result<Tenant, Refusal> {
+        let tenant = self.find(view, &query.name)?;
         if tenant.is_namespace() {
             return Ok(tenant);
         }
-        self.of_user(&self.node.view().rights_of_caller(query.caller()).map_err(to_refusal)?)
+        let (actor, jwt) = query.caller();
+        self.of_user(&view.rights_of_caller(actor, jwt).map_err(to_refusal)?)
     }
 
-    fn find(&self, name: &str) -> Result<Tenant, Refusal> {
-        let view = self.node.view();
+    fn find(&self, view: &View, name: &str) -> Result<Tenant, Refusal> {
         let count = self.count(view.auth_version().map_err(to_refusal)?)?;
         if count == 0 {
             return Ok(Tenant::UNLIMITED);

@@ -1,4 +1,7 @@
 //! What needs attention: the problems of the cluster, and the scan for those of applications (decision 71).
+//!
+//! What was not checked is never reported as healthy: the list names its own gaps. `status`, the page
+//! and the metrics only show this list.
 
 mod archives;
 mod board;

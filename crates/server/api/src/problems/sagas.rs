@@ -205,7 +205,7 @@ impl Memory {
                 self.usage.overflows.insert(share, (position, queue));
             }
         }
-        self.round = self.round + 1;
+        self.round += 1;
         self.followed_pages = 0;
         Ok(())
     }
@@ -342,7 +342,8 @@ impl Memory {
                     continue;
                 }
             }
-            let Some((_, id)) = id.filter(|_| saga.stuck_since.is_none()) else {
+            let running = if saga.stuck_since.is_none() { id } else { None };
+            let Some((_, id)) = running else {
                 // The stream no longer retains the saga, or it was given up while it was stuck.
                 open.remove(&hash);
                 self.usage.release(queue.name(), 1);

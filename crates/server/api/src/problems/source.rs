@@ -27,7 +27,7 @@ pub(super) type Source = fn(&View, &[u8], &mut Page) -> Result<Next, Error>;
 /// The restricted callers that see a problem.
 #[derive(Clone, Debug)]
 pub(super) enum Audience {
-    /// Those that may read this name.
+    /// The callers that may read this name.
     Readers(Kind, String),
     /// The users and the administrators of this namespace.
     Namespace(String),

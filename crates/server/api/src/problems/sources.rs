@@ -90,8 +90,11 @@ pub(super) fn queries(view: &View, _: &[u8], page: &mut Page) -> Result<Next, Er
         let finding = Finding::new(ProblemCode::QueryPaused, name, (Kind::Sql, name), summary);
         let exact = streams.inputs.iter().map(Names::exact);
         let inputs = exact.chain(streams.input_prefixes.iter().map(Names::prefix));
-        let reader = view.definition_of_query(&query)?.filter(|_| !streams.input_views.is_empty());
-        let used = reader.unwrap_or_default().uses;
+        let reader = view.definition_of_query(&query)?;
+        let used = match reader {
+            Some(reader) if !streams.input_views.is_empty() => reader.uses,
+            _ => Vec::new(),
+        };
         page.report(finding.quoting(&reason, inputs).quoting_rows_of(&used));
     }
     Ok(None)

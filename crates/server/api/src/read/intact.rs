@@ -1,4 +1,5 @@
-//! Long reads that wait for the repair of any damage that they meet, and then start again.
+//! The ways in which a call reads this node's state. All wait for the repair of any damage that they
+//! meet, and then start again.
 //!
 //! Each attempt takes a new view and is authorized on it. A later view is as consistent as the first
 //! one, so a read needs no second barrier.
@@ -18,6 +19,17 @@ use quorate_types::Duration;
 const PART_WAIT_MAX: Duration = Duration::from_secs(20);
 
 impl Api {
+    /// Reads a few rows on this thread, from a view that allows the request, as its caller may see them.
+    pub(crate) async fn read_as<T>(
+        &self,
+        call: &Call,
+        request: &(impl Requires + Sync),
+        read: impl Fn(&View) -> Result<T, Refusal> + Sync,
+    ) -> Result<T, Refusal> {
+        let authorized = |view: &View| read(&self.authorized_view(view.clone(), call, request)?);
+        self.node.read(call.deadline, authorized).await
+    }
+
     /// Reads this node's state on a blocking thread, without a check of permissions.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
@@ -53,12 +65,22 @@ impl Api {
             let read = Arc::clone(&read);
             self.reads.run(tenant, view, move |view| read(view)).await
         };
-        self.node.run_intact(deadline, attempt).await
+        self.node.retry_after_repair(deadline, attempt).await
+    }
+
+    /// As [`Api::scan`], for a hash of the whole state. Hashes have threads of their own.
+    pub(crate) async fn scan_for_hash<T: Send + 'static>(
+        &self,
+        call: &Call,
+        hash: impl Fn(&View) -> Result<T, Refusal> + Copy + Send + Sync + 'static,
+    ) -> Result<T, Refusal> {
+        let attempt = || self.reads.run_hash(call.tenant, self.node.view(), hash);
+        self.node.retry_after_repair(call.deadline, attempt).await
     }
 
     /// Repeats a read with a result for each part of its request, until no part awaits a repair. A part
     /// that cannot be repaired fails alone.
-    pub(crate) async fn run_each_intact<T, Rest, F>(
+    pub(crate) async fn read_each<T, Rest, F>(
         &self,
         call: &Call,
         attempt: impl Fn() -> F + Sync,
@@ -73,7 +95,7 @@ impl Api {
             let mut damaged = Vec::new();
             // No quota counts the results, so they are dropped before the wait.
             {
-                let (mut results, rest) = self.node.run_intact(deadline, &attempt).await?;
+                let (mut results, rest) = self.node.retry_after_repair(deadline, &attempt).await?;
                 for (part, result) in results.iter_mut().enumerate() {
                     match (result, failed.get(&part)) {
                         (Err(refusal), Some(last)) if awaits_repair(refusal) => {

@@ -79,7 +79,8 @@ pub trait Ranges: Requires + Send + Sync + 'static {
         size: EncodedSize,
         check: &mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
     ) -> Result<Listing, Error> {
-        view.list(range, size, check)
+        let (request, writes) = range;
+        view.list(request, writes, size, check)
     }
 
     /// The view for its first attempt, if that must not be the newest.
@@ -302,7 +303,7 @@ impl Api {
         };
         let attempts = async {
             loop {
-                match self.node.run_intact(call.deadline, &attempt).await {
+                match self.node.retry_after_repair(call.deadline, &attempt).await {
                     Err(full) if full.reason() == Reason::Overloaded => sleep(MEMORY_PAUSE).await,
                     result => return result,
                 }

@@ -76,7 +76,8 @@ impl Api {
     /// views [`is_readable`] or does not exist.
     pub(crate) async fn await_views(
         &self,
-        (names, min_position): (&[String], u64),
+        names: &[String],
+        min_position: u64,
         request: &(dyn Requires + Sync),
         call: &Call,
     ) -> Result<View, Refusal> {
@@ -87,9 +88,7 @@ impl Api {
             match first_behind(&view, names, min_position)? {
                 None => Ok(Some(view)),
                 Some(_) if Instant::now() < end => Ok(None),
-                Some((name, id, state)) => {
-                    Err(behind(self, &view, (name, id), &state, min_position)?)
-                }
+                Some(first) => Err(behind(self, &view, &first, min_position)?),
             }
         };
         self.await_state(request, call, end, check).await
@@ -101,7 +100,8 @@ impl Api {
     /// The time counts from the beginning of the call, `began`.
     pub(crate) async fn await_replacement(
         &self,
-        (new, pending): (&Definition, String),
+        new: &Definition,
+        pending: String,
         request: &(dyn Requires + Sync),
         call: &Call,
         began: Instant,
@@ -133,8 +133,9 @@ impl Api {
         let mut feed = self.node.feed().subscribe();
         let wait = async {
             loop {
-                let read = || check(self.authorized_view(self.node.view(), call, request)?);
-                if let Some(found) = self.node.read_intact(call.deadline, read).await? {
+                let read =
+                    |view: &View| check(self.authorized_view(view.clone(), call, request)?);
+                if let Some(found) = self.node.read(call.deadline, read).await? {
                     return Ok(found);
                 }
                 let waited = began.elapsed();
@@ -155,7 +156,7 @@ fn longest_wait(call: &Call) -> Duration {
     call.view_wait.map_or(WAIT_MAX, |wait| wait.min(WAIT_MAX))
 }
 
-/// What has become of a committed replacement, for people; `None` while it is catching up.
+/// The result of a committed replacement as a message; `None` while it is catching up.
 fn replacement_result(view: &View, new: &Definition) -> Result<Option<String>, Refusal> {
     let name = &new.name;
     let is_new = |stored: &Definition| stored.sql == new.sql;
@@ -174,18 +175,25 @@ fn replacement_result(view: &View, new: &Definition) -> Result<Option<String>, R
     }))
 }
 
-/// The name, id and state of the first materialized view that is not readable.
+/// A materialized view that is not ready, or lacks a position.
+pub(crate) struct ViewBehind<'a> {
+    name: &'a str,
+    id: u64,
+    state: ViewState,
+}
+
+/// The first materialized view that is not readable.
 pub(crate) fn first_behind<'a>(
     view: &View,
     names: &'a [String],
     min_position: u64,
-) -> Result<Option<(&'a str, u64, ViewState)>, Refusal> {
+) -> Result<Option<ViewBehind<'a>>, Refusal> {
     for name in names {
         if let Some(definition) = view.definition(name).map_err(to_refusal)?
             && let Some(state) = view.view_state(definition.id).map_err(to_refusal)?
             && !is_readable(&state, min_position)
         {
-            return Ok(Some((name, definition.id, state)));
+            return Ok(Some(ViewBehind { name, id: definition.id, state }));
         }
     }
     Ok(None)
@@ -195,18 +203,20 @@ pub(crate) fn first_behind<'a>(
 fn behind(
     api: &Api,
     view: &View,
-    (name, id): (&str, u64),
-    state: &ViewState,
+    view_behind: &ViewBehind<'_>,
     min_position: u64,
 ) -> Result<Refusal, Refusal> {
+    let ViewBehind { name, id, ref state } = *view_behind;
     let position = state.position;
     let lag = view.view_lag(id).map_err(to_refusal)? + api.unlogged_lag(view, position)?;
     let lag = lag.as_millis();
     let last = view.head().map_err(to_refusal)?.position.value();
-    let what = match state.is_ready {
-        true => format!("does not include position {min_position} yet"),
-        false if state.paused.is_some() => "lacks events from before its creation".to_owned(),
-        false => "is still reading the events from before its creation".to_owned(),
+    let what = if state.is_ready {
+        format!("does not include position {min_position} yet")
+    } else if state.paused.is_some() {
+        "lacks events from before its creation".to_owned()
+    } else {
+        "is still reading the events from before its creation".to_owned()
     };
     let next = match &state.paused {
         _ if min_position > last => {

@@ -60,7 +60,7 @@ impl Watch for ExecuteRequest {
             match lease.run(move || plan(&shared, &caller, &request, &held)).await?? {
                 // The statement is planned again, because a view may be replaced meanwhile.
                 Planned::Behind(names, wanted) => {
-                    api.await_views((&names, self.min_position), &wanted, &call).await?;
+                    api.await_views(&names, self.min_position, &wanted, &call).await?;
                 }
                 planned => break planned,
             }
@@ -90,7 +90,7 @@ impl Watch for ExecuteRequest {
                     && let Some(new) = &create.definition
                     && replaced
                 {
-                    message = api.await_replacement((new, message), &*self, &call, began).await;
+                    message = api.await_replacement(new, message, &*self, &call, began).await;
                 }
                 vec![ExecuteResponse { notes, ..show::response(Part::Message(message)) }]
             }
@@ -154,7 +154,7 @@ async fn list_streams(
             lease.run(move || show::streams(&view, token)).await?
         };
         let headers = usize::from(!token.is_empty());
-        let (parts, next) = api.node.run_intact(call.deadline, page).await?;
+        let (parts, next) = api.node.retry_after_repair(call.deadline, page).await?;
         for part in parts.into_iter().skip(headers) {
             send(&queue, show::response(part)).await?;
         }

@@ -16,7 +16,7 @@ use quorate_proto::{
     event::v1::EventFilter,
     refusal,
 };
-use quorate_replica::{Handle, Waiting, streaming::catch_up, to_refusal};
+use quorate_replica::{Handle, Waiting, streaming::catch_up};
 use quorate_sql::Selection;
 use quorate_state_machine::{Block, Error, EventPage, Head, View};
 use quorate_store::StoreError;
@@ -182,7 +182,7 @@ impl Input {
         let mut batch = Batch {
             events: page.events.into(),
             position: page.through,
-            log_time: time.filter(|_| is_at_head),
+            log_time: if is_at_head { time } else { None },
             time_max,
             // The events that the feed lacks may never wake an input that sleeps.
             caught_up: is_at_head || (self.sleeps && !page.more),
@@ -218,7 +218,7 @@ impl Input {
     }
 
     async fn head(&self) -> Result<Head, Refusal> {
-        self.node.read_intact(None, || self.node.view().head().map_err(to_refusal)).await
+        self.node.read(None, |view| view.head()).await
     }
 
     /// Waits until the query has input, or its time is due. Other writes cost it nothing, unless it

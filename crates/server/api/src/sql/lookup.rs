@@ -87,6 +87,7 @@ fn read(
     let values: Vec<_> = request.key.iter().map(argument).collect::<Result<_, _>>()?;
     let prefix = stored_view(&found)
         .key_prefix(&values)
+        .map_err(|error| error.to_string())
         .map_err(|why| invalid(format!("wrong key for materialized view {name:?}: {why:.500}")))?;
     let start = start(request, id, &prefix)?;
     let state = view.view_state(id).map_err(to_refusal)?.ok_or_else(|| absent(name))?;

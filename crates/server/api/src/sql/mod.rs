@@ -8,6 +8,7 @@ mod input;
 mod interactive;
 mod lookup;
 mod plan;
+mod query_state;
 mod resume;
 mod show;
 mod streams;

@@ -9,6 +9,7 @@ use crate::{
     sql::{
         grants,
         interactive::{Interactive, SelectOptions},
+        query_state::StateOptions,
         resume::{self, Delivery},
         show,
         streams::Streams,
@@ -305,16 +306,15 @@ impl Planner<'_> {
         }
         let delivery = query.is_continuous().then(|| Delivery::new(self.view, self.request, query));
         let inferred = self.inferred.iter().filter_map(|name| self.definitions.local(name));
-        let selected = SelectOptions {
+        let inferred = inferred.map(|definition| definition.sql.clone()).collect();
+        let state = StateOptions {
             last: self.view.head().map_err(to_refusal)?.position.value(),
             include_late: *include_late,
-            inferred: inferred.map(|definition| definition.sql.clone()).collect(),
-            notes,
             inspector,
             delivery: delivery.transpose()?,
             pinned,
-            pauses,
         };
+        let selected = SelectOptions { inferred, notes, pauses, state };
         Ok(Interactive::new(query, self.api.pool.clone(), self.lease.clone(), selected))
     }
 

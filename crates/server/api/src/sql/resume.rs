@@ -81,7 +81,10 @@ impl ResumeToken {
 /// whether the rows are the same.
 pub(super) fn set_start(definitions: &mut Definitions, token: &[u8], now: i64, is_repaired: bool) {
     definitions.set_now(now);
-    let Some(sent) = ResumeToken::parse(token).filter(|_| !token.is_empty()) else { return };
+    if token.is_empty() {
+        return;
+    }
+    let Some(sent) = ResumeToken::parse(token) else { return };
     let latest = now.saturating_add(CLOCKS_DIFFER_MAX.as_millis() as i64);
     let is_past = |began: &i64| !is_repaired || *began <= latest;
     definitions.set_now(sent.began.filter(is_past).unwrap_or(now));
@@ -167,6 +170,32 @@ fn check_cursors(view: &View, query: &Query, cursors: &[ViewCursor]) -> Result<(
     Ok(())
 }
 
+/// Checks that each stream still has the events after the version that was read.
+fn check_versions(view: &View, streams: &[String], versions: &[u64]) -> Result<(), Refusal> {
+    for (stream, &read) in streams.iter().zip(versions) {
+        let bounds = view.stream_bounds(stream).map_err(to_refusal)?;
+        if read > bounds.last {
+            return Err(foreign());
+        } else if let Err(trimmed) = bounds.start(stream, read + 1) {
+            let why = format!("events of stream {stream:?} were removed before it read them");
+            return Err(Refusal {
+                message: cannot_resume(Reason::Trimmed, &why).message,
+                ..trimmed
+            });
+        }
+    }
+    Ok(())
+}
+
+/// The value of [`ResumeToken::plan`] for a statement.
+fn plan_hash(request: &ExecuteRequest, query: &Query) -> u64 {
+    let texts = query.definitions().iter().chain([&request.sql]);
+    let plan = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
+    let values = request.parameters.iter().map(Parameter::encode_to_vec);
+    let plan = values.fold(plan, |hash, value| xxh3_64_with_seed(&value, hash));
+    query.views().iter().fold(plan, |hash, input| xxh3_64_with_seed(&input.id.to_le_bytes(), hash))
+}
+
 /// The streams that a query names, in order.
 fn named(query: &Query) -> Vec<String> {
     let named = query.selections().into_iter().filter(|read| !read.prefix).map(|read| read.stream);
@@ -181,13 +210,8 @@ impl Delivery {
         query: &Query,
     ) -> Result<Self, Refusal> {
         let token = &request.resume_token[..];
-        let texts = query.definitions().iter().chain([&request.sql]);
-        let plan = texts.fold(0, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
-        let values = request.parameters.iter().map(Parameter::encode_to_vec);
-        let plan = values.fold(plan, |hash, value| xxh3_64_with_seed(&value, hash));
+        let plan = plan_hash(request, query);
         let views = query.views();
-        let plan =
-            views.iter().fold(plan, |hash, input| xxh3_64_with_seed(&input.id.to_le_bytes(), hash));
         let cluster = view.cluster_id().map_err(to_refusal)?;
         let cluster = cluster.map_or(0, |id| xxh3_64_with_seed(id.uuid().as_bytes(), 0));
         let mut sent = if token.is_empty() {
@@ -228,20 +252,8 @@ impl Delivery {
         }
         let start = if query.is_stateless() { mark.clone() } else { sent.origin() };
         let streams = named(query);
-        let versions =
-            streams.iter().zip(&mark.versions).chain(streams.iter().zip(&start.versions));
-        for (stream, &read) in versions {
-            let bounds = view.stream_bounds(stream).map_err(to_refusal)?;
-            if read > bounds.last {
-                return Err(foreign());
-            } else if let Err(trimmed) = bounds.start(stream, read + 1) {
-                let why = format!("events of stream {stream:?} were removed before it read them");
-                return Err(Refusal {
-                    message: cannot_resume(Reason::Trimmed, &why).message,
-                    ..trimmed
-                });
-            }
-        }
+        check_versions(view, &streams, &mark.versions)?;
+        check_versions(view, &streams, &start.versions)?;
         check_cursors(view, query, &start.cursors)?;
         let is_before_mark = start.position < mark.position;
         Ok(Self {

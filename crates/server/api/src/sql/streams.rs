@@ -62,8 +62,8 @@ impl Streams<'_> {
                     .iter()
                     .filter(|event| event.version > first_part_ends)
                     .for_each(&mut *visit);
-                count = count + page.events.len();
-                bytes = bytes + PAGE_BYTES;
+                count += page.events.len();
+                bytes += PAGE_BYTES;
                 if backwards {
                     from = page.through.saturating_sub(1);
                 } else {
@@ -123,7 +123,8 @@ impl Streams<'_> {
     /// A note if a selection names a topic, but the selections miss some or all of its partitions.
     fn topic_note(
         &self,
-        (stream, prefix): (&str, bool),
+        stream: &str,
+        prefix: bool,
         all: &[Selection],
     ) -> Result<Option<String>, StoreError> {
         let topic = if prefix { stream.strip_suffix(':') } else { Some(stream) };
@@ -148,7 +149,7 @@ impl Streams<'_> {
             selections.iter().map(|selection| (&selection.stream, selection.prefix)),
         );
         for (stream, prefix) in distinct.into_iter().filter(|(stream, _)| self.may_read(stream)) {
-            if let Some(note) = self.topic_note((stream, prefix), selections)? {
+            if let Some(note) = self.topic_note(stream, prefix, selections)? {
                 notes.push(note);
             } else if prefix && self.names(stream, 100)?.is_empty() {
                 notes.push(format!("no stream begins with `{stream}` yet"));

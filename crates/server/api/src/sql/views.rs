@@ -153,8 +153,11 @@ impl Pauses {
         for (id, name, was_paused) in &mut self.views {
             let state = view.view_state(*id).map_err(to_refusal)?;
             let note = state.and_then(|state| pause_note(name, &state));
-            let is_new = !core::mem::replace(was_paused, note.is_some());
-            notes.extend(note.filter(|_| is_new));
+            let is_paused = note.is_some();
+            if !*was_paused {
+                notes.extend(note);
+            }
+            *was_paused = is_paused;
         }
         Ok(notes)
     }

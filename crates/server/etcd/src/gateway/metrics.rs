@@ -89,8 +89,8 @@ impl Scrapes {
         permit: OwnedSemaphorePermit,
     ) -> Response<Body> {
         let nothing = Vec::<RequiredAccess<'_>>::new();
-        let what = ("metrics", caller.address());
-        match principal.map(|principal| self.api.check(principal, &nothing, what)) {
+        let from = caller.address();
+        match principal.map(|principal| self.api.check(principal, &nothing, "metrics", from)) {
             Some(Err(refusal)) if refusal.reason() == Reason::Unauthenticated => {
                 let mut page = text(StatusCode::UNAUTHORIZED, refusal.message + "\n");
                 page.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -80,13 +80,15 @@ fn summary(report: &Report, knows_leader: bool) -> Response<Body> {
 
 fn checks(report: &Report, is_verbose: bool) -> Response<Body> {
     let mut lines = String::new();
-    for (name, check) in report.checks.iter().filter(|_| is_verbose || !report.ok) {
-        let written = if check.state.is_up() {
-            writeln!(lines, "[+]{name} ok")
-        } else {
-            writeln!(lines, "[-]{name} failed: {}", check.detail)
-        };
-        written.expect("a string takes any text");
+    if is_verbose || !report.ok {
+        for (name, check) in &report.checks {
+            let written = if check.state.is_up() {
+                writeln!(lines, "[+]{name} ok")
+            } else {
+                writeln!(lines, "[-]{name} failed: {}", check.detail)
+            };
+            written.expect("a string takes any text");
+        }
     }
     if report.ok {
         lines += "ok\n";

@@ -26,7 +26,8 @@ use quorate_proto::{command::v1::Reason, refusal};
 /// The most objects, lists and commas in an object, and the most that a parsed one takes, in bytes.
 pub(super) const ELEMENTS: (usize, usize) = (20_000, 1 << 10);
 
-/// The same for a transaction. The largest one that etcd accepts has fewer, unless it spells out defaults.
+/// As [`ELEMENTS`], for a transaction. The largest one that etcd accepts has fewer elements,
+/// unless it spells out defaults.
 const TXN_ELEMENTS: (usize, usize) = (1_250_000, 16);
 
 /// The most nested objects and lists. Each of the 129 levels of a transaction has three.
@@ -49,7 +50,7 @@ pub(super) fn messages(body: Body, rpc: &MethodDescriptor, memory: Memory) -> Bo
 
 struct Reader {
     body: Body,
-    /// What has arrived after the last object.
+    /// The bytes that have arrived after the last object.
     rest: Bytes,
     request: MessageDescriptor,
     /// Whether the RPC takes several requests. The others take the first, or an empty one.

@@ -133,7 +133,7 @@ struct Reader {
     /// The refusal in its headers.
     refused: Option<Status>,
     body: Body,
-    /// What was taken from the body after the last message.
+    /// The bytes that were read from the body after the last message.
     rest: Bytes,
     response: MessageDescriptor,
     /// Whether the RPC has a stream of responses.

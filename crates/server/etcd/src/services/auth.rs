@@ -108,7 +108,8 @@ impl Auth for Translator {
             return Err(NO_USER.into());
         }
         let has_none = options.is_some_and(|options| options.no_password);
-        let password = chosen(&password, &hashed_password)?.filter(|_| !has_none);
+        let password = chosen(&password, &hashed_password)?;
+        let password = if has_none { None } else { password };
         let create = CreateUserRequest { name, ..Default::default() };
         let header = self.change_with(Change::CreateUser(create), password, call).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
@@ -235,7 +236,7 @@ impl Auth for Translator {
             Ok(Type::Readwrite) => &[Access::Read, Access::Write],
             Err(_) => return Err(PERMISSION_NOT_GIVEN.into()),
         };
-        // That role has every permission already.
+        // The root role has every permission already.
         let change = if name == ROOT {
             create_role(name)
         } else {

@@ -58,12 +58,15 @@ impl Kv for Translator {
         {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        request.whole = request.whole.filter(|_| sorts);
+        if !sorts {
+            request.whole = None;
+        }
         let pages = self.api.watch(RangeStream(request), call).await.map_err(refused)?;
         let translator = self.clone();
         let responses = pages.map(move |page| {
             // Only the last part has a revision.
-            let header = |revision: u64| translator.header(revision).filter(|_| revision != 0);
+            let header =
+                |revision: u64| if revision == 0 { None } else { translator.header(revision) };
             let range_response = Some(convert::range_response(page.map_err(refused)?, header));
             Ok::<_, Status>(pb::RangeStreamResponse { range_response })
         });

@@ -21,7 +21,7 @@ use quorate_types::lock;
 /// The memory of an answer apart from its data, with the rest of the buffer that it was encoded in.
 const ANSWER_BYTES: usize = 768;
 
-/// The same for its metadata.
+/// The additional memory of an answer's metadata, in bytes.
 const METADATA_BYTES: usize = 1 << 10;
 
 /// The most parts of large responses that wait. Each has up to 16 KiB.

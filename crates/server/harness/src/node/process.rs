@@ -204,7 +204,7 @@ impl NodeProcess {
     /// Sends a signal to its process group, unless it has exited.
     pub fn signal(&mut self, signal: Signal) {
         if matches!(self.child.try_wait(), Ok(None)) {
-            // It may exit between the check and the signal; the signal then has no receiver.
+            // The process may exit between the check and the signal; the signal then has no receiver.
             let _gone = rustix::process::kill_process_group(self.pid, signal);
         }
     }

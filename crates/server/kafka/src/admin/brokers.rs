@@ -92,7 +92,8 @@ pub(super) async fn alter(
     context: &Context,
     id: &str,
     edits: &[Edit<'_>],
-    (replaces, validate_only): (bool, bool),
+    replaces: bool,
+    validate_only: bool,
 ) -> Result<(), Failure> {
     check_id(id)?;
     let cluster = metadata::settings(context, false).await?;

@@ -35,7 +35,7 @@ pub(crate) async fn describe(
         _ => failed(Code::UNSUPPORTED_ENDPOINT_TYPE),
     };
     // Clients retry after no code of this API, but they do after a closed connection.
-    let refused = |_| Malformed("this node cannot list the brokers now");
+    let refused = |_| Malformed::new("this node cannot list the brokers now");
     let cluster = cluster(context).await.map_err(refused)?;
     response.throttle();
     response.outcome(&outcome);
@@ -73,7 +73,7 @@ pub(crate) async fn log_dirs(
     request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let refused = |_| Malformed("this node cannot list the partitions now");
+    let refused = |_| Malformed::new("this node cannot list the partitions now");
     let topics = sizes(context, decode_partitions(request)?).await.map_err(refused)?;
     response.throttle();
     if context.version >= 3 {
@@ -87,7 +87,7 @@ pub(crate) async fn log_dirs(
         response.array(partitions, |response, (index, bytes)| {
             response.i32(index.cast_signed());
             response.i64(bytes.cast_signed());
-            // It does not lag, and is not being moved.
+            // The replica does not lag, and is not being moved.
             response.i64(0);
             response.bool(false);
             response.tags();
@@ -100,7 +100,7 @@ pub(crate) async fn log_dirs(
         response.i64(context.api.kafka().free_bytes().map_or(-1, u64::cast_signed));
     }
     if context.version >= 5 {
-        // It is not cordoned.
+        // The log directory is not cordoned.
         response.bool(false);
     }
     response.tags();

@@ -84,9 +84,10 @@ pub(super) async fn create(
     execute(context, Op::CreateTopic(request), validate_only).await?;
     // Its prefix may have given it limits. The topic exists even if it cannot be read now.
     let created = if validate_only { None } else { find(context, &name).await.ok() };
-    let cluster = (&cluster[..], majority);
-    let Some(info) = created else { return Ok((partitions, given.with_cluster(cluster, true))) };
-    Ok((partitions, Settings::described(&info).with_cluster(cluster, false)))
+    let Some(info) = created else {
+        return Ok((partitions, given.with_cluster(&cluster, majority, true)));
+    };
+    Ok((partitions, Settings::described(&info).with_cluster(&cluster, majority, false)))
 }
 
 fn topic(context: &Context, kind: i8, name: &str) -> Result<String, Failure> {
@@ -116,7 +117,7 @@ impl<'a> Description<'a> {
             reader.tags().map(|()| resource)
         })?;
         if resources.len() > NAMES_MAX {
-            return Err(Malformed("the request names more than 10000 resources"));
+            return Err(Malformed::beyond_limit("the request names more than 10000 resources"));
         }
         let has_synonyms = request.bool()?;
         let has_documentation = version >= 3 && request.bool()?;
@@ -191,13 +192,15 @@ pub(crate) async fn describe(
                 )),
                 (_, BROKER_LOGGER) => Ok(Vec::new()),
                 (Ok((_, cluster)), BROKER) => brokers::describe(name, cluster, &replicas),
-                (Ok((topics, cluster)), _) => match (topic(context, *kind, name), &topics[index]) {
-                    (Err(failure), _) => Err(failure),
-                    (_, Err(refusal)) => Err(refusal.clone().into()),
-                    (_, Ok(info)) => Ok(entries(settings.insert(
-                        Settings::described(info).with_cluster((cluster, majority), false),
-                    ))),
-                },
+                (Ok((topics, cluster)), _) => {
+                    match (topic(context, *kind, name), &topics[index]) {
+                        (Err(failure), _) => Err(failure),
+                        (_, Err(refusal)) => Err(refusal.clone().into()),
+                        (_, Ok(info)) => Ok(entries(settings.insert(
+                            Settings::described(info).with_cluster(cluster, majority, false),
+                        ))),
+                    }
+                }
             };
             response.note(if *kind == TOPIC { name } else { "" }, &described);
             response.outcome(&described);
@@ -242,21 +245,24 @@ impl<'a> Alteration<'a> {
     async fn alter(
         &self,
         context: &Context,
-        (kind, name): (i8, &str),
+        kind: i8,
+        name: &str,
         edits: &[Edit<'_>],
     ) -> Result<(), Failure> {
         let mut named = BTreeSet::new();
         for (name, operation, value) in edits {
-            let fault = match named.insert(*name) {
-                false => "is named twice",
-                true if value.is_none() && *operation != DELETE => "is null",
-                true => continue,
+            let fault = if !named.insert(*name) {
+                "is named twice"
+            } else if value.is_none() && *operation != DELETE {
+                "is null"
+            } else {
+                continue;
             };
             let message = format!("{name:.80} {fault}: give one value");
             return Err(Failure::new(Code::INVALID_REQUEST, message));
         }
         if kind == BROKER {
-            return brokers::alter(context, name, edits, (self.replaces, self.validate_only)).await;
+            return brokers::alter(context, name, edits, self.replaces, self.validate_only).await;
         }
         let name = topic(context, kind, name)?;
         let others =
@@ -289,7 +295,7 @@ pub(crate) async fn alter(
     response.count(request.resources.len());
     for (kind, name, edits) in &request.resources {
         let altered = match counts[&(*kind, *name)] {
-            1 => request.alter(context, (*kind, name), edits).await,
+            1 => request.alter(context, *kind, name, edits).await,
             _ => Err(Failure::new(Code::INVALID_REQUEST, "the resource is named twice")),
         };
         response.note(if *kind == TOPIC { name } else { "" }, &altered);

@@ -55,15 +55,14 @@ fn span(millis: u64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds: seconds.cast_signed(), nanos })
 }
 
+/// A span in milliseconds; 0 for none.
+fn millis(span: Option<prost_types::Duration>) -> u64 {
+    let span = span.unwrap_or_default();
+    span.seconds.cast_unsigned().saturating_mul(1_000).saturating_add(span.nanos as u64 / 1_000_000)
+}
+
 /// The limits that settings express, by their names; 0 is none.
 fn numbers(limits: StreamLimits) -> [(&'static str, u64); 4] {
-    let millis = |span: Option<prost_types::Duration>| {
-        let span = span.unwrap_or_default();
-        span.seconds
-            .cast_unsigned()
-            .saturating_mul(1_000)
-            .saturating_add(span.nanos as u64 / 1_000_000)
-    };
     [
         (AGE, millis(limits.max_age)),
         (BYTES, limits.max_bytes()),
@@ -74,14 +73,14 @@ fn numbers(limits: StreamLimits) -> [(&'static str, u64); 4] {
 
 /// The fields of `new` that differ from `old`.
 fn difference(new: StreamLimits, old: StreamLimits) -> StreamLimits {
-    let differs = |index: usize| numbers(new)[index] != numbers(old)[index];
+    let changed_span = |new, old| if millis(new) == millis(old) { None } else { new };
     StreamLimits {
-        max_age: new.max_age.filter(|_| differs(0)),
+        max_age: changed_span(new.max_age, old.max_age),
         max_count: None,
-        max_bytes: new.max_bytes.filter(|_| differs(1)),
-        compact: new.compact.filter(|_| new.compact() != old.compact()),
-        compaction_lag: new.compaction_lag.filter(|_| differs(2)),
-        tombstone_age: new.tombstone_age.filter(|_| differs(3)),
+        max_bytes: if new.max_bytes() == old.max_bytes() { None } else { new.max_bytes },
+        compact: if new.compact() == old.compact() { None } else { new.compact },
+        compaction_lag: changed_span(new.compaction_lag, old.compaction_lag),
+        tombstone_age: changed_span(new.tombstone_age, old.tombstone_age),
     }
 }
 
@@ -120,7 +119,10 @@ impl Settings {
     /// would otherwise try to delete them again and again.
     pub(super) fn described(info: &TopicInfo) -> Self {
         let mut all = Self::of(info);
-        for Setting { name, synonym, .. } in SETTINGS.iter().filter(|_| info.is_inherited) {
+        if !info.is_inherited {
+            return all;
+        }
+        for Setting { name, synonym, .. } in SETTINGS.iter() {
             if !info.topic.configs.contains_key(*name)
                 && let Some(value) = all.0.remove(*name)
             {
@@ -134,7 +136,8 @@ impl Settings {
     /// copied.
     pub(super) fn with_cluster(
         mut self,
-        (cluster, majority): (&[TopicDefault], usize),
+        cluster: &[TopicDefault],
+        majority: usize,
         is_new: bool,
     ) -> Self {
         self.set(MAJORITY, &majority.to_string());
@@ -149,9 +152,9 @@ impl Settings {
     /// The values of a setting. The first one applies.
     pub(super) fn values(&self, setting: &Setting) -> impl Iterator<Item = Value<'_>> + use<'_> {
         let Setting { name, synonym, default, .. } = *setting;
-        let default = self.get(MAJORITY).filter(|_| name == REPLICAS).or(default);
+        let default = if name == REPLICAS { self.get(MAJORITY).or(default) } else { default };
         let own = self.get(name).map(|value| (name, value, SOURCE_TOPIC));
-        let cluster = self.get(synonym).filter(|_| synonym != name);
+        let cluster = if synonym == name { None } else { self.get(synonym) };
         let cluster = cluster.map(|value| (synonym, value, SOURCE_CLUSTER));
         own.into_iter().chain(cluster).chain(default.map(|value| (synonym, value, SOURCE_DEFAULT)))
     }
@@ -195,7 +198,7 @@ impl Settings {
         };
         let retention = |name: &str| {
             let number = self.number(name).or_else(|| self.number(&format!("log.{name}")));
-            limit(number.filter(|_| self.has_policy("delete")))
+            if self.has_policy("delete") { limit(number) } else { 0 }
         };
         // A round of compaction follows the lag within a quarter of it.
         let half = self.number(LAG_MAX).map(|max| max / 2).filter(|half| *half < LAG_DEFAULT_MS);
@@ -216,15 +219,15 @@ impl Settings {
         all.map(|(name, value)| (name.clone(), format!("{value:1}"))).collect()
     }
 
-    /// What a new topic with these settings needs. The limits also say which of its prefix
-    /// or the cluster it does without.
+    /// The limits and stored settings of a new topic. A limit of 0 overrides one that the topic
+    /// would inherit from its prefix or the cluster.
     pub(super) fn creation(&self) -> Change {
         let all = self.limits();
         let mut limits = difference(all, StreamLimits::default());
         let is_given = |name| self.get(name).is_some() || !self.has_policy("delete");
-        limits.max_age = all.max_age.filter(|_| is_given(AGE));
-        limits.max_bytes = all.max_bytes.filter(|_| is_given(BYTES));
-        limits.compact = all.compact.filter(|_| self.get(POLICY).is_some());
+        limits.max_age = if is_given(AGE) { all.max_age } else { None };
+        limits.max_bytes = if is_given(BYTES) { all.max_bytes } else { None };
+        limits.compact = if self.get(POLICY).is_some() { all.compact } else { None };
         limits.max_count = (all.compact() || !self.has_policy("delete")).then_some(0);
         (limits, self.stored())
     }

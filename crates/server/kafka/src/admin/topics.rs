@@ -125,7 +125,7 @@ pub(crate) async fn create(
     let _timeout = request.i32()?;
     let validate_only = request.bool()?;
     if topics.len() > NAMES_MAX {
-        return Err(Malformed("the request names more than 10000 topics"));
+        return Err(Malformed::beyond_limit("the request names more than 10000 topics"));
     }
     let once = named_once(topics.iter().map(|topic| topic.name));
     let brokers = context.api.kafka().brokers(&context.address).await;

@@ -48,8 +48,10 @@ const fn code(rejection: &Rejection) -> Code {
 
 /// Asks the coordinator, and writes what all four responses begin with.
 async fn send_to_coordinator(
-    (groups, context): (&Groups, &Context),
-    (group, input): (&str, Input),
+    groups: &Groups,
+    context: &Context,
+    group: &str,
+    input: Input,
     is_throttled: bool,
     response: &mut Writer,
 ) -> Option<GroupResponse> {
@@ -126,14 +128,9 @@ pub(crate) async fn join(
     let own_id = join.identity.member_id.clone();
     let kind = join.protocol_type.clone();
     let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
-    let joined = match send_to_coordinator(
-        (groups, context),
-        (group, Input::Join(join)),
-        version >= 2,
-        response,
-    )
-    .await
-    {
+    let input = Input::Join(join);
+    let answer = send_to_coordinator(groups, context, group, input, version >= 2, response);
+    let joined = match answer.await {
         Some(GroupResponse::Joined(joined)) => joined,
         Some(GroupResponse::Rejected(Rejection::MemberIdRequired(id))) => refused(id),
         _ => refused(own_id),
@@ -185,7 +182,7 @@ pub(crate) async fn sync(
     let version = context.version;
     let (group, input) = decode_sync(version, request)?;
     let stated = if let Input::Sync { protocol, .. } = &input { protocol.clone() } else { None };
-    let answer = send_to_coordinator((groups, context), (group, input), version >= 1, response);
+    let answer = send_to_coordinator(groups, context, group, input, version >= 1, response);
     let (protocol, assignment) = match answer.await {
         Some(GroupResponse::Synced(assignment)) => (stated, assignment),
         _ => (None, Bytes::new()),
@@ -211,7 +208,7 @@ pub(crate) async fn heartbeat(
     let generation = request.i32()?.cast_unsigned();
     let identity = identity(&mut request, context.version >= 3)?;
     let input = Input::Heartbeat { identity, generation };
-    send_to_coordinator((groups, context), (group, input), context.version >= 1, response).await;
+    send_to_coordinator(groups, context, group, input, context.version >= 1, response).await;
     response.tags();
     Ok(())
 }
@@ -243,7 +240,7 @@ pub(crate) async fn leave(
     let version = context.version;
     let (group, members) = decode_leave(version, request)?;
     let input = Input::Leave(members.clone());
-    let answer = send_to_coordinator((groups, context), (group, input), version >= 1, response);
+    let answer = send_to_coordinator(groups, context, group, input, version >= 1, response);
     let left = match answer.await {
         Some(GroupResponse::Left(left)) => left,
         _ => Vec::new(),

@@ -68,7 +68,11 @@ async fn remove_lost(
         partition: offset.partition,
         offset: offset.offset,
         // A member has joined after the restore, and Sarama repeats the epoch that it has found then.
-        epoch: offset.leader_epoch.filter(|_| request.generation.is_none()).map(u32::cast_signed),
+        epoch: if request.generation.is_none() {
+            offset.leader_epoch.map(u32::cast_signed)
+        } else {
+            None
+        },
     };
     let positions = request.offsets.iter().map(position).collect();
     let ends = context.api.kafka().lost_positions(positions, call).await?;
@@ -77,9 +81,21 @@ async fn remove_lost(
     Ok(ends.iter().map(Option::is_some).collect())
 }
 
+/// Whether a member of the group has this static instance id.
+async fn has_instance(
+    context: &Context,
+    group: &str,
+    instance: &str,
+    call: &Call,
+) -> Result<bool, Refusal> {
+    let Some((group, _)) = context.api.kafka().group(group, call).await? else { return Ok(false) };
+    Ok(group.members.iter().any(|member| member.instance_id.as_deref() == Some(instance)))
+}
+
 /// Stores the offsets in one command, and returns the code of each.
 async fn store(
-    (groups, context): (&Groups, &Context),
+    groups: &Groups,
+    context: &Context,
     commit: &mut Commit<'_>,
     response: &mut Writer,
 ) -> Result<Vec<Code>, Code> {
@@ -99,8 +115,8 @@ async fn store(
         member_id: commit.member_id.to_owned(),
         ..CommitOffsetsRequest::default()
     };
-    // For each offset of the command, the index of its code.
     let mut codes = Vec::new();
+    // For each offset of the command, the index of its code.
     let mut indexes = Vec::new();
     for (name, (_, offsets)) in names.iter().zip(&mut commit.topics) {
         for offset in offsets {
@@ -147,10 +163,8 @@ async fn store(
         (Reason::TooLarge, _) => Code::INVALID_COMMIT_OFFSET_SIZE,
         // An unknown member would join again, and so fence its successor.
         (Reason::UnknownMember, Some(instance)) => {
-            let (group, _) = api.kafka().group(&group, &call).await.map_err(refused)?.unzip();
-            let members = group.map(|group| group.members).unwrap_or_default();
             let is_replaced =
-                members.iter().any(|member| member.instance_id.as_deref() == Some(instance));
+                has_instance(context, &group, instance, &call).await.map_err(refused)?;
             if is_replaced { Code::FENCED_INSTANCE_ID } else { Code::UNKNOWN_MEMBER_ID }
         }
         _ => Code::of_group(&refusal),
@@ -170,7 +184,7 @@ pub(crate) async fn handle(
     response: &mut Writer,
 ) -> Decoded<()> {
     let mut commit = decode(context.version, request)?;
-    let stored = store((groups, context), &mut commit, response).await;
+    let stored = store(groups, context, &mut commit, response).await;
     let mut index = 0;
     if context.version >= 3 {
         response.throttle();

@@ -21,7 +21,7 @@ use quorate_proto::{command::v1::Reason, kafka::v1::Offset};
 
 /// Once so many bytes of offsets were read, the client must ask again for the other groups.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// What each group counts for in addition, and the search among all topics for an unknown id.
+/// The extra bytes charged for each group, and for the search among all topics for an unknown id.
 const GROUP_BYTES: usize = 1 << 10;
 const SEARCH_BYTES: usize = 1 << 20;
 
@@ -133,7 +133,7 @@ async fn all<'a>(context: &Context, offsets: &'a [Offset]) -> Result<Vec<Answere
     for (answered, found) in topics.into_iter().zip(found) {
         match found {
             Ok(found) => with_ids.push(Answered { topic: TopicKey::Id(found.id), ..answered }),
-            // It was deleted meanwhile, and its offsets with it.
+            // The topic was deleted meanwhile, and its offsets with it.
             Err(refusal) if refusal.reason() == Reason::TopicNotFound => {}
             Err(refusal) => return Err(refused(refusal)),
         }

@@ -148,7 +148,7 @@ impl Schema {
             let max = long.map_or(ELEMENTS_MAX, |(_, max)| *max);
             let is_list = field.label() == Label::Repeated;
             let is_nested = is_list && NESTED_LISTS.iter().any(|start| name.starts_with(start));
-            // It may fill a record of Kafka's clients, and no refusal quotes it.
+            // A header's name may fill a record of Kafka's clients, and no refusal quotes it.
             let is_long_text = name == "quorate.event.v1.Header.name";
             Field {
                 nested_list: is_nested.then(|| field.number().unsigned_abs() as usize - 1),

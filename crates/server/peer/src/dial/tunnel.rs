@@ -70,7 +70,7 @@ pub(crate) async fn request(link: &Link) -> Result<Channel, String> {
 fn verified(shared: &TransportShared, identity: Option<&Identity>) -> Result<Arc<Link>, Status> {
     let from = shared.directory.check(identity).map_err(Status::failed_precondition)?;
     let is_met = shared.directory.peers().get(&from).is_some_and(|peer| peer.incarnation.is_some());
-    let link = shared.link(from).filter(|_| is_met);
+    let link = if is_met { shared.link(from) } else { None };
     link.ok_or_else(|| Status::failed_precondition(format!("node {from} has sent no handshake")))
 }
 

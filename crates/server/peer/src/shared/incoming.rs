@@ -58,7 +58,8 @@ impl IncomingSnapshots {
     pub(crate) fn enter(
         &self,
         key: SnapshotKey,
-        (term, is_awaited): (Term, bool),
+        term: Term,
+        is_awaited: bool,
         dir: &Path,
     ) -> Result<Arc<IncomingSnapshot>, BeginError> {
         let mut current = lock(&self.0);
@@ -125,7 +126,7 @@ pub(crate) struct IncomingSnapshot {
     pub(crate) outcome: watch::Sender<Option<Option<Result<(), String>>>>,
     /// The transfer that this one has replaced, until its rows are collected.
     pub(crate) replaced: Mutex<Option<Arc<Self>>>,
-    /// Those rows, if there are any; `None` while they are collected.
+    /// The rows of the replaced transfer, if there are any; `None` while they are collected.
     pub(crate) kept: watch::Sender<Option<Option<Arc<Kept>>>>,
 }
 

@@ -157,7 +157,7 @@ async fn take(
     chunks: &mut Streaming<InstallSnapshotRequest>,
 ) -> Result<(), ReceiveEnd> {
     let shared = responder.shared;
-    let from = shared.directory.check(head.identity.as_ref())?;
+    let from = shared.directory.check(head.identity.as_ref()).map_err(String::from)?;
     let is_repair = head.leader_id == 0;
     if is_repair && !inbox.wants_snapshot() {
         return Err(format!("node {from} sent a snapshot for which no repair waits").into());
@@ -176,13 +176,12 @@ async fn take(
         return Ok(()); // Not needed, or installed after the last stream broke.
     }
     let dir = &shared.options.incoming_dir;
-    let transfer =
-        shared.incoming.enter(key, (Term::new(head.term), head.awaited), dir).map_err(|why| {
-            match why {
-                BeginError::Busy(key) => ReceiveEnd::Busy(key),
-                BeginError::Io(error) => ReceiveEnd::Refused(error.to_string()),
-            }
-        })?;
+    let transfer = shared.incoming.enter(key, Term::new(head.term), head.awaited, dir).map_err(
+        |why| match why {
+            BeginError::Busy(key) => ReceiveEnd::Busy(key),
+            BeginError::Io(error) => ReceiveEnd::Refused(error.to_string()),
+        },
+    )?;
     resume::begin(shared, &inbox, &transfer);
     let (turn, ended) = transfer.take_over();
     let kept = store_chunks(responder, &transfer, &ended, head.size_bytes, chunks);

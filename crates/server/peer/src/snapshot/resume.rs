@@ -63,8 +63,11 @@ async fn collect(
     // Its stream was cancelled, and releases the lock between two chunks.
     let mut spool = replaced.spool.lock().await;
     let stored = spool.bytes;
+    if stored == 0 {
+        return Ok(earlier);
+    }
     // A complete snapshot has no open file.
-    let Some(file) = spool.file.as_mut().filter(|_| stored > 0) else { return Ok(earlier) };
+    let Some(file) = spool.file.as_mut() else { return Ok(earlier) };
     file.flush().await.map_err(|error| error.to_string())?;
     drop(spool);
     let bytes = stored + earlier.as_ref().map_or(0, |kept| kept.bytes);

@@ -49,7 +49,9 @@ impl Log {
         if at_start.is_some_and(|entry| entry.term != start.term) {
             return log;
         }
-        if let (Some(&(_, term)), Some(first)) = (restored.stored.terms.last(), entries.first()) {
+        if let Some(&(_, term)) = restored.stored.terms.last()
+            && let Some(first) = entries.first()
+        {
             log.terms.extend(&restored.stored.terms);
             log.start = LogStart { index: first.index.previous(), term, ..start };
         }

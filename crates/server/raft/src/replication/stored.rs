@@ -24,6 +24,15 @@ pub enum Need {
     Snapshot,
 }
 
+/// The entries that are only on disk: those after `origin`, up to and including `evicted`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredRange {
+    /// The last index that was removed from the disk.
+    pub origin: LogIndex,
+    /// The last index that is not in memory.
+    pub evicted: LogIndex,
+}
+
 impl Raft {
     /// For each member that can continue from this log, the index after which it needs the entries.
     /// A follower keeps what its leader keeps, because it may lead before the member has caught up.
@@ -78,8 +87,9 @@ impl Raft {
         let members = leading.progress.values();
         let inherits =
             is_recent(self.needed_at) && members.clone().any(|member| member.advanced_at.is_none());
-        let inherited = self.announced().filter(move |_| inherits);
-        members.map(need).chain(inherited).filter(move |&(after, _)| after >= origin)
+        let inherited = if inherits { Some(self.announced()) } else { None };
+        let needs = members.map(need).chain(inherited.into_iter().flatten());
+        needs.filter(move |&(after, _)| after >= origin)
     }
 
     /// The needed entries that a leader announces in its heartbeats.
@@ -99,19 +109,21 @@ impl Raft {
         needed
     }
 
-    /// The last index that was removed from the disk, and the last one that is not in memory.
+    /// The part of the log that is only on disk.
     #[must_use]
-    pub const fn stored(&self) -> (LogIndex, LogIndex) {
-        (self.log.origin().index, self.log.start().index)
+    pub const fn stored(&self) -> StoredRange {
+        StoredRange { origin: self.log.origin().index, evicted: self.log.start().index }
     }
 
     pub(crate) fn on_log_read(&mut self, read: ReadLog, entries: &[Entry], ready: &mut Ready) {
-        let is_ours = |(entry, place): (&Entry, u64)| {
-            entry.index == read.from.forward(place)
+        let is_ours = |entry: &Entry, offset: u64| {
+            entry.index == read.from.forward(offset)
                 && self.log.term(entry.index) == Some(entry.term)
         };
         let is_kept = read.from >= self.log.first_index();
-        let is_valid = is_kept && !entries.is_empty() && entries.iter().zip(0..).all(is_ours);
+        let is_valid = is_kept
+            && !entries.is_empty()
+            && entries.iter().zip(0..).all(|(entry, offset)| is_ours(entry, offset));
         if is_kept && !is_valid {
             // Without the unreadable part, the member gets a snapshot.
             self.on_purge(read.through, ready);

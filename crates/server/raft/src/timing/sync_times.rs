@@ -12,11 +12,19 @@ const OUTPACED_FACTOR: u32 = 4;
 /// How many syncs a vote takes at a voter: it may have to wait for the sync before it.
 pub(crate) const SYNCS_PER_VOTE: u32 = 2;
 
+/// The write whose sync is being measured.
+#[derive(Clone, Copy, Debug, Hash)]
+struct MeasuredWrite {
+    hard: HardMark,
+    log: LogMark,
+    /// When the write was handed out to the disk.
+    began: Instant,
+}
+
 /// How long recent syncs took: on this member's disk, and on the others as far as elections showed.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct SyncTimes {
-    /// The write that is being measured: its marks, and when it was handed out.
-    measured_write: Option<(HardMark, LogMark, Instant)>,
+    measured_write: Option<MeasuredWrite>,
     own: Duration,
     /// How long the others took to commit the write that is being measured.
     committed_after: Option<Duration>,
@@ -32,16 +40,14 @@ pub(crate) struct SyncTimes {
 impl SyncTimes {
     /// A write was handed out to the disk. Only one is measured at a time.
     pub(crate) fn began(&mut self, hard: HardMark, log: LogMark, now: Instant) {
-        self.measured_write.get_or_insert((hard, log, now));
+        self.measured_write.get_or_insert(MeasuredWrite { hard, log, began: now });
     }
 
     /// The disk has reached these marks. A slower sync counts at once, faster ones gradually.
     pub(crate) fn ended(&mut self, hard: HardMark, log: LogMark, now: Instant) {
-        let done = self
-            .measured_write
-            .take_if(|measured_write| measured_write.0 <= hard && measured_write.1 <= log);
-        if let Some((_, _, began)) = done {
-            let span = now.since(began).min(SYNC_MAX);
+        let done = self.measured_write.take_if(|write| write.hard <= hard && write.log <= log);
+        if let Some(write) = done {
+            let span = now.since(write.began).min(SYNC_MAX);
             self.own = span.max((span + self.own) / 2);
             self.slow = span >= SLOW_SYNC_THRESHOLD;
             let late =
@@ -52,8 +58,10 @@ impl SyncTimes {
 
     /// This member leads, and has committed up to `index`.
     pub(crate) fn committed(&mut self, index: LogIndex, now: Instant) {
-        if let Some((_, _, began)) = self.measured_write.filter(|(_, log, _)| log.index <= index) {
-            self.committed_after.get_or_insert(now.since(began));
+        if let Some(write) = self.measured_write
+            && write.log.index <= index
+        {
+            self.committed_after.get_or_insert(now.since(write.began));
         }
     }
 

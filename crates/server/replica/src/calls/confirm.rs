@@ -14,8 +14,8 @@ use quorate_types::{LogIndex, lock};
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
     counters: Mutex<ReadCounters>,
-    /// The newest read that was answered, and its index.
-    completed: watch::Sender<(u64, LogIndex)>,
+    /// The newest read that was answered.
+    completed: watch::Sender<CompletedRead>,
 }
 
 #[derive(Debug, Default)]
@@ -28,11 +28,28 @@ struct ReadCounters {
     running: bool,
 }
 
+/// A shared read that a quorum has confirmed.
+#[derive(Debug, Default)]
+pub(crate) struct CompletedRead {
+    pub(crate) number: u64,
+    pub(crate) index: LogIndex,
+}
+
+/// A stream's request for a shared read.
+#[derive(Debug)]
+pub(crate) struct ReadRequest {
+    pub(crate) completed: watch::Receiver<CompletedRead>,
+    /// The number of the first read that starts after the request.
+    pub(crate) number: u64,
+    /// Whether the caller must start the task that sends the reads.
+    pub(crate) starts_task: bool,
+}
+
 impl Confirmations {
     /// The number of the next read; `None` if no stream waits for a response any more.
     pub(crate) fn next(&self) -> Option<u64> {
         let mut counters = lock(&self.counters);
-        let completed = self.completed.borrow().0;
+        let completed = self.completed.borrow().number;
         if completed >= counters.wanted || self.completed.receiver_count() == 0 {
             counters.running = false;
             return None;
@@ -41,19 +58,18 @@ impl Confirmations {
         Some(counters.started)
     }
 
-    /// Requests a read that starts from now on. Returns the channel for its response, its number,
-    /// and whether the caller must start the task that sends the reads.
-    pub(crate) fn request_read(&self) -> (watch::Receiver<(u64, LogIndex)>, u64, bool) {
+    /// Requests a read that starts from now on.
+    pub(crate) fn request_read(&self) -> ReadRequest {
         let mut counters = lock(&self.counters);
         let completed = self.completed.subscribe();
         counters.wanted = counters.started + 1;
-        let starts = !core::mem::replace(&mut counters.running, true);
-        (completed, counters.wanted, starts)
+        let starts_task = !core::mem::replace(&mut counters.running, true);
+        ReadRequest { completed, number: counters.wanted, starts_task }
     }
 
     /// Passes the read index to the streams that wait for it.
     pub(crate) fn complete(&self, read_number: u64, index: LogIndex) {
-        let (before, _) = self.completed.send_replace((read_number, index));
-        assert!(before < read_number, "reads are answered in order");
+        let before = self.completed.send_replace(CompletedRead { number: read_number, index });
+        assert!(before.number < read_number, "reads are answered in order");
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::intervals::Intervals;
 use quorate_state_machine::Keyspace;
-use quorate_types::{KeyRange, lock, plant};
+use quorate_types::{KeyRange, Position, Revision, lock, plant};
 
 /// What a reader follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,15 +24,21 @@ pub(crate) enum Topic {
     Events,
 }
 
-/// The revision of keys, the coordination revision, and the position.
-pub(super) type Counters = [u64; 3];
+/// How far the feed has moved, in the unit of each topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counters {
+    pub(super) kv_revision: Revision,
+    /// The coordination revision.
+    pub(super) revision: Revision,
+    pub(super) position: Position,
+}
 
-impl Topic {
-    const fn counter(self) -> usize {
-        match self {
-            Self::Changes(Keyspace::User) => 0,
-            Self::Changes(_) => 1,
-            Self::Events => 2,
+impl Counters {
+    const fn of(self, topic: Topic) -> u64 {
+        match topic {
+            Topic::Changes(Keyspace::User) => self.kv_revision.value(),
+            Topic::Changes(_) => self.revision.value(),
+            Topic::Events => self.position.value(),
         }
     }
 }
@@ -74,7 +80,7 @@ impl Sleepers {
     /// Waits for a range after a revision or position; `None` if later ones exist already.
     pub(super) fn add(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
         let mut index = lock(&self.0);
-        if after < index.through[topic.counter()] {
+        if after < index.through.of(topic) {
             return None;
         }
         index.next_number += 1;
@@ -90,7 +96,7 @@ impl Sleepers {
         keys: impl Iterator<Item = (Topic, &'a [u8])>,
         through: Counters,
     ) -> bool {
-        self.ring(through, |index, found| {
+        self.wake_found(through, |index, found| {
             for (topic, key) in keys {
                 if let Some(ranges) = index.topics.get_mut(&topic) {
                     ranges.take_containing(key, found);
@@ -101,12 +107,12 @@ impl Sleepers {
 
     /// Wakes all readers, because the changes up to `through` are unknown.
     pub(super) fn wake_all(&self, through: Counters) {
-        self.ring(through, |index, found| {
+        self.wake_found(through, |index, found| {
             core::mem::take(&mut index.topics).into_values().for_each(|all| all.take_all(found));
         });
     }
 
-    fn ring(
+    fn wake_found(
         &self,
         through: Counters,
         find: impl FnOnce(&mut Index, &mut Vec<Arc<Wakeup>>),
@@ -129,10 +135,9 @@ impl Sleeper {
     /// The revision or position up to which no item was in the reader's range, and whether the
     /// reader was woken.
     pub(crate) fn unmatched_through(&self) -> (u64, bool) {
-        let counter = self.topic.counter();
         let index = lock(&self.sleepers.0);
         let before = self.wakeup.before.get();
-        (before.unwrap_or(&index.through)[counter], before.is_some())
+        (before.unwrap_or(&index.through).of(self.topic), before.is_some())
     }
 
     /// Waits until the reader is woken.

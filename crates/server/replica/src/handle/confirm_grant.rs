@@ -10,7 +10,7 @@ use crate::{
         Cancellation,
         grant::{CONFIRMATION_MAX, Grant},
     },
-    handle::within,
+    handle::open_call::within,
     replica::Event,
     threads::shared::NodeShared,
     to_refusal,
@@ -48,7 +48,8 @@ impl Handle {
     pub(crate) async fn confirm_grant(
         &self,
         grant: Grant,
-        (sequence, cancellation): (u64, Cancellation),
+        sequence: u64,
+        cancellation: Cancellation,
         is_identified: bool,
         deadline: Option<Instant>,
     ) -> Result<(), Refusal> {

@@ -1,19 +1,22 @@
-//! Reads that wait for the repair of the damage that they meet, and then read again.
+//! Reads of this node's state, which wait for the repair of any damage that they meet.
+//!
+//! [`Handle::read`] is the ordinary way to read. It takes the views itself, because only a view from
+//! after a repair has the repaired rows. Its closure cannot await, so it never repeats a proposal.
 
-use core::pin::Pin;
+use core::{future::ready, pin::Pin};
 
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     Handle,
-    read_error::{awaits_repair, covers, take_range},
+    read_error::{awaits_repair, covers, take_range, to_refusal},
 };
 use quorate_proto::{
     auth::v1::Mode,
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_state_machine::{describe_rows, describe_without_names};
+use quorate_state_machine::{Error, View, describe_rows, describe_without_names};
 use quorate_types::{Duration, KeyRange};
 
 /// How long a read without a deadline waits for a repair. Its client may have another node.
@@ -22,31 +25,25 @@ pub(crate) const REPAIR_WAIT_MAX: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Handle {
-    /// Runs a read, and again after the repair of each damage that it meets. Each attempt must take
-    /// its own view.
+    /// Reads this node's state. If `read` meets damage, it runs again on a new view after the repair.
     ///
     /// # Errors
-    /// As [`Handle::await_repair`].
-    pub async fn read_intact<T>(
+    /// The refusal of `read`, or as [`Handle::await_repair`].
+    pub async fn read<T, E: Into<Error>>(
         &self,
         deadline: Option<Instant>,
-        mut read: impl FnMut() -> Result<T, Refusal>,
+        read: impl Fn(&View) -> Result<T, E>,
     ) -> Result<T, Refusal> {
-        loop {
-            let refusal = match read() {
-                Ok(found) => return Ok(found),
-                Err(refusal) => refusal,
-            };
-            self.await_repair(refusal, deadline).await?;
-        }
+        let attempt = move || ready(read(&self.view()).map_err(to_refusal));
+        self.retry_after_repair(deadline, attempt).await
     }
 
-    /// As [`Handle::read_intact`], for work that waits. An attempt that meets damage must have had no
-    /// effect.
+    /// The loop of [`Handle::read`], for work that awaits or chooses its own views. Each attempt must
+    /// take a new view, and one that meets damage must have had no effect.
     ///
     /// # Errors
-    /// As [`Handle::await_repair`].
-    pub async fn run_intact<T, F: Future<Output = Result<T, Refusal>>>(
+    /// The refusal of `attempt`, or as [`Handle::await_repair`].
+    pub async fn retry_after_repair<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         deadline: Option<Instant>,
         mut attempt: impl FnMut() -> F,
@@ -57,6 +54,21 @@ impl Handle {
                 Err(refusal) => refusal,
             };
             self.await_repair(refusal, deadline).await?;
+        }
+    }
+
+    /// Starts the repair of any damage that a read has met, for a caller that cannot read again.
+    /// Returns the refusal for the client, which is `DATA_LOST` if no member has the rows.
+    #[must_use]
+    pub fn start_repair(&self, mut refusal: Refusal) -> Refusal {
+        if !awaits_repair(&refusal) {
+            return refusal;
+        }
+        let range = take_range(&mut refusal);
+        self.report_damaged_read();
+        match range {
+            Some(range) if covers(&self.lost_ranges(), &range) => self.data_lost(&range),
+            _ => refusal,
         }
     }
 
@@ -72,14 +84,12 @@ impl Handle {
         deadline: Option<Instant>,
     ) -> Pin<Box<dyn Future<Output = Result<(), Refusal>> + Send + '_>> {
         if !awaits_repair(&refusal) {
-            return Box::pin(core::future::ready(Err(refusal)));
+            return Box::pin(ready(Err(refusal)));
         }
         let range = take_range(&mut refusal);
         let deadline = deadline.unwrap_or_else(|| Instant::now() + REPAIR_WAIT_MAX);
         Box::pin(async move {
-            // The duration of the call is no sign of overload.
-            quorate_metrics::note(|trace| trace.waited = true);
-            self.shared.notice_damage();
+            self.report_damaged_read();
             loop {
                 if let Some(range) = &range
                     && covers(&self.lost_ranges(), range)
@@ -99,12 +109,18 @@ impl Handle {
         })
     }
 
+    fn report_damaged_read(&self) {
+        // The duration of the call is no sign of overload.
+        quorate_metrics::note(|trace| trace.waited = true);
+        self.shared.notice_damage();
+    }
+
     /// The ranges of this node's state that are known to be damaged, ascending.
     pub(crate) fn damaged_ranges(&self) -> Vec<KeyRange> {
         self.shared.store.load().damage().into_iter().map(|damage| damage.range).collect()
     }
 
-    /// Those that no member has, ascending.
+    /// The damaged ranges that no member has, ascending.
     pub(crate) fn lost_ranges(&self) -> Vec<KeyRange> {
         let mut lost = self.shared.repair.borrow().lost.clone();
         lost.sort_by(|one, other| one.start.cmp(&other.start));

@@ -23,7 +23,7 @@ use crate::{
         pending::{CallResult, StageTimes},
         stamps::SlotId,
     },
-    handle::{OpenCall, overloaded, refused, stopping},
+    handle::open_call::{OpenCall, overloaded, refused, stopping},
     replica::Event,
     threads::shared::NodeShared,
 };

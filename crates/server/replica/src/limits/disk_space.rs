@@ -188,7 +188,8 @@ impl SpaceStatus {
 
     /// The free space that the node waits for in order to catch up, in bytes; 0 if it does not wait.
     pub(crate) fn catch_up_needs(&self) -> u64 {
-        let shortage = self.shortage().filter(|_| self.catching_up.load(Ordering::Relaxed));
+        let shortage =
+            if self.catching_up.load(Ordering::Relaxed) { self.shortage() } else { None };
         let log =
             shortage.map_or(0, |short| short.needed.saturating_add(clear_margin(short.needed)));
         log.max(self.snapshot_needs.load(Ordering::Relaxed))
@@ -267,11 +268,11 @@ impl SpaceGuard {
     ) -> Option<Shortage> {
         let node = self.node;
         let needed = self.needed;
-        self.short = self.spare(now, free, (needed, self.short), measure_reusable).is_none();
+        self.short = self.spare(now, free, needed, self.short, measure_reusable).is_none();
         self.short.then(|| Shortage { node, free, reusable: self.known_reusable(), needed })
     }
 
-    /// The same for events. `None` while much is free.
+    /// Like [`SpaceGuard::check`], for the space that events may take. `None` while much is free.
     pub(crate) fn check_events(
         &mut self,
         now: Instant,
@@ -279,7 +280,7 @@ impl SpaceGuard {
         measure_reusable: impl FnOnce() -> u64,
     ) -> Option<EventLimit> {
         let needed = self.events_need();
-        let spare = self.spare(now, free, (needed, self.rejects_events), measure_reusable);
+        let spare = self.spare(now, free, needed, self.rejects_events, measure_reusable);
         self.rejects_events = spare.is_none();
         if free >= needed && spare.is_some() {
             self.reusable = None;
@@ -294,7 +295,8 @@ impl SpaceGuard {
         &mut self,
         now: Instant,
         free: u64,
-        (needed, was_short): (u64, bool),
+        needed: u64,
+        was_short: bool,
         measure_reusable: impl FnOnce() -> u64,
     ) -> Option<u64> {
         let wanted = needed.saturating_add(if was_short { clear_margin(needed) } else { 0 });

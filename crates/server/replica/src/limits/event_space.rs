@@ -18,7 +18,8 @@ pub(crate) const SPACE_FACTOR: u64 = 4;
 /// How long a report is valid; nodes repeat it every second.
 pub(crate) const REPORT_TTL: Duration = Duration::from_secs(5);
 
-/// The same for a voter that still responds. Measuring a nearly full disk can take long.
+/// How long the report of a voter that still responds is valid.
+/// Measuring a nearly full disk can take long.
 pub(crate) const RESPONDING_TTL: Duration = Duration::from_secs(30);
 
 /// What events may take of a disk that is nearly full.
@@ -57,9 +58,11 @@ impl EventLimits {
     /// Stores the report of a node that has the log through `stored`, of a log that ends at `last`.
     pub(crate) fn report(
         &mut self,
-        (node, at): (NodeId, Instant),
+        node: NodeId,
+        at: Instant,
         limit: Option<EventLimit>,
-        (stored, last): (LogIndex, LogIndex),
+        stored: LogIndex,
+        last: LogIndex,
     ) {
         let before = self.0.remove(&node);
         let Some(limit) = limit else { return };
@@ -122,9 +125,8 @@ mod tests {
     fn a_burst_takes_no_more_than_the_spare_bytes_until_the_node_has_stored_it() {
         let (mut limits, node) = (EventLimits::default(), NodeId::new(2));
         let mut accepted = |spare, stored, last| {
-            let (limit, indexes) =
-                (EventLimit { needed: 1, spare }, [stored, last].map(LogIndex::new));
-            limits.report((node, Instant::ZERO), Some(limit), indexes.into());
+            let limit = Some(EventLimit { needed: 1, spare });
+            limits.report(node, Instant::ZERO, limit, LogIndex::new(stored), LogIndex::new(last));
             let count = (0..100).take_while(|_| limits.take(100).is_ok()).count();
             (count, limits.take(0).expect_err("nothing is left").reason())
         };

@@ -15,9 +15,17 @@ use quorate_types::{Duration, Instant, lock};
 /// How long a refusal counts. Smaller appends may succeed meanwhile.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// For each such namespace, the quota, the bytes and the time of its last refusal.
+/// The last refusal of events in a namespace.
+#[derive(Debug)]
+struct LastRefusal {
+    quota: String,
+    needed_bytes: u64,
+    at: Instant,
+}
+
+/// The last refusal of each namespace, by its name.
 #[derive(Debug, Default)]
-pub(crate) struct FullNamespaces(Mutex<BTreeMap<String, (String, u64, Instant)>>);
+pub(crate) struct FullNamespaces(Mutex<BTreeMap<String, LastRefusal>>);
 
 impl FullNamespaces {
     /// Records an outcome if a quota has refused its events, and logs the first of a series.
@@ -29,8 +37,9 @@ impl FullNamespaces {
             && let Some(Ok(needed)) = refusal.metadata.get("needed").map(|bytes| bytes.parse())
         {
             let mut all = lock(&self.0);
-            all.retain(|_, (_, _, at)| now.since(*at) < KEPT_FOR);
-            if all.insert(namespace.clone(), (quota.clone(), needed, now)).is_none() {
+            all.retain(|_, last| now.since(last.at) < KEPT_FOR);
+            let last = LastRefusal { quota: quota.clone(), needed_bytes: needed, at: now };
+            if all.insert(namespace.clone(), last).is_none() {
                 let reason = &refusal.message;
                 tracing::warn!(namespace, reason, "namespace is full: appends are rejected");
             }
@@ -41,12 +50,14 @@ impl FullNamespaces {
     pub(crate) fn mark(&self, now: Instant, namespaces: &mut [Namespace]) {
         let all = lock(&self.0);
         for namespace in namespaces {
-            let Some((name, needed, at)) = all.get(&namespace.name) else { continue };
+            let Some(last) = all.get(&namespace.name) else { continue };
             let quotas = namespace.quotas;
             let usage = namespace.usage;
             let both = ByteQuota::both(quotas.unwrap_or_default(), usage.unwrap_or_default());
-            namespace.rejects_events |= now.since(*at) < KEPT_FOR
-                && both.iter().any(|quota| quota.name == name && quota.free_for_events() < *needed);
+            namespace.rejects_events |= now.since(last.at) < KEPT_FOR
+                && both.iter().any(|quota| {
+                    quota.name == last.quota && quota.free_for_events() < last.needed_bytes
+                });
         }
     }
 }

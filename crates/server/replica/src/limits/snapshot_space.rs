@@ -82,7 +82,8 @@ impl SnapshotSpace {
     pub(crate) fn admit(
         &mut self,
         now: Instant,
-        (size, installation): (SnapshotSize, Installation),
+        size: SnapshotSize,
+        installation: Installation,
         free: u64,
         reserve: u64,
     ) -> Result<(), NoSpace> {
@@ -116,8 +117,8 @@ mod tests {
         let mut space = SnapshotSpace::default();
         let mut admit = |seconds, stored, total, free| {
             let now = Instant::ZERO.after(Duration::from_secs(seconds));
-            let snapshot = (SnapshotSize { stored, total }, Installation::OverState);
-            let refusal = space.admit(now, snapshot, free, 100).err();
+            let size = SnapshotSize { stored, total };
+            let refusal = space.admit(now, size, Installation::OverState, free, 100).err();
             assert_eq!(space.needed(now), refusal.map_or(0, |refusal| refusal.needed));
             refusal.map(|refusal| (refusal.needed, refusal.wants_size))
         };
@@ -140,10 +141,10 @@ mod tests {
             let installation = Installation::of_new_member(releases_blocks);
             let total = installation.largest(disk, reserve);
             assert!(total >= (disk - reserve) * percent / 100, "{total} of {disk}");
-            let snapshot = (SnapshotSize { stored: 0, total }, installation);
+            let size = SnapshotSize { stored: 0, total };
             let free = disk - NEW_MEMBER_BYTES;
             assert_eq!(
-                SnapshotSpace::default().admit(Instant::ZERO, snapshot, free, reserve),
+                SnapshotSpace::default().admit(Instant::ZERO, size, installation, free, reserve),
                 Ok(())
             );
         }

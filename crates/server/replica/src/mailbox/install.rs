@@ -1,5 +1,9 @@
 //! Prepares a received snapshot before anything changes: a full one is loaded into a new store, and
 //! an incremental one is verified against the state in use.
+//!
+//! A node syncs a snapshot and switches to it before it notifies the core, so a state ahead of the log
+//! is a finished installation. An incremental one is merged in place: read the state only through
+//! `Shared::view` (decision 25).
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 

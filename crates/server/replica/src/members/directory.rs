@@ -14,14 +14,14 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use crate::members::founding::names;
+use crate::members::{founding::names, identity_error::IdentityError};
 use quorate_proto::{
     cluster::v1::{FailingLink, Listener, MemberState},
     command::v1::RegisterMember,
     raft::v1::{CheckFounderRequest, CheckFounderResponse, Identity},
 };
 use quorate_state_machine::Roster;
-use quorate_storage::{Disks, LOST_MEMBER};
+use quorate_storage::Disks;
 use quorate_types::{ClusterId, Incarnation, NodeId, lock, plant};
 
 /// The most peers, including those that have joined after the entries that this node has applied.
@@ -351,8 +351,8 @@ impl Directory {
 
     /// Updates the members' disks and client addresses from the log.
     pub fn registered(&self, members: &[RegisterMember]) {
-        let own_id = members.iter().find(|member| member.node_id == self.node_id.value());
-        let known = own_id.is_some_and(|own_id| own_id.incarnation == self.incarnation.to_string());
+        let own = members.iter().find(|member| member.node_id == self.node_id.value());
+        let known = own.is_some_and(|own| own.incarnation == self.incarnation.to_string());
         self.registered.store(known, Ordering::Release);
         for member in members {
             self.learn(NodeId::new(member.node_id), |peer| {
@@ -383,32 +383,25 @@ impl Directory {
     /// the same backup; membership and disk still apply.
     ///
     /// # Errors
-    /// A message that states what does not match and what to do.
-    pub fn check(&self, identity: Option<&Identity>) -> Result<NodeId, String> {
-        let identity = identity.ok_or(
-            "the message has no identity: this address is for members of the cluster only",
-        )?;
+    /// The first mismatch.
+    pub fn check(&self, identity: Option<&Identity>) -> Result<NodeId, IdentityError> {
+        let identity = identity.ok_or(IdentityError::Missing)?;
         let from = NodeId::new(identity.from_node);
         if identity.to_node != self.node_id.value() {
-            return Err(format!(
-                "the message is meant for node {}, this is node {}: check the peer addresses in \
-                 --initial-cluster",
-                identity.to_node, self.node_id
-            ));
+            let to = identity.to_node;
+            let own_id = self.node_id;
+            return Err(IdentityError::WrongReceiver { to, own_id });
         }
         if from == self.node_id {
-            return Err(format!("node {from} is this node itself: two nodes were given one id"));
+            return Err(IdentityError::DuplicateId { from });
         }
         let theirs = ClusterId::parse(&identity.cluster_id);
         match (self.cluster_id(), theirs) {
             (Some(ours), Some(theirs)) if ours != theirs => {
-                return Err(format!(
-                    "node {from} belongs to cluster {theirs}, this is cluster {ours}: one of the two \
-                     has a foreign data directory; start that one with its own --data-dir"
-                ));
+                return Err(IdentityError::ForeignCluster { from, theirs, ours });
             }
             (_, None) if !identity.cluster_id.is_empty() => {
-                return Err(format!("the cluster id of node {from} is not a UUID"));
+                return Err(IdentityError::InvalidClusterId { from });
             }
             (Some(_), Some(_)) => {}
             _ => {
@@ -418,26 +411,21 @@ impl Directory {
         }
         let peers = self.peers.load();
         if self.has_left(from) {
-            return Err(format!(
-                "node {from} was removed from this cluster: delete its data directory; with an \
-                 empty one it can join as a new member"
-            ));
+            return Err(IdentityError::Removed { from });
         }
         // A node that knows the cluster's id may have joined after the entries that are applied here.
         let may_be_new = theirs.is_some() && !from.is_zero() && peers.len() < PEERS_MAX;
         let peer = peers.get(&from);
         if peer.is_none() && !may_be_new {
-            return Err(format!("node {from} is not a member of this cluster"));
+            return Err(IdentityError::NotMember { from });
         }
         let Some(incarnation) = Incarnation::parse(&identity.incarnation) else {
-            return Err(format!("the incarnation of node {from}'s disk is not a UUID"));
+            return Err(IdentityError::InvalidIncarnation { from });
         };
         match peer.and_then(|peer| peer.incarnation) {
-            Some(known) if known != incarnation => Err(format!(
-                "node {from} is registered with disk {known} and came back with disk {incarnation}: \
-                 its data directory was wiped or replaced; if the old one is whole, start the node \
-                 with that; {LOST_MEMBER}"
-            )),
+            Some(known) if known != incarnation => {
+                Err(IdentityError::OtherDisk { from, known, incarnation })
+            }
             _ => Ok(from),
         }
     }
@@ -468,7 +456,7 @@ impl Directory {
 
     /// The logs of nodes that were founded with different voters have the same index and term for
     /// their first entry, but different content.
-    fn check_voters(&self, from: NodeId, theirs: &[u64]) -> Result<(), String> {
+    fn check_voters(&self, from: NodeId, theirs: &[u64]) -> Result<(), IdentityError> {
         let ours = self.voters.get().cloned().unwrap_or_default();
         let theirs = theirs.iter().copied().map(NodeId::new).collect();
         if ours == theirs {
@@ -477,36 +465,28 @@ impl Directory {
         let own_id = self.node_id;
         let ours = names(&ours);
         let theirs = names(&theirs);
-        Err(format!(
-            "node {from} was founded with --initial-cluster of {theirs}, node {own_id} with {ours}: give \
-             every founding node the same list; a node that was started with a wrong one and holds \
-             no data yet starts again with an empty directory"
-        ))
+        Err(IdentityError::OtherFounders { from, own_id, theirs, ours })
     }
 
     /// Nodes that started with different states must never exchange messages: their logs have the
     /// same indexes and terms, but different content.
-    fn check_initial_state(&self, from: NodeId, theirs: &str) -> Result<(), String> {
+    fn check_initial_state(&self, from: NodeId, theirs: &str) -> Result<(), IdentityError> {
         let own_id = self.node_id;
         let ours = self.restored_from();
-        let advice = "give every founding node an empty directory and the same --restore file";
-        match (ours, theirs) {
-            _ if ours == theirs => Ok(()),
-            ("", _) => Err(format!(
-                "node {from} was restored from backup {theirs}, node {own_id} was not: {advice}"
-            )),
-            (_, "") => Err(format!(
-                "node {own_id} was restored from backup {ours}, node {from} was not: {advice}"
-            )),
-            _ if ours.split(' ').next() == theirs.split(' ').next() => Err(format!(
-                "node {from} has restored backup {theirs}, node {own_id} has restored {ours}: give every \
-                 founding node an empty directory, and the same restore_lock_wait and restore_revision_min"
-            )),
-            _ => Err(format!(
-                "node {from} was restored from backup {theirs}, node {own_id} from another one, {ours}: \
-                 {advice}"
-            )),
+        if ours == theirs {
+            return Ok(());
         }
+        let ours = ours.to_owned();
+        let theirs = theirs.to_owned();
+        Err(if ours.is_empty() {
+            IdentityError::OnlySenderRestored { from, own_id, theirs }
+        } else if theirs.is_empty() {
+            IdentityError::OnlyReceiverRestored { from, own_id, ours }
+        } else if ours.split(' ').next() == theirs.split(' ').next() {
+            IdentityError::OtherRestoreOptions { from, own_id, theirs, ours }
+        } else {
+            IdentityError::OtherBackup { from, own_id, theirs, ours }
+        })
     }
 }
 

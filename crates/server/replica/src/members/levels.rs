@@ -67,7 +67,7 @@ impl Levels {
 
     /// What the running process of a node supports, if known.
     pub(crate) fn of(&self, node: NodeId) -> Option<Support> {
-        self.announced.get(&node).copied().filter(|_| self.connected.contains(&node))
+        if self.connected.contains(&node) { self.announced.get(&node).copied() } else { None }
     }
 
     /// The level of a new cluster. A founder that never connected has no data to roll back to, and
@@ -91,18 +91,23 @@ impl Levels {
         members: &BTreeSet<NodeId>,
     ) -> Option<Refusal> {
         let RequiredLevel { level, feature, .. } = need;
-        let obstacle = |node: &NodeId| {
-            let reason = match self.of(*node) {
+        let mut nodes = Vec::new();
+        let mut steps = Vec::new();
+        for node in members {
+            let step = match self.of(*node) {
                 None => format!("start node {node}, which does not answer"),
                 Some(own) if own.supported < level => format!("upgrade node {node}"),
                 Some(own) if own.allowed < level => {
                     format!("raise feature_level_max on node {node}")
                 }
-                Some(_) => return None,
+                Some(_) => continue,
             };
-            Some((node.to_string(), reason))
-        };
-        let (nodes, steps): (Vec<_>, Vec<_>) = members.iter().filter_map(obstacle).unzip();
+            nodes.push(node.to_string());
+            steps.push(step);
+        }
+        if nodes.is_empty() {
+            return None;
+        }
         let current = self.current();
         let steps = steps.join("; ");
         let message = format!(
@@ -112,6 +117,6 @@ impl Levels {
             .with("feature_level", current)
             .with("needed_level", level)
             .with("node_ids", nodes.join(","));
-        (!nodes.is_empty()).then_some(refusal)
+        Some(refusal)
     }
 }

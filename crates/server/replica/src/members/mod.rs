@@ -2,6 +2,7 @@
 
 pub(crate) mod directory;
 pub(crate) mod founding;
+pub(crate) mod identity_error;
 pub(crate) mod levels;
 pub(crate) mod program;
 pub(crate) mod reconcile;

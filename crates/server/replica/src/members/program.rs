@@ -20,7 +20,8 @@ pub fn supported_level() -> u32 {
 /// The settings with which this process applies entries.
 #[must_use]
 pub fn machine_config() -> MachineConfig {
-    let planted = env::var("QUORATE_TEST_PANIC").ok().filter(|_| cfg!(feature = "simulated"));
+    let planted =
+        if cfg!(feature = "simulated") { env::var("QUORATE_TEST_PANIC").ok() } else { None };
     let planted_panic = planted.as_deref().and_then(PlantedPanic::parse);
     MachineConfig { supported_level: supported_level(), planted_panic, ..MachineConfig::default() }
 }

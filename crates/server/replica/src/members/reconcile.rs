@@ -1,6 +1,8 @@
 //! Moves Raft's membership towards the roster, one step at a time (decision 23).
 //!
 //! Everything that matters is in the replicated state, so any leader continues what another began.
+//!
+//! The log alone determines the voters (decision 15). An id belongs to one disk, and is never used again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

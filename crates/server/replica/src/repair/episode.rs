@@ -270,12 +270,13 @@ impl Episode {
             || self.is_too_old
             || self.fetched >= limits.snapshot_bytes
             || self.has_failed_for(now, SNAPSHOT_AFTER);
+        if !is_wanted || now < self.snapshot_at {
+            return None;
+        }
         let mut servers = reports.servers(now, self.floor).into_iter();
-        servers
-            .find(|id| {
-                reports.is_intact(now, *id) && (majority.is_empty() || majority.contains(id))
-            })
-            .filter(|_| is_wanted && self.snapshot_at <= now)
+        servers.find(|id| {
+            reports.is_intact(now, *id) && (majority.is_empty() || majority.contains(id))
+        })
     }
 
     fn end_round(&mut self, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {

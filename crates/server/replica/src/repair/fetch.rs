@@ -40,7 +40,7 @@ pub(super) struct Fetch {
 /// A member that was asked.
 #[derive(Debug, Default)]
 struct Source {
-    /// It has sent all that it can read below this key.
+    /// The member has sent all that it can read below this key.
     next: Bytes,
     /// Set by its last page.
     end: Option<Outcome>,
@@ -90,8 +90,10 @@ impl Fetch {
     }
 
     pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
-        let is_ours = page.index == self.index.value();
-        let Some(source) = self.sources.get_mut(&from).filter(|_| is_ours) else { return };
+        if page.index != self.index.value() {
+            return;
+        }
+        let Some(source) = self.sources.get_mut(&from) else { return };
         self.awaited.take_if(|(awaited, _)| *awaited == from);
         match page.outcome() {
             Outcome::Later => source.ask_at = now.after(RETRY_DELAY),

@@ -61,8 +61,10 @@ pub(crate) struct Repair {
     is_disk_short: bool,
     /// Whether there are other members.
     has_peers: bool,
-    /// The durable index and the retained bases that the other members know.
-    reported: (LogIndex, Vec<LogIndex>),
+    /// The durable index that the other members know.
+    reported_durable: LogIndex,
+    /// The retained bases that the other members know.
+    reported_bases: Vec<LogIndex>,
     replacements: u64,
     status: RepairStatus,
     poll_at: Instant,
@@ -100,7 +102,7 @@ impl Repair {
 
     /// When the repair began, while the state has known damage.
     pub(crate) fn damaged_since(&self) -> Option<Instant> {
-        self.episode.as_ref().filter(|_| self.is_damaged()).map(|episode| episode.since)
+        if self.is_damaged() { self.episode.as_ref().map(|episode| episode.since) } else { None }
     }
 
     fn is_damaged(&self) -> bool {
@@ -126,7 +128,7 @@ impl Repair {
 
     /// The index after which replays need the log.
     pub(crate) fn log_needed_after(&self, origin: LogIndex) -> Option<LogIndex> {
-        self.retention.oldest(origin).filter(|_| self.has_peers)
+        if self.has_peers { self.retention.oldest(origin) } else { None }
     }
 
     pub(crate) fn on_persisted(&mut self, index: LogIndex) {
@@ -196,20 +198,11 @@ impl Repair {
             RepairEvent::Resumed { is_stuck } => {
                 self.replacements += 1;
                 let is_lost = !self.damage.is_empty() && self.damage == self.status.lost;
-                self.episode
-                    .iter_mut()
-                    .for_each(|episode| episode.on_resumed(context, is_stuck, is_lost));
-            }
-            RepairEvent::Installed { is_whole } => {
-                self.replacements = self.replacements + 1;
-                self.patch = None;
-                if is_whole {
-                    self.is_outvoted = false;
-                    self.majority = BTreeSet::new();
+                if let Some(episode) = &mut self.episode {
+                    episode.on_resumed(context, is_stuck, is_lost);
                 }
-                jobs.work.push(WorkerJob::DropReplays);
-                self.episode.iter_mut().for_each(|episode| episode.on_installed(is_whole, jobs));
             }
+            RepairEvent::Installed { is_whole } => self.on_installed(is_whole, jobs),
             RepairEvent::Bases { retained, candidates, ends_job } => {
                 self.retention.is_busy &= !ends_job;
                 self.retention.on_bases(retained, candidates);
@@ -219,30 +212,52 @@ impl Repair {
                 self.persist_after = Some(index);
             }
             RepairEvent::Verified(next) => {
-                self.episode.iter_mut().for_each(|episode| episode.on_verified(now, next));
+                if let Some(episode) = &mut self.episode {
+                    episode.on_verified(now, next);
+                }
             }
             RepairEvent::Rebuilt { has_repaired } => {
                 self.replacements += u64::from(has_repaired);
-                self.episode.iter_mut().for_each(|episode| episode.on_rebuilt(now, has_repaired));
+                if let Some(episode) = &mut self.episode {
+                    episode.on_rebuilt(now, has_repaired);
+                }
             }
             RepairEvent::Served { to, page, lacks } => {
                 self.serving.entry(to).and_modify(|count| *count = count.saturating_sub(1));
                 self.asked_at = Some(now);
                 jobs.send(to, Content::Page(page));
                 plant!(BaseNotPatched => return);
-                if let (Some((index, range)), None) = (lacks, &self.patch) {
-                    let mut missing = match entries::index(&range.start) {
-                        Some(first) => vec![entries::range(first, index)],
-                        // The base shares most blocks with the state, and each patch restarts the replay.
-                        None => {
-                            [ranges::subtract(&self.damage, &range), vec![range.clone()]].concat()
-                        }
-                    };
-                    missing.sort_by(|one, other| one.start.cmp(&other.start));
-                    self.patch = Some((Fetch::new(now, index, missing), range));
+                if let Some((index, range)) = lacks
+                    && self.patch.is_none()
+                {
+                    self.begin_patch(now, index, range);
                 }
             }
         }
+    }
+
+    fn on_installed(&mut self, is_whole: bool, jobs: &mut RepairJobs) {
+        self.replacements += 1;
+        self.patch = None;
+        if is_whole {
+            self.is_outvoted = false;
+            self.majority = BTreeSet::new();
+        }
+        jobs.work.push(WorkerJob::DropReplays);
+        if let Some(episode) = &mut self.episode {
+            episode.on_installed(is_whole, jobs);
+        }
+    }
+
+    /// Starts to fetch what a replay lacks: a range of the base at `index`, or entries up to `index`.
+    fn begin_patch(&mut self, now: Instant, index: LogIndex, range: KeyRange) {
+        let mut missing = match entries::index(&range.start) {
+            Some(first) => vec![entries::range(first, index)],
+            // The base shares most blocks with the state, and each patch restarts the replay.
+            None => [ranges::subtract(&self.damage, &range), vec![range.clone()]].concat(),
+        };
+        missing.sort_by(|one, other| one.start.cmp(&other.start));
+        self.patch = Some((Fetch::new(now, index, missing), range));
     }
 
     fn begin(&mut self, context: &Context<'_>) -> &mut Episode {
@@ -276,7 +291,10 @@ impl Repair {
     ) {
         let now = context.now;
         let others = context.others();
-        let Some(condition) = message.condition.filter(|_| others.contains(&from)) else { return };
+        if !others.contains(&from) {
+            return;
+        }
+        let Some(condition) = message.condition else { return };
         let is_trusted = !condition.outvoted;
         let their_index = condition.applied_index;
         self.reports.0.retain(|id, _| others.contains(id));
@@ -284,8 +302,12 @@ impl Repair {
         match message.content {
             Some(Content::Fetch(fetch)) => self.serve(context, from, fetch, jobs),
             Some(Content::Page(page)) if is_trusted => {
-                self.episode.iter_mut().for_each(|episode| episode.on_page(now, from, &page));
-                self.patch.iter_mut().for_each(|(fetch, _)| fetch.on_page(now, from, &page));
+                if let Some(episode) = &mut self.episode {
+                    episode.on_page(now, from, &page);
+                }
+                if let Some((fetch, _)) = &mut self.patch {
+                    fetch.on_page(now, from, &page);
+                }
             }
             Some(Content::Signal(signal)) => match Signal::try_from(signal).unwrap_or_default() {
                 Signal::Poll => jobs.signal([from], Signal::Report),
@@ -355,8 +377,9 @@ impl Repair {
             self.retention.step(context, &self.reports, self.limits.anchor_pause, jobs);
         }
         let Retention { durable, retained, .. } = &self.retention;
-        if (durable, retained) != (&self.reported.0, &self.reported.1) {
-            self.reported = (*durable, retained.clone());
+        if *durable != self.reported_durable || *retained != self.reported_bases {
+            self.reported_durable = *durable;
+            self.reported_bases.clone_from(retained);
             jobs.signal(others.iter().copied(), Signal::Report);
         }
         for (_, message) in &mut jobs.messages {
@@ -419,8 +442,10 @@ impl Repair {
             (_, []) => "waits for a member that can replace its state".to_owned(),
             (_, rows) => format!("waits for a member that can repair its rows: {}", name(rows)),
         };
-        if lost.len() < self.status.lost.len() {
-            self.episode.iter_mut().for_each(|episode| episode.hurry(now));
+        if lost.len() < self.status.lost.len()
+            && let Some(episode) = &mut self.episode
+        {
+            episode.hurry(now);
         }
         if !lost.is_empty() && lost != self.status.lost {
             let next = "follow QuorateDataLost in docs/operations/runbook.md";

@@ -33,7 +33,9 @@ pub(super) struct Rebuild {
 
 impl Rebuild {
     pub(super) fn on_page(&mut self, now: Instant, from: NodeId, page: &Page) {
-        self.fetch.iter_mut().for_each(|fetch| fetch.on_page(now, from, page));
+        if let Some(fetch) = &mut self.fetch {
+            fetch.on_page(now, from, page);
+        }
     }
 
     pub(super) const fn on_rebuilt(&mut self, now: Instant) {
@@ -51,17 +53,18 @@ impl Rebuild {
             fetch.bytes >= inputs.limits.round_bytes
                 || fetch.step(now, self.source.as_slice(), jobs)
         };
-        let (Some(fetch), Some(source)) = (self.fetch.take_if(has_ended), self.source) else {
-            return;
-        };
+        let Some(fetch) = self.fetch.take_if(has_ended) else { return };
+        let Some(source) = self.source else { return };
         let cut = fetch.parts.last().and_then(|part| part.range.end.clone());
         let from = self.from.take();
-        self.from = cut.filter(|_| !fetch.is_exhausted(source)).map(|cut| {
+        if let Some(cut) = cut
+            && !fetch.is_exhausted(source)
+        {
             // A block needs all its rows at once, so a range that was cut gets a fetch of its own.
             let range = inputs.damage.iter().find(|range| range.contains(&cut));
             let start = range.map(|range| range.start.clone());
-            start.filter(|start| Some(start) > from.as_ref()).unwrap_or(cut)
-        });
+            self.from = Some(start.filter(|start| Some(start) > from.as_ref()).unwrap_or(cut));
+        }
         let rows = Vec::from_iter(fetch.parts.into_iter().flat_map(|part| part.rows));
         if !rows.is_empty() {
             self.due = Instant::FAR;
@@ -69,7 +72,8 @@ impl Rebuild {
         }
     }
 
-    fn begin(&mut self, &Inputs { context, reports, damage, .. }: &Inputs<'_>) {
+    fn begin(&mut self, inputs: &Inputs<'_>) {
+        let Inputs { context, reports, damage, .. } = *inputs;
         if self.from.is_none() {
             let damaged = reports.recent(context.now).filter(|(_, peer)| peer.damaged);
             self.source = damaged.map(|(id, _)| id).find(|id| Some(*id) > self.source);

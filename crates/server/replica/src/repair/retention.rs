@@ -31,8 +31,10 @@ pub(super) struct Retention {
     pub(super) requested: LogIndex,
     /// The start of the log when it last reached back to no base.
     cut_off_at: LogIndex,
-    /// The applied index, and since when it has not changed.
-    unmoved: (LogIndex, Instant),
+    /// The applied index in the last step.
+    applied: LogIndex,
+    /// Since when `applied` has not changed.
+    applied_since: Instant,
     /// Whether a job runs.
     pub(super) is_busy: bool,
     /// Since when a base waits for other members, and when they were last polled.
@@ -89,12 +91,13 @@ impl Retention {
             self.cut_off_at = context.origin;
             jobs.work.push(WorkerJob::Mark);
         }
-        if self.unmoved.0 != applied {
-            self.unmoved = (applied, now);
+        if self.applied != applied {
+            self.applied = applied;
+            self.applied_since = now;
         }
         // An idle cluster has no further anchors, but its members stop at the same index. After such a
         // pause that index will be an anchor, so a member that misses this moment retains it later.
-        let has_paused = now.since(self.unmoved.1) >= 2 * anchor_pause;
+        let has_paused = now.since(self.applied_since) >= 2 * anchor_pause;
         let is_idle = has_paused && self.durable == applied && applied > self.passed;
         if self.is_busy {
             return;
@@ -167,7 +170,10 @@ impl Retention {
         };
         let through = quorum::reached(context.membership, durable).unwrap_or_default();
         let waits = self.waiting.is_none_or(|(since, _)| now.since(since) < LAGGARD_TIMEOUT);
-        let awaited = levels.connected.iter().filter(|_| waits);
-        awaited.map(|id| durable(*id)).fold(through.min(self.durable), Ord::min)
+        let through = through.min(self.durable);
+        if !waits {
+            return through;
+        }
+        levels.connected.iter().map(|id| durable(*id)).fold(through, Ord::min)
     }
 }

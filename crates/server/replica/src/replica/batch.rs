@@ -3,24 +3,23 @@
 //! Each batch costs every member a message and a record in its log. Nothing waits beyond the turn:
 //! holding batches back did not raise the throughput (decision 32).
 
-use bytes::Bytes;
-
-use crate::replica::{Jobs, Replica, state::Route};
+use crate::replica::{Jobs, Replica, state::RoutedCommand};
 use quorate_raft::Input;
-use quorate_types::{Instant, LogTime, Term};
+use quorate_types::{Instant, LogTime};
 
 /// The maximum size of a batch in bytes, because the core accepts or refuses a batch as a whole.
 const BATCH_BYTES: usize = 1 << 20;
 
 impl Replica {
-    /// Adds a command that is meant for the leader of `term`.
+    /// Adds a command to the batch. A batch that is full or of another term is proposed first.
     pub(super) fn collect(
         &mut self,
-        (now, time): (Instant, LogTime),
-        (route, term): (Route, Term),
-        command: Bytes,
+        now: Instant,
+        time: LogTime,
+        routed: RoutedCommand,
         jobs: &mut Jobs,
     ) {
+        let RoutedCommand { route, term, command } = routed;
         if term != self.batch.term || self.batch.bytes >= BATCH_BYTES {
             self.propose_batch(now, time, jobs);
         }

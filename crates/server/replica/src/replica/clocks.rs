@@ -76,7 +76,7 @@ impl Replica {
             // If the vote is lost, too many clocks differ for any further report to help.
             let is_certain = self.clock_vote(now, agrees) != VoteResult::Pending;
             let logged = self.log_clock.time_of_day(now, last);
-            self.cluster_clock.observe(now, (clocks, logged), is_certain);
+            self.cluster_clock.observe(now, clocks, logged, is_certain);
         }
         self.log_clock.turn(now, self.cluster_clock.limit(now, clocks), last)
     }

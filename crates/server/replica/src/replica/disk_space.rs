@@ -55,7 +55,10 @@ impl Replica {
         }
         let last = self.raft.last_index();
         let follows = append.prev_index <= last;
-        let reaches = append.entries.last().filter(|_| follows).map_or(last, |entry| entry.index);
+        let reaches = match append.entries.last() {
+            Some(entry) if follows => entry.index,
+            _ => last,
+        };
         self.shortages.is_caught_up = reaches.max(last) >= append.commit;
         if self.shortages.own.is_none() || !self.is_catching_up() {
             self.shortages.caught_up_bytes = 0;
@@ -106,8 +109,8 @@ impl Replica {
 
     /// The disk guard has checked what events may take of this node's disk.
     pub(super) fn on_event_limit(&mut self, now: Instant, limit: Option<EventLimit>) {
-        let indexes = (self.applied, self.raft.last_index());
-        self.shortages.events.report((self.config.raft.id, now), limit, indexes);
+        let last = self.raft.last_index();
+        self.shortages.events.report(self.config.raft.id, now, limit, self.applied, last);
     }
 
     /// Removes the reports that were not repeated in time.
@@ -156,7 +159,7 @@ impl Replica {
         let last = self.raft.last_index();
         let peer = self.raft.peers().into_iter().find(|peer| peer.id == node);
         let stored = peer.map_or(last, |peer| peer.matched);
-        self.shortages.events.report((node, now), limit, (stored, last));
+        self.shortages.events.report(node, now, limit, stored, last);
         if counts && space.deletion_bytes_max > 0 {
             self.shortages.deletion_limits.insert(node, (space.deletion_bytes_max, now));
         } else {

@@ -186,7 +186,7 @@ pub enum Event {
     /// The bytes that deletions of keys may take on this node's disk; `None` is no limit. The next
     /// [`Event::Space`] reports it to the leader.
     DeletionLimit(Option<u64>),
-    /// The same for events.
+    /// The space that events may take on this node's disk; `None` is no limit.
     EventLimit(Option<EventLimit>),
     /// Whether this node's disk has too little free space; repeated every second while it has, or
     /// while deletions or events are limited.

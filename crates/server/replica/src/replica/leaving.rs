@@ -95,7 +95,11 @@ impl Replica {
     pub(super) fn on_abandoned(&mut self, now: Instant, sequence: u64, cancellation: Cancellation) {
         let queued = self.calls.is_queued(sequence);
         self.calls.finish(sequence);
-        let (Some(cancellation), false) = (cancellation, queued) else { return };
+        if queued {
+            // The call was not executed, so it holds no grant and no position.
+            return;
+        }
+        let Some(cancellation) = cancellation else { return };
         match self.leaving.left.get_mut(&sequence) {
             Some(left) => left.cancellation = Some(cancellation),
             None => self.call_own(now, *cancellation),

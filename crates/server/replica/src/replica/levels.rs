@@ -119,7 +119,10 @@ impl Replica {
             }
             leader.is_some()
         };
+        if !knows_level {
+            return Admission::Later;
+        }
         let refusal = self.levels.refuse(need, &self.level_participants());
-        refusal.filter(|_| knows_level).map_or(Admission::Later, Admission::Refused)
+        refusal.map_or(Admission::Later, Admission::Refused)
     }
 }

@@ -95,7 +95,7 @@ impl Replica {
         let voter =
             |node| members.roster.get(node).filter(|member| member.state() == MemberState::Voter);
         let preferred = voter(own_id).zip(status.leader.and_then(voter));
-        let preferred = preferred.is_some_and(|(own_id, leader)| own_id.priority > leader.priority);
+        let preferred = preferred.is_some_and(|(own, leader)| own.priority > leader.priority);
         let fit = self.raft.is_fit_to_lead()
             && !self.leaving.is_stopping
             && now.since(committed_at) <= APPLY_LAG_MAX;

@@ -98,25 +98,23 @@ impl Replica {
         let lacks = self.applied < self.raft.known_commit();
         let unmoved = service.behind.filter(|&(_, applied)| applied == self.applied);
         service.behind = lacks.then(|| unmoved.unwrap_or((now, self.applied)));
+        let is_lasting = |since| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT);
         // A leader whose state machine has stalled hands over instead (`periodic.rs`).
         let is_stalled = self.status.leader != Some(raft.id)
-            && service
-                .behind
-                .is_some_and(|(since, _)| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT));
-        let outage = match service.leaderless_since {
-            Some(since) if now.since(since) >= limit => Some(Outage::NoLeader),
-            _ if service
-                .unheard_since
-                .is_some_and(|since| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT)) =>
-            {
-                Some(Outage::Unheard)
-            }
-            _ if cannot_commit => Some(Outage::CannotCommit),
-            _ => is_stalled.then_some(Outage::Stalled),
+            && service.behind.is_some_and(|(since, _)| is_lasting(since));
+        let outage = if service.leaderless_since.is_some_and(|since| now.since(since) >= limit) {
+            Some(Outage::NoLeader)
+        } else if service.unheard_since.is_some_and(is_lasting) {
+            Some(Outage::Unheard)
+        } else if cannot_commit {
+            Some(Outage::CannotCommit)
+        } else if is_stalled {
+            Some(Outage::Stalled)
+        } else if service.far_behind_since.is_some_and(is_lasting) {
+            Some(Outage::FarBehind)
+        } else {
+            None
         };
-        let is_lasting = |since| now.since(since) >= limit.max(APPLY_STALL_TIMEOUT);
-        let is_far_behind = service.far_behind_since.is_some_and(is_lasting);
-        let outage = outage.or(is_far_behind.then_some(Outage::FarBehind));
         let outage = service.failure().or(outage);
         if core::mem::replace(&mut service.outage, outage) != outage
             // The entries of a leader may still commit, and no other node would be faster.
@@ -156,6 +154,8 @@ impl Replica {
             || service.needs_snapshot_since.is_some_and(|since| now.since(since) >= limit)
     }
 
+    /// Ends the open calls at the start of an outage.
+    ///
     /// Later calls need no such step: they wait for a leader only briefly, and a node that has stalled
     /// or failed refuses commands.
     fn end_calls(&mut self, now: Instant, outage: Outage, jobs: &mut Jobs) {

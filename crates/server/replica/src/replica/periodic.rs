@@ -24,7 +24,8 @@ pub(super) const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// A leader hands over if its state machine has made no progress for this long. Longer than for the
 /// log's disk, because an entry may take equally long on every node.
 const APPLIER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same if renewals wait, and another voter is ahead. Holders would otherwise give up their locks.
+/// A stalled leader hands over after this time if renewals wait, and another voter is ahead.
+/// Holders would otherwise give up their locks.
 const RENEWAL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The founding and registrations are proposed again after this time.
 const REGISTRATION_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,29 +36,11 @@ impl Replica {
     pub(super) fn run_periodic_tasks(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         self.update_outage(now, jobs);
         self.end_reservations(now);
-        let is_overdue = |since: &mut Instant| now.since(*since) >= PARKED_RENEWAL_INTERVAL;
-        if self.service.unrenewed_since.take_if(is_overdue).is_some() {
-            self.redirect_unrenewed_waiters(now, jobs);
-        }
-        for session in self.calls.renewals(now, PARKED_RENEWAL_INTERVAL) {
-            self.service.unrenewed_since.get_or_insert(now);
-            let sequence = self.calls.internal_sequence();
-            let deadline = now.after(PARKED_RENEWAL_INTERVAL);
-            let kind = CallKind::Renew { session };
-            let slot = SlotId::NONE;
-            self.calls.insert(now, Call { sequence, deadline, slot, kind });
-        }
+        self.renew_parked_sessions(now, jobs);
         self.propose_registration(now, time, jobs);
         self.check_applier_stall(now, jobs);
         self.check_learner(now, jobs);
-        if let Some(leader) = self.status.leader {
-            let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
-            let since = self.service.far_behind_since.unwrap_or(now);
-            self.service.far_behind_since =
-                (is_far && leader != self.config.raft.id).then_some(since);
-            let is_stalled = self.service.outage.is_some() && !self.has_failed();
-            self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
-        }
+        self.update_lag(now);
         self.follow_roster(now, time, jobs);
         self.expire_space_reports(now);
         if self.lessor.leading() {
@@ -71,6 +54,32 @@ impl Replica {
         }
     }
 
+    /// Renews the sessions of parked calls, or redirects the calls if no renewal was answered.
+    fn renew_parked_sessions(&mut self, now: Instant, jobs: &mut Jobs) {
+        let is_overdue = |since: &mut Instant| now.since(*since) >= PARKED_RENEWAL_INTERVAL;
+        if self.service.unrenewed_since.take_if(is_overdue).is_some() {
+            self.redirect_unrenewed_waiters(now, jobs);
+        }
+        for session in self.calls.renewals(now, PARKED_RENEWAL_INTERVAL) {
+            self.service.unrenewed_since.get_or_insert(now);
+            let sequence = self.calls.internal_sequence();
+            let deadline = now.after(PARKED_RENEWAL_INTERVAL);
+            let kind = CallKind::Renew { session };
+            let slot = SlotId::NONE;
+            self.calls.insert(now, Call { sequence, deadline, slot, kind });
+        }
+    }
+
+    /// Decides whether this follower is too far behind to accept commands.
+    fn update_lag(&mut self, now: Instant) {
+        let Some(leader) = self.status.leader else { return };
+        let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
+        let since = self.service.far_behind_since.unwrap_or(now);
+        self.service.far_behind_since = (is_far && leader != self.config.raft.id).then_some(since);
+        let is_stalled = self.service.outage.is_some() && !self.has_failed();
+        self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
+    }
+
     /// A leader whose state machine makes no progress hands over, like one whose disk stalled (rule
     /// 21). If no node takes over, it keeps leading and tries again later.
     fn check_applier_stall(&mut self, now: Instant, jobs: &mut Jobs) {
@@ -81,7 +90,7 @@ impl Replica {
         let stalled = now.since(self.applier_progress_at);
         let delays_renewals =
             stalled >= RENEWAL_STALL_TIMEOUT && !self.confirmed_renewals.is_empty();
-        let target = delays_renewals.then(|| self.find_voter_ahead(now, jobs)).flatten();
+        let target = if delays_renewals { self.find_voter_ahead(now, jobs) } else { None };
         if target.is_some() || stalled >= APPLIER_STALL_TIMEOUT {
             self.applier_progress_at = now;
             tracing::warn!("the state machine stalled: transferring leadership");
@@ -126,6 +135,11 @@ impl Replica {
         for session in self.calls.queued_renewals() {
             self.lessor.extend_until(session, now.after(self.config.raft.heartbeat_interval));
         }
+        self.propose_expiries(now, time, jobs);
+        self.propose_checkpoints(now, time, jobs);
+    }
+
+    fn propose_expiries(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let expired = self.lessor.expire(now, SESSIONS_PER_ENTRY_MAX);
         if !expired.is_empty() {
             let sessions = expired.iter().map(|(session, epoch)| ExpiredSession {
@@ -142,6 +156,10 @@ impl Replica {
                 expired.iter().for_each(|(session, _)| self.lessor.expiry_proposed(*session));
             }
         }
+    }
+
+    /// Records the rest of long TTLs in the log, so that an election does not restart them in full.
+    fn propose_checkpoints(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let left = self.lessor.checkpoint(now, SESSIONS_PER_ENTRY_MAX);
         if !left.is_empty() {
             let sessions = left.into_iter().map(|(session, left)| SessionCheckpoint {

@@ -23,7 +23,7 @@ macro_rules! context {
             own_id: $replica.config.raft.id,
             term: $replica.status.term,
             applied: $replica.applied,
-            origin: $replica.raft.stored().0,
+            origin: $replica.raft.stored().origin,
             membership: &$replica.status.membership,
             levels: &$replica.levels,
         }

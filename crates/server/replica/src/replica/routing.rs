@@ -10,7 +10,7 @@ use crate::{
     replica::{
         Jobs, Replica,
         levels::Admission,
-        state::{Outage, Route},
+        state::{Outage, Route, RoutedCommand},
     },
 };
 use quorate_proto::{
@@ -80,7 +80,7 @@ impl Replica {
             let route = Route::Local { sequence };
             match kind {
                 CallKind::Propose { command, .. } => {
-                    self.collect((now, time), (route, term), command, jobs)
+                    self.collect(now, time, RoutedCommand { route, term, command }, jobs)
                 }
                 CallKind::Read => inputs.push(Input::Read { ticket: self.ticket(route) }),
                 CallKind::Renew { session } => renewals.push((session, route)),
@@ -148,7 +148,7 @@ impl Replica {
                 }
                 CallKind::Transfer { target } => {
                     if batch.transfer_sequence != 0 {
-                        continue; // One a message; the next goes with the next batch.
+                        continue; // A message holds one transfer, so this one stays queued.
                     }
                     batch.transfer_sequence = sequence;
                     batch.transfer_target = target.map_or(0, NodeId::value);
@@ -192,7 +192,7 @@ impl Replica {
                     continue;
                 }
             }
-            self.collect((now, time), (route, term), command, jobs);
+            self.collect(now, time, RoutedCommand { route, term, command }, jobs);
         }
         let term = Term::ZERO;
         for ReadIndex { sequence, term: theirs } in request.reads {
@@ -228,7 +228,7 @@ impl Replica {
     ) {
         for Answer { sequence, result, expected_term, read_term } in response.answers {
             if !self.calls.awaits(sequence, from, Term::new(expected_term)) {
-                continue; // To an attempt that was given up.
+                continue; // The response belongs to an abandoned attempt.
             }
             let reply = match result {
                 Some(answer::Result::Accepted(_)) => {
@@ -465,7 +465,8 @@ impl Replica {
         {
             self.service.unrenewed_since = None;
         }
-        if is_internal(sequence) && matches!(reply, Reply::Refused(_)) && self.is_own(sequence) {
+        if is_internal(sequence) && matches!(reply, Reply::Refused(_)) && self.is_proposal(sequence)
+        {
             // The node's own commands are proposed until they are applied.
             self.calls.queue_again(sequence);
             self.retry_at = self.retry_at.min(self.woken_at.after(FORWARD_RETRY_DELAY));
@@ -482,7 +483,7 @@ impl Replica {
         calls.chain(routes.map(|route| format!("without an outcome: {route:?}"))).collect()
     }
 
-    fn is_own(&self, sequence: u64) -> bool {
+    fn is_proposal(&self, sequence: u64) -> bool {
         let call = self.calls.call(sequence);
         call.is_some_and(|call| matches!(call.kind, CallKind::Propose { .. }))
     }

@@ -28,7 +28,8 @@ pub struct Replica {
     pub(super) raft: Raft,
     pub(super) status: Status,
     pub(super) held: VecDeque<Held>,
-    pub(super) persisted: (HardMark, LogMark),
+    pub(super) persisted_hard: HardMark,
+    pub(super) persisted_log: LogMark,
     pub(super) calls: Calls,
     pub(super) routes: BTreeMap<Ticket, Route>,
     pub(super) next_ticket: u64,
@@ -105,7 +106,7 @@ pub(super) struct Deferral {
     pub(super) is_feed_idle: bool,
     /// The earliest time at which the node defers again.
     pub(super) from: Instant,
-    /// What the core knows.
+    /// The value of the last `Input::DeferCommits`.
     pub(super) is_on: bool,
 }
 
@@ -135,7 +136,7 @@ pub(super) struct Purge {
     pub(super) number: u64,
     /// The number of the log's last wipe.
     pub(super) wipe: u64,
-    /// Whether that is for an erasure, and not only for damage.
+    /// Whether that wipe is for an erasure, and not only for damage.
     pub(super) is_erasure: bool,
     /// Whether the log has damage, which the running or the next wipe deletes.
     pub(super) repairs_log: bool,
@@ -268,4 +269,13 @@ pub(super) struct Batch {
     pub(super) term: Term,
     pub(super) commands: Vec<(Ticket, bytes::Bytes)>,
     pub(super) bytes: usize,
+}
+
+/// A command for the next batch.
+#[derive(Debug)]
+pub(super) struct RoutedCommand {
+    pub(super) route: Route,
+    /// The term in which this node is expected to lead.
+    pub(super) term: Term,
+    pub(super) command: bytes::Bytes,
 }

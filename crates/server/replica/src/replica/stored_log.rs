@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::log_compactor::CATCH_UP_FACTOR;
-use quorate_raft::{Append, Need, Restored};
+use quorate_raft::{Append, Need, Restored, StoredRange};
 use quorate_types::LogIndex;
 
 /// The sizes of appends are merged into runs of this many bytes.
@@ -51,7 +51,7 @@ impl StoredLog {
         match self.runs.back_mut() {
             Some((last, size)) if *size < RUN_BYTES || index <= *last => {
                 *last = index.max(*last);
-                *size = *size + bytes as u64;
+                *size += bytes as u64;
             }
             _ => self.runs.push_back((index, bytes as u64)),
         }
@@ -63,15 +63,16 @@ impl StoredLog {
         self.runs.range(end(after.min(through))..end(through)).map(|&(_, bytes)| bytes).sum()
     }
 
-    /// The last index to remove from the disk. The entries after `origin` and up to `evicted` are only
-    /// there; `headroom` is a new measurement of the disk. Repairs replay the entries after `base`.
+    /// The last index to remove from the disk. `headroom` is a new measurement of the disk.
+    /// Repairs replay the entries after `base`.
     pub(super) fn cut(
         &mut self,
-        (origin, evicted): (LogIndex, LogIndex),
+        stored: StoredRange,
         needs: &[(LogIndex, Need)],
         base: Option<LogIndex>,
         headroom: Option<i64>,
     ) -> LogIndex {
+        let StoredRange { origin, evicted } = stored;
         if let Some(headroom) = headroom {
             self.capacity = self.between(origin, evicted).saturating_add_signed(headroom);
         }
@@ -121,7 +122,7 @@ mod tests {
     /// The cut if a member has the entries up to 5.
     fn cut(log: &mut StoredLog, evicted: u64, need: Need, headroom: Option<i64>) -> u64 {
         log.cut(
-            (LogIndex::ZERO, LogIndex::new(evicted)),
+            StoredRange { origin: LogIndex::ZERO, evicted: LogIndex::new(evicted) },
             &[(LogIndex::new(5), need)],
             None,
             headroom,
@@ -151,7 +152,8 @@ mod tests {
     #[test]
     fn the_log_after_the_base_of_repairs_is_kept_within_the_limit() {
         for (evicted, expected) in [(3, 3), (14, 5), (15, 15)] {
-            let (mut log, stored) = (log(), (LogIndex::ZERO, LogIndex::new(evicted)));
+            let mut log = log();
+            let stored = StoredRange { origin: LogIndex::ZERO, evicted: LogIndex::new(evicted) };
             assert_eq!(log.cut(stored, &[], Some(LogIndex::new(5)), None).value(), expected);
             assert_eq!(log.bytes(), 0, "no member lags");
         }

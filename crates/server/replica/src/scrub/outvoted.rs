@@ -46,7 +46,8 @@ impl Differences {
     /// Adds the differences between a view and the majority's block that begins at `start`.
     fn compare(
         &mut self,
-        (index, view): (LogIndex, &View),
+        index: LogIndex,
+        view: &View,
         start: &Bytes,
         block: ScrubStepResponse,
     ) -> Result<(), StoreError> {
@@ -215,7 +216,7 @@ async fn find_differences(
                 let view = view.clone();
                 let start = start.clone();
                 let compare =
-                    move || differences.compare((index, &view), &start, rows).map(|()| differences);
+                    move || differences.compare(index, &view, &start, rows).map(|()| differences);
                 differences = blocking(compare).await?.map_err(|error| error.to_string())?;
             }
             if block.next.is_empty() {
@@ -254,7 +255,7 @@ mod tests {
         loop {
             let block = majority.scrub_block(&start, true).unwrap();
             let next = block.next.clone();
-            differences.compare((LogIndex::new(7), own), &start, block).unwrap();
+            differences.compare(LogIndex::new(7), own, &start, block).unwrap();
             if next.is_empty() {
                 return differences;
             }

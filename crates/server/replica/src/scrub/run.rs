@@ -176,8 +176,7 @@ pub(super) struct Scrub<'a, P> {
 impl<'a, P: ScrubPeers> Scrub<'a, P> {
     pub(super) async fn begin(node: &'a Handle, peers: &'a Arc<P>) -> Result<Self, Refusal> {
         node.read_barrier(Some(Instant::now() + MARKER_TIMEOUT)).await?;
-        let began =
-            node.read_intact(None, || node.view().head().map_err(crate::to_refusal)).await?;
+        let began = node.read(None, |view| view.head()).await?;
         let mut members = began.membership.members();
         members.retain(|&member| !node.directory().is_removed(member));
         Ok(Self {

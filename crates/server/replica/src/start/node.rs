@@ -1,4 +1,6 @@
 //! Starts a node from its data directory, and stops it.
+//!
+//! A start reads a checkpoint, the log after it and the remembered requests, but no keys or events.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -32,9 +34,11 @@ use crate::{
         disk_guard,
         driver::Driver,
         inputs::Inputs,
-        log_reader, repairer,
+        log_reader,
+        parts::Parts,
+        repairer,
         scrub_state::ScrubState,
-        shared::{DriverInput, IndexLimit, NodeShared},
+        shared::{ApplierJob, DriverInput, IndexLimit, NodeShared},
         wal_writer::{self, WalJobs},
     },
 };
@@ -42,7 +46,7 @@ use quorate_metrics::Metrics;
 use quorate_proto::{cluster::v1::NodeStatus, command::v1::RegisterMember};
 use quorate_raft::{Append, Config, HardMark, LogMark, LogStart, Restored};
 use quorate_runtime::Clock;
-use quorate_state_machine::{Head, Machine};
+use quorate_state_machine::{Head, Machine, MachineConfig};
 use quorate_storage::{DataDir, Loaded, RecoveredLog, Wal, WalOptions};
 use quorate_types::NodeId;
 
@@ -163,14 +167,37 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let (mut wal, recovered, repaired) =
         data.open_wal_repairing(wal_options, loaded, LogStart { index, term, time })?;
     if let Some(damage) = &repaired {
-        let damage = quorate_storage::without_advice(damage);
+        let damage = damage.without_advice();
         tracing::warn!(damage, "repaired the log: the state contains its damaged entries");
     }
     let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
 
     let (applier_queue, applier_jobs) = mpsc::channel();
-    let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
-    let (log_reader, log_reads) = mpsc::channel();
+    let shared = share(directory, data, tuning, metrics, &machine, &wal, applier_queue);
+    if repaired.is_some() {
+        shared.record_repair("log");
+    }
+    shared.measure_index();
+    shared.record_draft(machine.feature_level());
+    let parts = assemble(shared, machine, config, wal, restored, transport, applier_jobs)?;
+
+    #[cfg(feature = "simulated")]
+    if quorate_runtime::simulated::is_on() {
+        return Ok(spawn_stepped(parts));
+    }
+    spawn_threads(parts, &consensus)
+}
+
+/// Creates the state that the threads and handles of a node share.
+fn share(
+    directory: Arc<Directory>,
+    data: DataDir,
+    tuning: Tuning,
+    metrics: Metrics,
+    machine: &Machine,
+    wal: &Wal,
+    applier: mpsc::Sender<ApplierJob>,
+) -> Arc<NodeShared> {
     let feed = Feed::new(feed_head(machine.head()));
     let boot = quorate_runtime::seed();
     let shared = Arc::new(NodeShared {
@@ -193,7 +220,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         holds_log: AtomicBool::new(false),
         snapshot_space: Mutex::default(),
         driver: Inputs::default(),
-        applier: applier_queue.clone(),
+        applier,
         sequence: AtomicU64::new(first_sequence(boot)),
         open_calls: AtomicUsize::new(0),
         waiters: AtomicUsize::new(0),
@@ -230,14 +257,24 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
             shared.send(Event::Awaited(true));
         }
     });
-    if repaired.is_some() {
-        shared.record_repair("log");
-    }
-    shared.measure_index();
-    shared.record_draft(machine.feature_level());
+    shared
+}
+
+/// Recovers the replica, and connects its driver to the applier, the log and the repair worker.
+fn assemble(
+    shared: Arc<NodeShared>,
+    machine: Machine,
+    config: MachineConfig,
+    wal: Wal,
+    restored: Restored,
+    transport: Arc<dyn Transport>,
+    applier_jobs: mpsc::Receiver<ApplierJob>,
+) -> Result<Parts, Error> {
+    let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
+    let (log_reader, log_reads) = mpsc::channel();
     let bases = Arc::new(Bases::new(Arc::clone(machine.store()), RepairLimits::default()));
     shared.send(Event::Repair(bases.report()));
-    let mut worker = Worker::new(Arc::clone(&bases), config.clone(), RepairLimits::default());
+    let worker = Worker::new(Arc::clone(&bases), config.clone(), RepairLimits::default());
     let (repairer, worker_jobs) = mpsc::channel();
     let mut applier = Applier {
         machine,
@@ -255,7 +292,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         transport,
         wal: wal_jobs,
         log_reader,
-        applier: applier_queue,
+        applier: shared.applier.clone(),
         repairer,
         damage: Vec::new(),
         disk: Disk::default(),
@@ -266,27 +303,41 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         taken: Vec::new(),
         persisting: Vec::new(),
     };
+    Ok(Parts {
+        driver,
+        wal,
+        wal_inputs,
+        log_reads,
+        applier,
+        applier_jobs,
+        worker,
+        worker_jobs,
+        shared,
+    })
+}
 
-    #[cfg(feature = "simulated")]
-    if quorate_runtime::simulated::is_on() {
-        let fatal = shared.fatal.subscribe();
-        let parts = crate::threads::stepped::Parts {
-            driver,
-            wal,
-            wal_inputs,
-            log_reads,
-            applier,
-            applier_jobs,
-            worker,
-            worker_jobs,
-            shared: Arc::clone(&shared),
-        };
-        let stepped = Some(crate::threads::stepped::Task::spawn(parts));
-        let handle = Handle { shared };
-        let threads = Vec::new();
-        let tasks = Vec::new();
-        return Ok(Running { handle, fatal, threads, tasks, guard: None, stepped });
-    }
+/// Runs all parts in one task, for a simulation.
+#[cfg(feature = "simulated")]
+fn spawn_stepped(parts: Parts) -> Running {
+    let handle = Handle { shared: Arc::clone(&parts.shared) };
+    let fatal = parts.shared.fatal.subscribe();
+    let stepped = Some(crate::threads::stepped::Task::spawn(parts));
+    Running { handle, fatal, threads: Vec::new(), tasks: Vec::new(), guard: None, stepped }
+}
+
+/// Runs the driver on the `consensus` runtime, and each other part on a thread of its own.
+fn spawn_threads(parts: Parts, consensus: &tokio::runtime::Handle) -> Result<Running, Error> {
+    let Parts {
+        driver,
+        wal,
+        wal_inputs,
+        log_reads,
+        applier,
+        applier_jobs,
+        mut worker,
+        worker_jobs,
+        shared,
+    } = parts;
     let id = shared.directory.node_id;
     let writer = Arc::clone(&shared);
     let watched = Arc::clone(&shared);
@@ -382,7 +433,7 @@ pub fn restore(
         entries = vec![founding::entry(start, &membership)];
     }
     if founds || !known {
-        let first = entries.first().filter(|_| founds);
+        let first = if founds { entries.first() } else { None };
         let (term, index) = first.map_or((start.term, start.index), |e| (e.term, e.index));
         if hard.term < term {
             hard.term = term;

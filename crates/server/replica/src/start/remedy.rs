@@ -18,7 +18,9 @@ impl Remedy {
     #[must_use]
     pub fn of(error: &Error) -> Option<Self> {
         match error {
-            Error::Gap { .. } => Some(Self::CopyState),
+            Error::Gap { .. } | Error::Storage(storage::Error::DamagedState(_)) => {
+                Some(Self::CopyState)
+            }
             Error::Store(error) | Error::Storage(storage::Error::Store(error)) => {
                 error.is_corruption().then_some(Self::CopyState)
             }

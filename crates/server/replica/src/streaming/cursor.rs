@@ -86,13 +86,17 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Runs `core` while `head` changes. The end of the feed counts as the live end.
     #[must_use]
     pub fn new(core: CursorCore<S>, head: impl Into<HeadReceiver>) -> Self {
-        let head = head.into();
-        let reader = None;
-        let node = None;
-        let confirming = None;
-        let report_at = None;
-        let demand = None;
-        Self { core, head, reader, node, confirming, report_at, demand, memory: None, held: None }
+        Self {
+            core,
+            head: head.into(),
+            reader: None,
+            node: None,
+            confirming: None,
+            report_at: None,
+            demand: None,
+            memory: None,
+            held: None,
+        }
     }
 
     /// Runs `core` on a node. A quorum confirms the live end, and the reader's position is included
@@ -205,7 +209,9 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
 
     /// Waits for the memory for one update that is read from the state.
     async fn acquire_memory(&mut self) {
-        if let (None, Some(memory)) = (&self.held, &self.memory) {
+        if self.held.is_none()
+            && let Some(memory) = &self.memory
+        {
             // A reader that merges cursors takes nothing from the others until this revision is
             // complete, so they would never release their memory.
             let is_awaited = self.demand.is_some() && S::splits_step(self.core.read_position());
@@ -259,11 +265,14 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
             }
         };
         let changed = async {
-            let Some(sleeper) = self.core.sleeper().filter(|_| !needs_report) else {
+            let sleeper = if needs_report { None } else { self.core.sleeper() };
+            let Some(sleeper) = sleeper else {
                 return self.head.changed().await;
             };
             // A reader that sleeps does not lag.
-            self.reader.iter().for_each(|reader| reader.at(u64::MAX));
+            if let Some(reader) = &self.reader {
+                reader.at(u64::MAX);
+            }
             sleeper.woken().await;
             Ok(())
         };
@@ -310,7 +319,7 @@ pub async fn catch_up<T: Send + 'static>(
     node: &Handle,
     attempt: impl FnOnce() -> Result<T, Error> + Clone + Send + Sync + 'static,
 ) -> Result<T, Refusal> {
-    node.run_intact(None, || read(attempt.clone())).await
+    node.retry_after_repair(None, || read(attempt.clone())).await
 }
 
 async fn read<T: Send + 'static>(

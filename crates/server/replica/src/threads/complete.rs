@@ -96,13 +96,16 @@ pub fn complete(
         }
         let cancellation = revocation(&outcome, origin);
         let delivered = callers.settle(origin.sequence, outcome);
-        if let (Some(cancellation), false) = (cancellation, delivered) {
+        if !delivered && let Some(cancellation) = cancellation {
             report.undelivered.push((origin.sequence, cancellation));
         }
     }
-    let parked = applied.parked.into_iter().filter(|(origin, _)| ours(origin));
-    let parked = parked.inspect(|(origin, _)| callers.park(origin.sequence));
-    report.parked = parked.map(|(origin, session)| (origin.sequence, session)).collect();
+    for (origin, session) in applied.parked {
+        if ours(&origin) {
+            callers.park(origin.sequence);
+            report.parked.push((origin.sequence, session));
+        }
+    }
     report
 }
 

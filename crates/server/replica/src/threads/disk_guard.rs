@@ -76,7 +76,7 @@ pub(crate) fn run(shared: &Arc<NodeShared>, log: LogReader, stop: &Receiver<()>)
                     shared.send(Event::EventLimit(events));
                 }
                 shared.space.events_need.store(guard.events_need(), Relaxed);
-                publish_events(shared, (free, guard.events_need()), events);
+                publish_events(shared, free, guard.events_need(), events);
                 // The end of a shortage is reported only once, so the event must not be lost.
                 if publish(shared, free, shortage) || reports_limit {
                     shared.send(Event::Space(shortage));
@@ -123,7 +123,7 @@ fn reusable(shared: &NodeShared) -> u64 {
 
 /// Stores whether this node's disk stops events, and logs a change. The leader ignores that of a
 /// learner, and that of a voter that waits for space to catch up.
-fn publish_events(shared: &NodeShared, (free, needed): (u64, u64), limit: Option<EventLimit>) {
+fn publish_events(shared: &NodeShared, free: u64, needed: u64, limit: Option<EventLimit>) {
     let rejects = limit.is_some_and(|limit| limit.spare == 0)
         && shared.space.catch_up_needs() == 0
         && lock(&shared.status).membership.is_voter(shared.directory.node_id);

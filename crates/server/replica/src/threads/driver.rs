@@ -252,6 +252,11 @@ impl Driver {
         if let Some(diverged) = jobs.diverged {
             self.shared.fail(divergence_message(diverged));
         }
+        self.publish_progress(jobs.role_changed);
+    }
+
+    /// Publishes the state of the log after a turn, and notifies watchers of a new role or lag.
+    fn publish_progress(&self, role_changed: bool) {
         let purged = self.replica.purged_entries().next();
         let first_purged = purged.map_or(u64::MAX, |first| first.index.value());
         self.shared.first_purged.store(first_purged, Relaxed);
@@ -268,14 +273,16 @@ impl Driver {
             (true, false) => tracing::info!("caught up with the leader"),
             _ => {}
         }
-        if jobs.role_changed || was_far != is_far {
+        if role_changed || was_far != is_far {
             self.publish_status();
         }
     }
 
     fn execute_repairs(&mut self, jobs: RepairJobs) {
         // The status comes first, because it admits the snapshot that a message asks for.
-        jobs.status.into_iter().for_each(|status| self.shared.publish_repair(status));
+        if let Some(status) = jobs.status {
+            self.shared.publish_repair(status);
+        }
         for (to, message) in jobs.messages {
             self.transport.send_repair(to, message);
         }
@@ -305,12 +312,13 @@ impl Driver {
         self.shared.metrics.set_cannot_commit(outage == Some(Outage::CannotCommit));
         self.shared.outage.send_replace(outage.map(|outage| {
             let refusal = self.replica.outage_refusal(outage);
-            let leader =
-                self.replica.status().leader.filter(|_| refusal.reason() == Reason::NotLeader);
-            match leader.and_then(|leader| self.shared.directory.client_address_of(leader)) {
-                Some(address) => (outage, refusal.with("leader_address", address)),
-                None => (outage, refusal),
+            if refusal.reason() == Reason::NotLeader
+                && let Some(leader) = self.replica.status().leader
+                && let Some(address) = self.shared.directory.client_address_of(leader)
+            {
+                return (outage, refusal.with("leader_address", address));
             }
+            (outage, refusal)
         }));
         changed
     }
@@ -438,7 +446,7 @@ impl Driver {
 
 /// The committed entries from an index on. Their payloads are shared, not copied.
 fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
-    let evicted = replica.raft().stored().1;
+    let evicted = replica.raft().stored().evicted;
     let commit = replica.status().commit;
     let mut bytes = 0;
     let is_wanted = |entry: &&Entry| {

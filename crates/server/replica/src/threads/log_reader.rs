@@ -5,7 +5,7 @@
 
 use crate::{replica::Event, threads::shared::NodeShared};
 use quorate_raft::ReadLog;
-use quorate_storage::{Error, without_advice};
+use quorate_storage::Error;
 use quorate_types::{LogIndex, lock};
 
 /// Executes a read and reports its result.
@@ -29,7 +29,7 @@ impl NodeShared {
             return;
         }
         self.metrics.record_log_read_failure();
-        tracing::warn!(error = without_advice(error), "cannot read old entries from the log");
+        tracing::warn!(error = error.without_advice(), "cannot read old entries from the log");
         if error.is_damage() {
             self.send(Event::LogDamaged);
         }

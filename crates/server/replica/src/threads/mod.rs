@@ -8,6 +8,7 @@ pub(crate) mod driver;
 mod index_limit;
 pub(crate) mod inputs;
 pub(crate) mod log_reader;
+pub(crate) mod parts;
 pub(crate) mod repairer;
 pub(crate) mod scrub_state;
 pub(crate) mod shared;

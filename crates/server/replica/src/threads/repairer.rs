@@ -19,7 +19,8 @@ pub(crate) fn execute(worker: &mut Worker, job: WorkerJob, shared: &NodeShared) 
             .ok()
     };
     match worker.execute(job, &read_log) {
-        Ok(event) => event.into_iter().for_each(|event| shared.send(Event::Repair(event))),
+        Ok(Some(event)) => shared.send(Event::Repair(event)),
+        Ok(None) => {}
         Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
     }
 }
@@ -55,11 +56,14 @@ impl NodeShared {
     /// If it is meant for a repair that cannot use it.
     pub(crate) fn needs_snapshot(&self, leader: NodeId, index: LogIndex) -> Result<bool, String> {
         let applied = self.feed.head().index;
-        match leader.is_zero() {
-            false => Ok(index > applied),
-            true if index >= applied && self.repair.borrow().wants_snapshot => Ok(true),
-            true => Err("the repair no longer waits for this snapshot".to_owned()),
+        if !leader.is_zero() {
+            return Ok(index > applied);
         }
+        // The snapshot of a repair names no leader.
+        if index >= applied && self.repair.borrow().wants_snapshot {
+            return Ok(true);
+        }
+        Err("the repair no longer waits for this snapshot".to_owned())
     }
 
     pub(crate) fn publish_repair(&self, status: RepairStatus) {

@@ -114,7 +114,8 @@ pub(crate) struct IndexLimit {
 
 impl IndexLimit {
     pub(crate) fn is_reached(&self) -> bool {
-        (1..self.bytes.load(Ordering::Relaxed)).contains(&self.max.load(Ordering::Relaxed))
+        let max = self.max.load(Ordering::Relaxed);
+        max > 0 && self.bytes.load(Ordering::Relaxed) > max
     }
 }
 
@@ -137,7 +138,7 @@ pub(crate) struct NodeShared {
     pub(crate) sync_began_ns: AtomicU64,
     /// The duration of the last sync of the log.
     pub(crate) last_sync_ns: AtomicU64,
-    /// Its rows must be read through [`NodeShared::view`].
+    /// The state's store. Its rows must be read through [`NodeShared::view`].
     pub(crate) store: ArcSwap<Arc<dyn Store>>,
     /// The incremental snapshot that is being merged into the store.
     pub(crate) merging: RwLock<Option<Delta>>,
@@ -278,9 +279,10 @@ impl NodeShared {
         (millis > 0).then(|| core::time::Duration::from_millis(millis))
     }
 
-    /// Only the leader reports it.
+    /// The jump of the clocks for the status. Only the leader reports one.
     fn own_clock_jump(&self) -> Option<core::time::Duration> {
-        self.clock_jump().filter(|_| lock(&self.status).role == RoleKind::Leader)
+        let jump = self.clock_jump()?;
+        if lock(&self.status).role == RoleKind::Leader { Some(jump) } else { None }
     }
 
     /// Conditions that an operator should handle.
@@ -304,14 +306,13 @@ impl NodeShared {
         if let Some(failure) = &*self.apply_failure.load() {
             return Some(failure.to_string());
         }
-        let stranger = (!self.directory.may_vote())
-            .then_some("may not vote before its first contact with the other members");
-        let outage = self.outage.borrow().as_ref().map(|(outage, _)| outage.to_string());
-        let is_far = self.is_far_behind.load(Ordering::Relaxed);
-        stranger
-            .map(str::to_owned)
-            .or(outage)
-            .or_else(|| is_far.then(|| "is far behind the leader".to_owned()))
+        if !self.directory.may_vote() {
+            return Some("may not vote before its first contact with the other members".to_owned());
+        }
+        if let Some((outage, _)) = &*self.outage.borrow() {
+            return Some(outage.to_string());
+        }
+        self.is_far_behind.load(Ordering::Relaxed).then(|| "is far behind the leader".to_owned())
     }
 
     /// The status of this node.

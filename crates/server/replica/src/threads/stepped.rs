@@ -5,38 +5,21 @@
 //! same turns as their threads, until none has work. A sync takes no simulated time, and there is
 //! no disk guard.
 
-use std::sync::{Arc, mpsc::Receiver};
-
 use tokio::{task::JoinHandle, time::interval};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     replica::Event,
     threads::{
-        applier::Applier,
-        driver::Driver,
-        shared::{ApplierJob, DriverInput, NodeShared},
-        wal_writer::{self, WalJobs},
+        parts::Parts,
+        shared::{DriverInput, NodeShared},
+        wal_writer,
     },
 };
-use quorate_storage::Wal;
 use quorate_types::Duration;
 
 /// The interval at which the task polls for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// What the threads of a node own.
-pub(crate) struct Parts {
-    pub(crate) driver: Driver,
-    pub(crate) wal: Wal,
-    pub(crate) wal_inputs: Receiver<WalJobs>,
-    pub(crate) log_reads: Receiver<quorate_raft::ReadLog>,
-    pub(crate) applier: Applier,
-    pub(crate) applier_jobs: Receiver<ApplierJob>,
-    pub(crate) worker: crate::repair::Worker,
-    pub(crate) worker_jobs: Receiver<crate::repair::WorkerJob>,
-    pub(crate) shared: Arc<NodeShared>,
-}
 
 /// The task. Dropping it ends the node as a crash would.
 #[derive(Debug)]

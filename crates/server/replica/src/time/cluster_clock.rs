@@ -21,13 +21,14 @@ const SET_BACK_DELAY: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug)]
 struct Jump {
     size: Duration,
-    /// How long it had lasted at a local time.
-    age: (Duration, Instant),
+    /// How long the jump had lasted at `seen_at`.
+    age_when_seen: Duration,
+    seen_at: Instant,
 }
 
 impl Jump {
     fn age(self, now: Instant) -> Duration {
-        self.age.0.saturating_add(now.since(self.age.1))
+        self.age_when_seen.saturating_add(now.since(self.seen_at))
     }
 }
 
@@ -38,8 +39,9 @@ pub(crate) struct ClusterClock {
     delay: Duration,
     /// The time of day at a local time.
     reading: Option<(LogTime, Instant)>,
-    /// The sum of the recent steps forward, at a local time.
-    steps: (Duration, Instant),
+    /// The sum of the recent steps forward, as of `stepped_at`.
+    steps: Duration,
+    stepped_at: Instant,
     /// Since when all samples were behind.
     behind_since: Option<Instant>,
     jump: Option<Jump>,
@@ -72,7 +74,8 @@ impl ClusterClock {
     pub(crate) fn observe(
         &mut self,
         now: Instant,
-        (clocks, logged): (LogTime, LogTime),
+        clocks: LogTime,
+        logged: LogTime,
         is_certain: bool,
     ) {
         let Some(expected) = self.read(now) else {
@@ -89,7 +92,7 @@ impl ClusterClock {
         }
         // A further jump must not profit from the age of an earlier one.
         let known = self.jump.filter(|jump| jump.size.abs_diff(size) <= JUMP_MIN);
-        let jump = known.unwrap_or(Jump { size, age: (Duration::ZERO, now) });
+        let jump = known.unwrap_or(Jump { size, age_when_seen: Duration::ZERO, seen_at: now });
         if jump.age(now) >= self.delay {
             return self.accept(now, clocks);
         }
@@ -119,7 +122,8 @@ impl ClusterClock {
             *self = Self::new(self.delay);
             return;
         }
-        self.jump = (!size.is_zero()).then_some(Jump { size, age: (jump_age, now) });
+        self.jump =
+            (!size.is_zero()).then_some(Jump { size, age_when_seen: jump_age, seen_at: now });
         self.follow(now, time);
     }
 
@@ -136,7 +140,7 @@ impl ClusterClock {
     }
 
     fn recent_steps(&self, now: Instant) -> Duration {
-        self.steps.0.saturating_sub(now.since(self.steps.1) / DECAY_FACTOR)
+        self.steps.saturating_sub(now.since(self.stepped_at) / DECAY_FACTOR)
     }
 
     fn follow(&mut self, now: Instant, sample: LogTime) {
@@ -147,11 +151,13 @@ impl ClusterClock {
             if now.since(*self.behind_since.get_or_insert(now)) < SET_BACK_DELAY {
                 return;
             }
-            self.steps = (self.recent_steps(now).saturating_sub(back), now);
+            self.steps = self.recent_steps(now).saturating_sub(back);
+            self.stepped_at = now;
         } else if forward > DEVIATION_MAX {
             // A larger sum means that the leader has accepted a jump.
             let sum = self.recent_steps(now).saturating_add(forward);
-            self.steps = (if sum > JUMP_MIN { Duration::ZERO } else { sum }, now);
+            self.steps = if sum > JUMP_MIN { Duration::ZERO } else { sum };
+            self.stepped_at = now;
         }
         // A reading that confirms itself would lose a fraction of a millisecond each time.
         if self.read(now) != Some(sample) {
@@ -183,7 +189,7 @@ mod tests {
     fn lead(clock: &mut ClusterClock, seconds: u64, ahead: i64) -> i64 {
         let truth = START + seconds;
         let clocks = LogTime::from_millis(1_000 * truth.saturating_add_signed(ahead));
-        clock.observe(at(seconds), (clocks, LogTime::ZERO), true);
+        clock.observe(at(seconds), clocks, LogTime::ZERO, true);
         (clock.limit(at(seconds), clocks).as_millis() / 1_000).cast_signed() - truth.cast_signed()
     }
 
@@ -224,9 +230,9 @@ mod tests {
         // The next one has just started, so the jump is older than its monotonic clock.
         next.hear_leader(at(1), old.report(at(HOUR - 9)));
         let clocks = |seconds| LogTime::from_millis(1_000 * (START + HOUR - 10 + 400 + seconds));
-        next.observe(at(10), (clocks(10), LogTime::ZERO), true);
+        next.observe(at(10), clocks(10), LogTime::ZERO, true);
         assert!(next.limit(at(10), clocks(10)) < clocks(10));
-        next.observe(at(11), (clocks(11), LogTime::ZERO), true);
+        next.observe(at(11), clocks(11), LogTime::ZERO, true);
         assert_eq!(next.limit(at(11), clocks(11)), clocks(11));
     }
 
@@ -252,8 +258,7 @@ mod tests {
         lead(&mut clock, 10, -90_000);
         assert_eq!(clock.read(at(10)), Some(LogTime::from_millis(1_000 * (START - 89_990))));
         let (logged, truth) = (1_000 * (START + 10), 1_000 * (START + 20));
-        let times = (LogTime::from_millis(truth), LogTime::from_millis(logged));
-        clock.observe(at(20), times, true);
-        assert_eq!(clock.read(at(20)), Some(times.0));
+        clock.observe(at(20), LogTime::from_millis(truth), LogTime::from_millis(logged), true);
+        assert_eq!(clock.read(at(20)), Some(LogTime::from_millis(truth)));
     }
 }

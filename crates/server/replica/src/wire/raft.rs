@@ -5,6 +5,7 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
+use super::error::DecodeError;
 use quorate_proto::raft::v1 as pb;
 use quorate_raft::{
     AppendRequest, AppendResponse, AppendResult, Entry, Heartbeat, HeartbeatResponse, Membership,
@@ -43,12 +44,12 @@ pub fn vote_request_to_pb(
 /// Decodes a vote request. `call` is the receiving transport's number for it.
 ///
 /// # Errors
-/// A message that states what is wrong.
+/// If the message is malformed.
 pub fn vote_request_from_pb(
     request: &pb::RequestVoteRequest,
     call: u64,
-) -> Result<VoteRequest, String> {
-    sender(request.identity.as_ref(), request.candidate_id)?;
+) -> Result<VoteRequest, DecodeError> {
+    check_sender(request.identity.as_ref(), request.candidate_id)?;
     let request = VoteRequest {
         term: Term::new(request.term),
         last_index: LogIndex::new(request.last_log_index),
@@ -164,14 +165,14 @@ pub fn heartbeat_to_pb(
 /// Decodes an append or a heartbeat.
 ///
 /// # Errors
-/// A message that states what is wrong.
-pub fn append_request_from_pb(request: &pb::AppendEntriesRequest) -> Result<Message, String> {
-    sender(request.identity.as_ref(), request.leader_id)?;
+/// If the message is malformed.
+pub fn append_request_from_pb(request: &pb::AppendEntriesRequest) -> Result<Message, DecodeError> {
+    check_sender(request.identity.as_ref(), request.leader_id)?;
     let term = Term::new(request.term);
     let commit = LogIndex::new(request.leader_commit);
     if request.heartbeat {
         if !request.entries.is_empty() {
-            return Err("a heartbeat carries no entries".to_owned());
+            return Err(DecodeError::HeartbeatWithEntries);
         }
         let needed = Needed {
             by_absent: LogIndex::new(request.needed_by_absent),
@@ -258,9 +259,11 @@ pub fn append_refusal_to_pb(identity: pb::Identity, reason: String) -> pb::Appen
 ///
 /// # Errors
 /// The peer's reason if it rejected the request entirely, or what is wrong with the response.
-pub fn append_response_from_pb(response: &pb::AppendEntriesResponse) -> Result<Message, String> {
+pub fn append_response_from_pb(
+    response: &pb::AppendEntriesResponse,
+) -> Result<Message, DecodeError> {
     if !response.reason.is_empty() {
-        return Err(response.reason.clone());
+        return Err(DecodeError::Rejected(response.reason.clone()));
     }
     let term = Term::new(response.term);
     let round = response.round;
@@ -307,9 +310,9 @@ pub fn timeout_now_to_pb(
 /// Decodes TimeoutNow.
 ///
 /// # Errors
-/// A message that states what is wrong.
-pub fn timeout_now_from_pb(request: &pb::TimeoutNowRequest) -> Result<TimeoutNow, String> {
-    sender(request.identity.as_ref(), request.leader_id)?;
+/// If the message is malformed.
+pub fn timeout_now_from_pb(request: &pb::TimeoutNowRequest) -> Result<TimeoutNow, DecodeError> {
+    check_sender(request.identity.as_ref(), request.leader_id)?;
     Ok(TimeoutNow { term: Term::new(request.term) })
 }
 
@@ -329,8 +332,8 @@ pub fn entry_to_pb(entry: &Entry) -> pb::Entry {
 /// Decodes the entry at `index`. Its payload does not keep the receive buffer in memory.
 ///
 /// # Errors
-/// A message that states what is wrong.
-pub fn entry_from_pb(index: LogIndex, entry: &pb::Entry) -> Result<Entry, String> {
+/// If the message is malformed.
+pub fn entry_from_pb(index: LogIndex, entry: &pb::Entry) -> Result<Entry, DecodeError> {
     let payload = match entry.kind() {
         pb::entry::Kind::Noop => Payload::Noop,
         pb::entry::Kind::Command if entry.data.len() < COPIED_PAYLOAD_BYTES_MAX => {
@@ -339,7 +342,7 @@ pub fn entry_from_pb(index: LogIndex, entry: &pb::Entry) -> Result<Entry, String
         pb::entry::Kind::Command => Payload::Command(entry.data.clone()),
         pb::entry::Kind::Membership => Payload::Membership(decode_membership(&entry.data)?),
         pb::entry::Kind::Unspecified => {
-            return Err(format!("entry {index} is of unknown kind {}", entry.kind));
+            return Err(DecodeError::UnknownEntryKind { index, kind: entry.kind });
         }
     };
     let term = Term::new(entry.term);
@@ -368,28 +371,28 @@ pub fn encode_membership(membership: &Membership) -> Bytes {
 ///
 /// # Errors
 /// If the version is unknown or the bytes are not exactly one membership.
-pub fn decode_membership(mut data: &[u8]) -> Result<Membership, String> {
-    const TRUNCATED: &str = "a membership ends too early";
-    let version = data.try_get_u8().map_err(|_| TRUNCATED)?;
+pub fn decode_membership(mut data: &[u8]) -> Result<Membership, DecodeError> {
+    let truncated = |_| DecodeError::MembershipTruncated;
+    let version = data.try_get_u8().map_err(truncated)?;
     if version != MEMBERSHIP_VERSION {
-        return Err(format!("a membership has the unknown version {version}"));
+        return Err(DecodeError::UnknownMembershipVersion(version));
     }
     let mut membership = Membership::default();
     for set in [&mut membership.voters, &mut membership.outgoing, &mut membership.learners] {
-        for _ in 0..data.try_get_u32().map_err(|_| TRUNCATED)? {
-            set.insert(NodeId::new(data.try_get_u64().map_err(|_| TRUNCATED)?));
+        for _ in 0..data.try_get_u32().map_err(truncated)? {
+            set.insert(NodeId::new(data.try_get_u64().map_err(truncated)?));
         }
     }
     if data.has_remaining() {
-        return Err("a membership has bytes left over".to_owned());
+        return Err(DecodeError::MembershipTooLong);
     }
     Ok(membership)
 }
 
-fn entries_from_pb(prev_index: u64, entries: &[pb::Entry]) -> Result<Vec<Entry>, String> {
+fn entries_from_pb(prev_index: u64, entries: &[pb::Entry]) -> Result<Vec<Entry>, DecodeError> {
     let count = u64::try_from(entries.len()).expect("a message is smaller than memory");
     if prev_index.checked_add(count).is_none() {
-        return Err(format!("no {count} entries follow index {prev_index}"));
+        return Err(DecodeError::IndexOverflow { prev_index, count });
     }
     let mut index = LogIndex::new(prev_index);
     entries
@@ -402,13 +405,11 @@ fn entries_from_pb(prev_index: u64, entries: &[pb::Entry]) -> Result<Vec<Entry>,
 }
 
 /// The sender that the body names must be the one in the identity.
-fn sender(identity: Option<&pb::Identity>, claimed: u64) -> Result<(), String> {
+fn check_sender(identity: Option<&pb::Identity>, claimed: u64) -> Result<(), DecodeError> {
     match identity {
         Some(identity) if identity.from_node == claimed => Ok(()),
-        Some(identity) => {
-            Err(format!("node {} sent a message as node {claimed}", identity.from_node))
-        }
-        None => Err("a message has no identity".to_owned()),
+        Some(identity) => Err(DecodeError::WrongSender { sender: identity.from_node, claimed }),
+        None => Err(DecodeError::NoIdentity),
     }
 }
 
@@ -518,7 +519,10 @@ mod tests {
         let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), &beat));
         assert_eq!(read, Ok(Message::HeartbeatResponse(beat)));
         let refused = append_refusal_to_pb(identity(), "another cluster".to_owned());
-        assert_eq!(append_response_from_pb(&refused), Err("another cluster".to_owned()));
+        assert_eq!(
+            append_response_from_pb(&refused),
+            Err(DecodeError::Rejected("another cluster".to_owned()))
+        );
 
         let vote = VoteResponse {
             committed: (LogIndex::new(3), Term::new(2)),
@@ -541,7 +545,7 @@ mod tests {
         let refuses = |change: fn(&mut pb::AppendEntriesRequest), part: &str| {
             let mut bad = good.clone();
             change(&mut bad);
-            let error = append_request_from_pb(&bad).unwrap_err();
+            let error = append_request_from_pb(&bad).unwrap_err().to_string();
             assert!(error.contains(part), "{error} does not say {part}");
         };
         refuses(|bad| bad.identity = None, "no identity");
@@ -561,9 +565,9 @@ mod tests {
         }
         let mut long = encoded.to_vec();
         long.push(0);
-        assert!(decode_membership(&long).unwrap_err().contains("left over"));
+        assert!(decode_membership(&long).unwrap_err().to_string().contains("left over"));
         long[0] = 2;
-        assert!(decode_membership(&long).unwrap_err().contains("unknown version 2"));
+        assert!(decode_membership(&long).unwrap_err().to_string().contains("unknown version 2"));
     }
 
     #[test]

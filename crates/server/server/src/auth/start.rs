@@ -74,7 +74,7 @@ pub(crate) async fn secure(
     let public =
         |address: SocketAddr| (!address.ip().to_canonical().is_loopback()).then_some(address);
     let client = public(addresses.client);
-    let peer = public(addresses.peer).filter(|_| !has_peer_tls);
+    let peer = if has_peer_tls { None } else { public(addresses.peer) };
     let adapter = addresses.adapters().find_map(|(_, address)| public(address));
     if client.or(adapter).or(peer).is_some() {
         tokio::join!(
@@ -127,7 +127,8 @@ async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr
     let mut before = None;
     loop {
         let is_enforced = node.view().auth_head().ok().map(|head| head.mode == Mode::Enforce);
-        match (is_enforced.filter(|_| is_enforced != before), client, peer) {
+        let changed_to = if is_enforced == before { None } else { is_enforced };
+        match (changed_to, client, peer) {
             (Some(false), Some(address), _) => tracing::warn!(
                 %address,
                 "permissions are not enforced, so any client may do everything; see `quorate auth --help`"

@@ -185,7 +185,7 @@ async fn the_admin_port_shows_a_caller_exactly_the_names_that_it_may_read() {
         let principal = Principal::of(Some(header.as_bytes()), &caller);
         server
             .api
-            .check(&principal, &RequiredAccess::ADMINISTRATOR, ("test", None))
+            .check(&principal, &RequiredAccess::ADMINISTRATOR, "test", None)
             .err()
             .map(|refusal| refusal.reason())
     };

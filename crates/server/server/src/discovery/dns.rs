@@ -233,7 +233,7 @@ impl Dns {
             let _permit = permit;
             let open = |name: &str| {
                 let request = ResolveRequest { service: name.into(), ..ResolveRequest::default() };
-                match api.check_user(USER, &request, ("dns", from)) {
+                match api.check_user(USER, &request, "dns", from) {
                     Ok(_) => listings.get(&view, name),
                     // A forbidden service gets exactly the response of a missing one.
                     Err(refusal)
@@ -252,7 +252,7 @@ impl Dns {
                 if sends_away {
                     return None;
                 }
-                let found = Listings::find_ignoring_case(&view, (prefix, name), open);
+                let found = Listings::find_ignoring_case(&view, prefix, name, open);
                 found.map_err(|refusal| damage.set(Some(refusal).filter(awaits_repair))).ok()
             };
             let mut rng = Rng::new(quorate_runtime::seed());

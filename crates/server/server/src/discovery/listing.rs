@@ -42,7 +42,8 @@ impl Listings {
     /// lower case. `open` lists one spelling.
     pub(super) fn find_ignoring_case(
         view: &View,
-        (prefix, name): (&str, &str),
+        prefix: &str,
+        name: &str,
         open: impl Fn(&str) -> Result<Arc<Listing>, Refusal>,
     ) -> Result<Arc<Listing>, Refusal> {
         let lower = format!("{prefix}{name}");

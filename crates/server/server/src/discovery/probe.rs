@@ -246,9 +246,9 @@ struct FailureStreak {
 impl FailureStreak {
     /// Records a result, and returns the length. A pause of the node adds at most `step_max`.
     fn record(&mut self, is_failing: bool, now: Instant, step_max: Duration) -> Duration {
-        self.length = match self.last.filter(|_| is_failing) {
-            Some(last) => self.length + (now - last).min(step_max),
-            None => Duration::ZERO,
+        self.length = match self.last {
+            Some(last) if is_failing => self.length + (now - last).min(step_max),
+            _ => Duration::ZERO,
         };
         self.last = is_failing.then_some(now);
         self.length

@@ -15,7 +15,7 @@ pub enum ConfigError {
     Setting {
         /// The setting's name as a flag.
         setting: &'static str,
-        /// What is wrong with it.
+        /// Why the setting is refused.
         why: String,
     },
 }

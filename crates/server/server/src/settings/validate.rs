@@ -105,7 +105,8 @@ impl Config {
         let key_fetcher = KeyFetcher::new(&self.issuer_credentials)
             .or_else(|fault| refuse("--issuer-credentials", fault))?;
         let http_hosts = self.http_allowed_hosts.parse::<quorate_http::AllowedHosts>();
-        let http_hosts = http_hosts.or_else(|fault| refuse("--http-allowed-hosts", fault))?;
+        let http_hosts =
+            http_hosts.or_else(|fault| refuse("--http-allowed-hosts", fault.to_string()))?;
         let advertise = advertised("--advertise", &self.advertise)?;
         let adapters = Adapter::ALL.map(|adapter| self.adapter(adapter, tls.is_some()).transpose());
         let adapters = adapters.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
@@ -206,7 +207,7 @@ impl Config {
         match parse_duration(&self.restore_lock_wait) {
             Ok(wait) if wait <= quorate_state_machine::RESTORE_WAIT_MAX => Ok(Some(wait)),
             Ok(_) => refuse("--restore-lock-wait", "must be at most 7d"),
-            Err(fault) => refuse("--restore-lock-wait", fault),
+            Err(fault) => refuse("--restore-lock-wait", fault.to_string()),
         }
     }
 
@@ -456,7 +457,8 @@ fn advertised(setting: &'static str, text: &str) -> Result<Option<String>, Confi
         return Ok(None);
     }
     let address = with_brackets(text);
-    quorate_types::check_advertised(&address).or_else(|fault| refuse(setting, fault))?;
+    quorate_types::check_advertised(&address)
+        .or_else(|fault| refuse(setting, fault.to_string()))?;
     Ok(Some(address))
 }
 

@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
-    Error, ValidConfig, admin, assemble::Certificates, join, listeners,
+    Error, ValidConfig, admin, certificates::Certificates, join, listeners,
     start::succession::count_repair, supervisor,
 };
 use quorate_health::{Health, Options, Outcome, Thresholds};
@@ -24,7 +24,7 @@ use quorate_proto::raft::v1::{
 use quorate_replica::{start::Remedy, succession};
 use quorate_runtime::{Clock, aside, boxed};
 use quorate_state_machine::SnapshotLoader;
-use quorate_storage::{Bootstrap, DataDir, KnownMembers, without_advice};
+use quorate_storage::{Bootstrap, DataDir, KnownMembers};
 use quorate_types::{Duration, LogIndex, LogLimit, NodeId};
 
 /// The time limit for a response, and for each chunk of a state.
@@ -97,7 +97,7 @@ impl Node<'_> {
             Some(Err(error)) if !error.is_damage() => return Err(error.into()),
             Some(Err(_)) | None => Need::Successor,
         };
-        let found = without_advice(&damage);
+        let found = damage.without_advice();
         if matches!(need, Need::State(start) if start.is_zero()) {
             data.replace_lost_state(data.begin_state()?.1)?;
             tracing::warn!(damage = found, "repaired the state: the log has all entries");
@@ -189,7 +189,9 @@ impl Node<'_> {
         address: &str,
         tls: Option<&Arc<Tls>>,
     ) -> Result<(), Failure> {
-        let peer = RaftServiceClient::new(connect(address, tls).await.map_err(Failure::Transient)?);
+        let channel =
+            connect(address, tls).await.map_err(|error| Failure::Transient(error.to_string()))?;
+        let peer = RaftServiceClient::new(channel);
         let own = data.identity();
         let identity = Some(Identity {
             cluster_id: own.cluster_id.map(|id| id.to_string()).unwrap_or_default(),

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::time::sleep;
 
-use crate::assemble::Server;
+use crate::Server;
 use quorate_metrics::Metrics;
 use quorate_peer::PeerTransport;
 use quorate_proto::{cluster::v1::RemoveMemberRequest, command::v1::command::Op};

@@ -188,8 +188,8 @@ fn prepare_roles(buffer: &mut WriteBuffer<'_>, request: &UpdateUserRequest) -> R
 
 /// Takes a role from its users, if the caller manages all users. The deletion fails while any is left.
 fn remove_members(buffer: &mut WriteBuffer<'_>, role: &str) -> Result<(), Error> {
-    let rights = buffer.rights.as_ref().filter(|_| buffer.head.auth.version != 0);
-    if rights.is_some_and(|rights| !rights.is_administrator()) {
+    let is_initialized = buffer.head.auth.version != 0;
+    if is_initialized && buffer.rights.as_ref().is_some_and(|rights| !rights.is_administrator()) {
         return Ok(());
     }
     let members = buffer.scan_prefix(members_key(role)).take(MEMBERS_REMOVED_MAX);

@@ -82,7 +82,8 @@ pub(super) fn check_count(what: &str, count: usize, limit: usize) -> Result<(), 
 pub(super) fn admit_to_namespace(
     buffer: &WriteBuffer<'_>,
     name: &str,
-    (what, limit): (&str, usize),
+    what: &str,
+    limit: usize,
     key: fn(&str) -> Key,
 ) -> Result<(), Error> {
     let Some((namespace, _)) = name.split_once('/') else { return Ok(()) };

@@ -47,7 +47,7 @@ pub(crate) fn continue_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), Stor
     let row = NamespaceRow::load(buffer, name.as_bytes())?;
     let mut row = row.ok_or_else(|| miscounted("namespaces"))?;
     let rows_max = if buffer.timed { COUNTED_PER_TIMER } else { COUNTED_PER_ENTRY };
-    count(buffer, (&name, &mut row), rows_max)?;
+    count(buffer, &name, &mut row, rows_max)?;
     if row.counted_to.is_none() {
         buffer.delete(key);
         buffer.counters.counting_namespaces -= 1;
@@ -62,7 +62,7 @@ pub(crate) fn start_counting(
     name: &str,
     row: &mut NamespaceRow,
 ) -> Result<(), StoreError> {
-    count(buffer, (name, row), COUNTED_PER_TIMER)?;
+    count(buffer, name, row, COUNTED_PER_TIMER)?;
     if row.counted_to.is_some() {
         buffer.put(counting_key(name), Bytes::new());
         buffer.counters.counting_namespaces += 1;
@@ -73,7 +73,8 @@ pub(crate) fn start_counting(
 /// Adds the next rows to the usage, in the order of their keys.
 fn count(
     reader: &dyn Reader,
-    (name, row): (&str, &mut NamespaceRow),
+    name: &str,
+    row: &mut NamespaceRow,
     mut rows_max: usize,
 ) -> Result<(), StoreError> {
     let from = row.counted_to.take().unwrap_or_default();
@@ -101,7 +102,7 @@ fn count(
                     next = KeyRange::prefix(&key[..ID_KEY_BYTES]).end;
                     break;
                 }
-                add(reader, row, counted, (key, value))?;
+                add(reader, row, counted, key, value)?;
             }
         }
     }
@@ -137,7 +138,8 @@ fn add(
     reader: &dyn Reader,
     row: &mut NamespaceRow,
     counted: Counted,
-    (mut key, mut value): (Bytes, Bytes),
+    mut key: Bytes,
+    mut value: Bytes,
 ) -> Result<(), StoreError> {
     // The locks of a shard set with the namespace's own name have its prefix too.
     let name = &key[if counted.size == Size::Indexed { 2 } else { 1 }..];
@@ -165,10 +167,10 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
         let own = sessions.iter().filter(|session| session.namespace == name).count();
         recount.equal(&format!("the sessions of {name:?}"), stored.usage.sessions, own as u64)?;
         let mut new = NamespaceRow::default();
-        count(recount.reader, (&name, &mut new), usize::MAX)?;
+        count(recount.reader, &name, &mut new, usize::MAX)?;
         // What is counted so far and what is still to count must add up.
         if stored.counted_to.is_some() {
-            count(recount.reader, (&name, &mut stored), usize::MAX)?;
+            count(recount.reader, &name, &mut stored, usize::MAX)?;
         }
         let [old, counted] = [&stored, &new].map(|row| row.overhead.unwrap_or_default());
         for (what, stored, counted) in [

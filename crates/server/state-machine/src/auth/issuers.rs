@@ -192,10 +192,8 @@ impl Command for CreateIssuer {
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        let request = self.request.as_ref();
-        let settings = creation(self);
-        let request = request.expect(CHECKED);
-        let settings = settings.expect(CHECKED).detail();
+        let request = self.request.as_ref().expect(CHECKED);
+        let settings = creation(self).expect(CHECKED).detail();
         vec![Record::new(
             "CreateIssuer",
             &request.name,

@@ -99,21 +99,27 @@ impl Command for CreateNamespaceRequest {
         counting::start_counting(buffer, name, &mut row)?;
         buffer.save(namespace_key(name.as_bytes()), &row);
         buffer.counters.namespaces += 1;
-        let prefix = format!("{name}/");
-        for (role, accesses) in [
-            ("reader", &[Access::Read][..]),
-            ("writer", &[Access::Read, Access::Write]),
-            ("admin", &[Access::Admin]),
-        ] {
-            let on = |kind| accesses.iter().map(move |access| (*access, kind));
-            let grants: Vec<_> = (Kind::ALL.into_iter().flat_map(on))
-                .filter(|&(access, kind)| kind != Kind::Cluster || access == Access::Admin)
-                .map(|(access, kind)| Grant::on_prefix(access, kind, &prefix))
-                .collect();
-            roles::create(buffer, &format!("{prefix}{role}"), &grants)?;
-        }
+        create_roles(buffer, name)?;
         changed(buffer, CreateNamespaceResponse { namespace: Some(row.describe(name)) })
     }
+}
+
+/// Creates the roles `reader`, `writer` and `admin` of a new namespace.
+fn create_roles(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Error> {
+    let prefix = format!("{name}/");
+    for (role, accesses) in [
+        ("reader", &[Access::Read][..]),
+        ("writer", &[Access::Read, Access::Write]),
+        ("admin", &[Access::Admin]),
+    ] {
+        let on = |kind| accesses.iter().map(move |access| (*access, kind));
+        let grants: Vec<_> = (Kind::ALL.into_iter().flat_map(on))
+            .filter(|&(access, kind)| kind != Kind::Cluster || access == Access::Admin)
+            .map(|(access, kind)| Grant::on_prefix(access, kind, &prefix))
+            .collect();
+        roles::create(buffer, &format!("{prefix}{role}"), &grants)?;
+    }
+    Ok(())
 }
 
 impl Command for UpdateNamespaceRequest {
@@ -161,42 +167,7 @@ impl Command for DeleteNamespaceRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let name = &self.name;
         let prefix = format!("{}/", self.name);
-        let row = find(buffer, name)?;
-        let keys = KeyRange::prefix(prefix.as_bytes());
-        // The usage counts deleted keys until their rows are removed.
-        if row.usage.keys > 0
-            && Pending::load(buffer, &buffer.head)?.incomplete(&keys, Revision::ZERO).is_some()
-        {
-            let message = format!(
-                "namespace {name:?} has keys, and a large deletion is still being carried out: try again"
-            );
-            return Err(refusal(Reason::Overloaded, message).with("namespace", name).into());
-        }
-        let has = |table| {
-            let first = buffer.scan_prefix(Key::of(table).raw(prefix.as_bytes())).next();
-            first.transpose().map(|row| row.is_some())
-        };
-        let left = [
-            (row.usage.keys > 0, "keys: delete them first"),
-            (has(Table::DocumentBytes)?, "documents: delete them first"),
-            (has(Table::ShardSet)?, "shard sets: delete them first"),
-            (has(Table::KafkaTopic)?, "topics: delete them first"),
-            (has(Table::KafkaGroup)?, "groups of Kafka's clients: delete them first"),
-            (
-                row.usage.bytes > 0 || row.counted_to.is_some(),
-                "streams, locks or instances: remove them first",
-            ),
-            (has(Table::PrefixRule)?, "limits for prefixes of streams: remove them first"),
-            (has(Table::Group)?, "consumer groups: delete them first"),
-            (has(Table::Resource)?, "resources: delete them first"),
-            (has(Table::Definition)?, "sources, views or queries: drop them first"),
-            (has(Table::UserName)?, "users: delete them first"),
-            (row.usage.sessions > 0, "sessions: close them, or wait until they expire"),
-        ];
-        if let Some((_, what)) = left.into_iter().find(|(is_left, _)| *is_left) {
-            let message = format!("namespace {name:?} has {what}");
-            return Err(refusal(Reason::AuthObjectInUse, message).with("namespace", name).into());
-        }
+        check_empty(buffer, name, &prefix)?;
         let names = buffer.scan_prefix(role_key(&prefix));
         let names = names.map(|row| text(Fields::of_key(&row?.0).rest()));
         for role in names.collect::<Result<Vec<_>, _>>()? {
@@ -207,4 +178,45 @@ impl Command for DeleteNamespaceRequest {
         buffer.counters.namespaces -= 1;
         changed(buffer, DeleteNamespaceResponse {})
     }
+}
+
+/// Refuses the deletion of a namespace that has anything but roles. `prefix` is `NAME/`.
+fn check_empty(buffer: &WriteBuffer<'_>, name: &str, prefix: &str) -> Result<(), Error> {
+    let row = find(buffer, name)?;
+    let keys = KeyRange::prefix(prefix.as_bytes());
+    // The usage counts deleted keys until their rows are removed.
+    if row.usage.keys > 0
+        && Pending::load(buffer, &buffer.head)?.incomplete(&keys, Revision::ZERO).is_some()
+    {
+        let message = format!(
+            "namespace {name:?} has keys, and a large deletion is still being carried out: try again"
+        );
+        return Err(refusal(Reason::Overloaded, message).with("namespace", name).into());
+    }
+    let has = |table| {
+        let first = buffer.scan_prefix(Key::of(table).raw(prefix.as_bytes())).next();
+        first.transpose().map(|row| row.is_some())
+    };
+    let left = [
+        (row.usage.keys > 0, "keys: delete them first"),
+        (has(Table::DocumentBytes)?, "documents: delete them first"),
+        (has(Table::ShardSet)?, "shard sets: delete them first"),
+        (has(Table::KafkaTopic)?, "topics: delete them first"),
+        (has(Table::KafkaGroup)?, "groups of Kafka's clients: delete them first"),
+        (
+            row.usage.bytes > 0 || row.counted_to.is_some(),
+            "streams, locks or instances: remove them first",
+        ),
+        (has(Table::PrefixRule)?, "limits for prefixes of streams: remove them first"),
+        (has(Table::Group)?, "consumer groups: delete them first"),
+        (has(Table::Resource)?, "resources: delete them first"),
+        (has(Table::Definition)?, "sources, views or queries: drop them first"),
+        (has(Table::UserName)?, "users: delete them first"),
+        (row.usage.sessions > 0, "sessions: close them, or wait until they expire"),
+    ];
+    if let Some((_, what)) = left.into_iter().find(|(is_left, _)| *is_left) {
+        let message = format!("namespace {name:?} has {what}");
+        return Err(refusal(Reason::AuthObjectInUse, message).with("namespace", name).into());
+    }
+    Ok(())
 }

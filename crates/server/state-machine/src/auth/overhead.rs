@@ -156,7 +156,7 @@ pub(crate) fn count_change(
         Some(value) => counted.measure(key, value).map(|(_, overhead)| overhead),
         None => Ok(Overhead::NONE),
     };
-    buffer.account_overhead(namespace, position, [overhead(old.as_deref())?, overhead(value)?])
+    buffer.account_overhead(namespace, position, overhead(old.as_deref())?, overhead(value)?)
 }
 
 /// Checks for each counted table that its rows, with all that are declared to serve them, take at most

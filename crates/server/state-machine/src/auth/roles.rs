@@ -112,7 +112,7 @@ pub(super) fn create(
     if load_role(buffer, name)?.is_some() {
         return Err(exists("role", name).into());
     }
-    admit_to_namespace(buffer, name, ("roles", NAMESPACE_ROLES_MAX), role_key)?;
+    admit_to_namespace(buffer, name, "roles", NAMESPACE_ROLES_MAX, role_key)?;
     buffer.counters.roles += 1;
     check_count("the list of roles", buffer.counters.roles as usize, ROLES_MAX)?;
     let mut role = Role { name: name.to_owned(), grants: Vec::new() };

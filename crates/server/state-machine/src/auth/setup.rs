@@ -107,7 +107,8 @@ fn admit_administrator(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     secret: Option<&Secret>,
-    token_options: (Duration, &str),
+    ttl: Duration,
+    label: &str,
 ) -> Result<Option<Token>, Error> {
     let old = UserRow::named(buffer, name)?;
     let mut user = old.clone().unwrap_or_else(|| new_user(buffer, name));
@@ -122,7 +123,7 @@ fn admit_administrator(
     {
         user.credentials.remove(oldest);
     }
-    let token = add_token(buffer, &mut user, secret, token_options);
+    let token = add_token(buffer, &mut user, secret, ttl, label);
     store(buffer, old.as_ref(), Some(&user))?;
     Ok(token)
 }
@@ -148,7 +149,7 @@ impl Command for InitRequest {
     }
 
     fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // These two have no request id; a retry changes nothing.
+        // The command has no request id, so a retry runs again. It changes nothing then.
         if buffer.head.auth.version != buffer.entry_number() {
             return Vec::new();
         }
@@ -174,9 +175,9 @@ impl Command for InitRequest {
                            enable`, or delete them with `etcdctl user delete`";
             return Err(refusal(Reason::AuthObjectExists, message).into());
         }
-        let token_options = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
+        let ttl = read_ttl(self.ttl.as_ref()).expect(CHECKED);
         prepare_administration(buffer)?;
-        let token = admit_administrator(buffer, ADMIN, self.secret.as_ref(), token_options)?;
+        let token = admit_administrator(buffer, ADMIN, self.secret.as_ref(), ttl, "init")?;
         buffer.head.auth.mode = self.mode().max(Mode::Off);
         changed(buffer, InitResponse { token })
     }
@@ -192,7 +193,7 @@ impl Command for RecoverAdmin {
     }
 
     fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // These two have no request id; a retry changes nothing.
+        // The command has no request id, so a retry runs again. It changes nothing then.
         if buffer.head.auth.version != buffer.entry_number() {
             return Vec::new();
         }
@@ -213,7 +214,7 @@ impl Command for RecoverAdmin {
         buffer.put(used, Bytes::new());
         prepare_administration(buffer)?;
         let name = recovered_user(buffer)?;
-        admit_administrator(buffer, &name, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?;
+        admit_administrator(buffer, &name, self.secret.as_ref(), RECOVERY_TTL, "recovery")?;
         changed(buffer, Done {})
     }
 }

@@ -46,7 +46,7 @@ pub(super) const TOKENS_MAX: usize = 32;
 /// The longest identity and the longest label, in bytes.
 const IDENTITY_BYTES_MAX: usize = 512;
 const LABEL_BYTES_MAX: usize = 128;
-/// How long a token is valid: by default, at most, and if it comes from a node's disk.
+/// How long a token is valid: by default, and at most.
 const TOKEN_TTL: Duration = Duration::from_secs(90 * 86_400);
 const TOKEN_TTL_MAX: Duration = Duration::from_secs(3_653 * 86_400);
 
@@ -134,7 +134,8 @@ pub(super) fn add_token(
     buffer: &mut WriteBuffer<'_>,
     user: &mut UserRow,
     secret: Option<&Secret>,
-    (ttl, label): (Duration, &str),
+    ttl: Duration,
+    label: &str,
 ) -> Option<Token> {
     user.credentials.retain(|credential| credential.is_valid(buffer.now));
     let token = CredentialRow {
@@ -265,8 +266,8 @@ impl Command for CreateUserRequest {
         let users_max = buffer.config.users_max;
         let is_scarce = buffer.counters.users as usize >= users_max / 2;
         plant!(UsersWithoutShare => let is_scarce = false);
-        let limit = ("users", if is_scarce { shares.users_guaranteed } else { shares.users });
-        admit_to_namespace(buffer, &self.name, limit, user_name_key)?;
+        let limit = if is_scarce { shares.users_guaranteed } else { shares.users };
+        admit_to_namespace(buffer, &self.name, "users", limit, user_name_key)?;
         let mut user = new_user(buffer, &self.name);
         add_parts(buffer, &mut user, &self.roles, &self.identities);
         store(buffer, None, Some(&user))?;
@@ -327,7 +328,9 @@ impl Command for UpdateUserRequest {
         user.credentials.retain(|credential| {
             credential.secret.is_some() || !self.remove_identities.contains(&credential.text)
         });
-        user.password.take_if(|_| self.remove_password);
+        if self.remove_password {
+            user.password = None;
+        }
         add_parts(buffer, &mut user, &self.add_roles, &self.add_identities);
         store(buffer, Some(&old), Some(&user))?;
         admit_roles(buffer, &self.add_roles)?;
@@ -394,7 +397,7 @@ impl Command for CreateTokenRequest {
         let old = find(buffer, &self.user)?;
         let mut user = old.clone();
         let ttl = read_ttl(self.ttl.as_ref()).expect(CHECKED);
-        let token = add_token(buffer, &mut user, self.secret.as_ref(), (ttl, &self.label));
+        let token = add_token(buffer, &mut user, self.secret.as_ref(), ttl, &self.label);
         store(buffer, Some(&old), Some(&user))?;
         // A user can always replace its only token, which is a renewal.
         if user.credentials.iter().filter(|credential| credential.secret.is_some()).count() > 2 {

@@ -53,7 +53,7 @@ pub struct ArchiveRecord {
     created_ms: u64,
     #[prost(uint64, tag = "3")]
     reported_ms: u64,
-    /// Up to this index it lacks only reports.
+    /// Up to this index the archive lacks only reports.
     #[prost(uint64, tag = "4")]
     complete_through: u64,
     /// The report that announced a base, until the archive has reached it; otherwise 0.
@@ -97,20 +97,22 @@ impl ArchiveRecord {
         LogIndex::new(self.complete_through)
     }
 
-    /// The indexes after which it needs the log: its last one, and the start of a base.
+    /// The indexes after which the archive needs the log: its last one, and the start of a base.
     pub fn needs_log_after(&self) -> impl Iterator<Item = LogIndex> + use<> {
         let indexes = [self.archive.last_index, self.base_begun];
         indexes.into_iter().filter(|index| *index > 0).map(LogIndex::new)
     }
 
-    /// The earliest time of day from which on it may lack changes.
+    /// The earliest time of day from which on the archive may lack changes.
     #[must_use]
     pub fn last_time(&self) -> LogTime {
-        let last = self.archive.last_time.filter(|_| self.archive.last_index > 0);
-        last.map_or(LogTime::from_millis(self.created_ms), LogTime::from_timestamp)
+        match self.archive.last_time {
+            Some(last) if self.archive.last_index > 0 => LogTime::from_timestamp(last),
+            _ => LogTime::from_millis(self.created_ms),
+        }
     }
 
-    /// Its public form, without the lag.
+    /// The archive's public status, without the lag.
     #[must_use]
     pub fn status(&self) -> ArchiveStatus {
         ArchiveStatus {
@@ -121,7 +123,8 @@ impl ArchiveRecord {
         }
     }
 
-    /// Its copy of what an erasure removes, if it has one. The copy goes when a later base is the oldest.
+    /// The archive's copy of the data that an erasure removes, if it has one. The copy is gone once
+    /// the oldest base is newer than the erasure.
     pub(crate) fn copy_of(&self, erasure: &Erasure) -> Option<ArchivedCopy> {
         let Archive { name, first_index, first_time, retention, base_interval, .. } = &self.archive;
         let end = erasure.end_time.map(LogTime::from_timestamp);
@@ -186,7 +189,7 @@ fn check_cluster(reader: &dyn Reader, expected: &str) -> Result<String, Error> {
 
 impl Command for ReportArchiveRequest {
     fn policy(&self) -> Policy<'_> {
-        // It also runs on a full disk, because it releases log.
+        // A report also runs on a full disk, because it releases log.
         Policy::housekeeping()
     }
 
@@ -304,9 +307,11 @@ impl View {
     pub fn report_has_news(&self, report: &ReportArchiveRequest) -> Result<bool, Error> {
         self.archived_cluster(&report.cluster_id)?;
         let all = Archives::load(self.reader().as_ref())?;
-        let new = report.archive.as_ref();
-        let known = new.and_then(|new| Some((new, all.records.get(&new.name)?)));
-        let Some((new, record)) = known.filter(|_| !report.begins_base) else { return Ok(true) };
+        if report.begins_base {
+            return Ok(true);
+        }
+        let Some(new) = &report.archive else { return Ok(true) };
+        let Some(record) = all.records.get(&new.name) else { return Ok(true) };
         let old = &record.archive;
         let new = newest(&record.archive, new.clone());
         let is_behind = record.complete_through() < self.head()?.index || record.base_begun > 0;

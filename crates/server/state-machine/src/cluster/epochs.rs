@@ -27,19 +27,19 @@ const RESTORES_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 struct Restore {
-    /// The position of the last event before it.
+    /// The position of the last event before the restore.
     #[prost(uint64, tag = "1")]
     position: u64,
-    /// The first term after it.
+    /// The first term after the restore.
     #[prost(uint64, tag = "2")]
     term: u64,
     /// The epoch of that term.
     #[prost(uint64, tag = "3")]
     epoch: u64,
-    /// `Counters::id_base` after it, which identifies it.
+    /// `Counters::id_base` after the restore, which identifies it.
     #[prost(uint64, tag = "4")]
     id_base: u64,
-    /// The number of the first entry after it.
+    /// The number of the first entry after the restore.
     #[prost(uint64, tag = "5")]
     entry_number: u64,
 }
@@ -60,7 +60,7 @@ fn key() -> Key {
     Key::of(Table::Cluster).raw(b"restores")
 }
 
-fn narrow(epoch: u64) -> i32 {
+fn to_wire(epoch: u64) -> i32 {
     epoch.try_into().unwrap_or(i32::MAX)
 }
 
@@ -119,7 +119,7 @@ impl Epochs {
     /// The first epoch after the last restore; 0 if there was none.
     #[must_use]
     pub fn of_restore(&self) -> i32 {
-        self.restores.last().map_or(0, |restore| narrow(restore.epoch))
+        self.restores.last().map_or(0, |restore| to_wire(restore.epoch))
     }
 
     /// Whether the state was just restored, and still has the epochs of the old cluster.
@@ -132,13 +132,13 @@ impl Epochs {
     #[must_use]
     pub fn of_position(&self, position: u64) -> i32 {
         let restore = self.restores.iter().rfind(|restore| restore.position < position);
-        restore.map_or(0, |restore| narrow(restore.epoch)).min(self.current)
+        restore.map_or(0, |restore| to_wire(restore.epoch)).min(self.current)
     }
 
     /// The last position that a reader of this epoch has in common with this state; `None` if no
     /// restore has followed the epoch.
     pub(crate) fn last_position_of(&self, epoch: i32) -> Option<u64> {
-        let next = self.restores.iter().find(|restore| narrow(restore.epoch) > epoch);
+        let next = self.restores.iter().find(|restore| to_wire(restore.epoch) > epoch);
         next.map(|restore| restore.position)
     }
 
@@ -147,9 +147,8 @@ impl Epochs {
     pub(crate) fn is_foreign(&self, epoch: i32) -> bool {
         let epoch = u64::try_from(epoch).unwrap_or(0);
         let after = self.restores.partition_point(|restore| restore.epoch <= epoch);
-        let (Some(next), known) = (self.restores.get(after), &self.restores[..after]) else {
-            return false;
-        };
+        let Some(next) = self.restores.get(after) else { return false };
+        let known = &self.restores[..after];
         // Each restore leaps beyond the lowest epochs, so those are terms of the first cluster.
         epoch > epoch_in(known, next.term).max(LEAP_WITHOUT_CLOCK)
     }
@@ -165,7 +164,7 @@ impl View {
         let (head, counters) = head::load(reader)?;
         let stored = if counters.id_base == 0 { None } else { load::<Restores>(reader, &key())? };
         let restores = stored.unwrap_or_default();
-        let current = narrow(epoch_in(&restores.all, head.term.value()));
+        let current = to_wire(epoch_in(&restores.all, head.term.value()));
         Ok(Epochs { current, restores: restores.all, awaits_leap: counters.restored })
     }
 }

@@ -207,7 +207,9 @@ impl Roster {
         if is_new {
             // The reserved address may be another name of the same host.
             let reserved = self.members().find(|member| member.state() == MemberState::Reserved);
-            if let (Some(Member { node_id, peer_address, .. }), 0) = (reserved, request.node_id) {
+            if request.node_id == 0
+                && let Some(Member { node_id, peer_address, .. }) = reserved
+            {
                 self.check_address_is_free(&member)?;
                 let message = format!(
                     "the id {node_id} is reserved for {peer_address}: start with --id {node_id} if that \

@@ -252,23 +252,14 @@ impl Draft {
         next.version = version;
         next.revision = revision;
         next.publish_time = Some(buffer.time_of_day().to_timestamp());
-        next.schema_revision = match same_schema {
-            true => current.schema_revision,
-            false if next.schema.is_empty() => 0,
-            false => revision,
+        next.schema_revision = if same_schema {
+            current.schema_revision
+        } else if next.schema.is_empty() {
+            0
+        } else {
+            revision
         };
-        let row = bytes::Bytes::from(next.encode_to_vec());
-        buffer.write_row(Keyspace::Configs, next.name.as_bytes(), row.clone(), SessionId::ZERO)?;
-        let size = key(Table::DocumentBytes, next.name.as_bytes(), version);
-        let bytes = row.len() as u64;
-        buffer.account((Kind::Document, next.name.as_bytes()), &size, None, Some(bytes))?;
-        buffer.put_copy(size, &bytes.to_be_bytes());
-        buffer.put(key(Table::Document, next.name.as_bytes(), version), row);
-        let summary = Document { content: String::new(), schema: String::new(), ..next };
-        buffer.save(key(Table::DocumentSummary, summary.name.as_bytes(), version), &summary);
-        if version > VERSIONS_MAX {
-            forget(buffer, &summary.name, version - VERSIONS_MAX)?;
-        }
+        store_version(buffer, next)?;
         Ok(PublishResponse { version, revision, unchanged: false })
     }
 
@@ -288,6 +279,24 @@ impl Draft {
         }
         self.check.refusal.clone().map_or(Ok(()), Err)
     }
+}
+
+/// Stores the next version for watchers and in the history, which drops its oldest if it is full.
+fn store_version(buffer: &mut WriteBuffer<'_>, next: Document) -> Result<(), StoreError> {
+    let version = next.version;
+    let row = bytes::Bytes::from(next.encode_to_vec());
+    buffer.write_row(Keyspace::Configs, next.name.as_bytes(), row.clone(), SessionId::ZERO)?;
+    let size = key(Table::DocumentBytes, next.name.as_bytes(), version);
+    let bytes = row.len() as u64;
+    buffer.account(Kind::Document, next.name.as_bytes(), &size, None, Some(bytes))?;
+    buffer.put_copy(size, &bytes.to_be_bytes());
+    buffer.put(key(Table::Document, next.name.as_bytes(), version), row);
+    let summary = Document { content: String::new(), schema: String::new(), ..next };
+    buffer.save(key(Table::DocumentSummary, summary.name.as_bytes(), version), &summary);
+    if version > VERSIONS_MAX {
+        forget(buffer, &summary.name, version - VERSIONS_MAX)?;
+    }
+    Ok(())
 }
 
 /// Checks the name of a document.
@@ -325,7 +334,7 @@ fn forget(buffer: &mut WriteBuffer<'_>, name: &str, version: u64) -> Result<(), 
     for table in [Table::Document, Table::DocumentSummary, Table::DocumentBytes] {
         buffer.delete(key(table, name.as_bytes(), version));
     }
-    buffer.account((Kind::Document, name.as_bytes()), &size, bytes, None)
+    buffer.account(Kind::Document, name.as_bytes(), &size, bytes, None)
 }
 
 fn forget_all(buffer: &mut WriteBuffer<'_>, name: &str, newest: u64) -> Result<(), StoreError> {
@@ -438,7 +447,7 @@ impl View {
         if !range.contains(&range.start) {
             return Ok(page);
         }
-        for row in self.visible_currents((Kind::Document, Keyspace::Configs), &range) {
+        for row in self.visible_currents(Kind::Document, Keyspace::Configs, &range) {
             let (name, current) = row?;
             // The previous page may have ended with the prefix itself.
             if name == request.page_token {

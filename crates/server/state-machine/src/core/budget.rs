@@ -27,13 +27,19 @@ pub(crate) struct Budget {
     bytes: u64,
     /// For a write of keys: how much more its own entry may delete.
     direct: Option<Limits>,
-    /// What a pending deletion counts for such a write.
+    /// How many keys each pending deletion counts as; 0 unless the command is a wide transaction.
     keys_per_pending: u64,
-    /// The memory of its result, in bytes.
+    /// The memory of the command's result, in bytes.
     returned: usize,
     result: ResultForm,
     /// The most encoded bytes of that result. It may take [`RESULT_MEMORY_FACTOR`] times as much memory.
     result_max: usize,
+}
+
+/// Work that was counted against a budget.
+pub(crate) struct Spent {
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
 }
 
 /// How a write of keys returns keys.
@@ -72,12 +78,13 @@ impl Budget {
         self.direct.is_some()
     }
 
-    /// The same budget after deleting so many keys in the entry itself; `None` if they are too many.
+    /// This budget after deleting so many keys in the entry itself; `None` if they are too many.
     pub(crate) fn after_direct(mut self, keys: u64, bytes: u64) -> Option<Self> {
         plant!(BudgetNotCounted => return Some(self));
         if let Some(left) = &mut self.direct {
-            (left.keys, left.bytes) =
-                (left.keys.checked_sub(2 * keys)?, left.bytes.checked_sub(bytes)?);
+            // A deleted key counts as read and as changed.
+            left.keys = left.keys.checked_sub(2 * keys)?;
+            left.bytes = left.bytes.checked_sub(bytes)?;
         }
         Some(self)
     }
@@ -134,7 +141,8 @@ impl Budget {
 
     /// Begins an outline, or else refuses, if the result cannot take so much more memory.
     pub(crate) fn expect_result(&mut self, bytes: usize) -> Result<(), Refusal> {
-        self.check_result(bytes).or_else(|full| self.begin_outline().then_some(()).ok_or(full))
+        let Err(refusal) = self.check_result(bytes) else { return Ok(()) };
+        if self.begin_outline() { Ok(()) } else { Err(refusal) }
     }
 
     /// Refuses a large write whose result cannot take so much more memory.
@@ -160,8 +168,8 @@ impl Budget {
     }
 
     /// The keys and bytes that were counted since an earlier copy of this budget was made.
-    pub(crate) const fn spent_since(&self, earlier: &Self) -> (u64, u64) {
-        (self.keys - earlier.keys, self.bytes - earlier.bytes)
+    pub(crate) const fn spent_since(&self, earlier: &Self) -> Spent {
+        Spent { keys: self.keys - earlier.keys, bytes: self.bytes - earlier.bytes }
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {

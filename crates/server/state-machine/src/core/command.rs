@@ -154,14 +154,17 @@ pub fn validate(op: &Op) -> Result<(), Refusal> {
 /// The field `caller_address` of a command. Only commands that may be audited carry one.
 #[must_use]
 pub fn encode_caller_address(op: &Op, address: Option<IpAddr>) -> Bytes {
-    match address.filter(|_| of(op).may_audit()) {
-        Some(IpAddr::V4(address)) => Bytes::copy_from_slice(&address.octets()),
-        Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
-        None => Bytes::new(),
+    let Some(address) = address else { return Bytes::new() };
+    if !of(op).may_audit() {
+        return Bytes::new();
+    }
+    match address {
+        IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
+        IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
     }
 }
 
-/// The address in that field, if it has one.
+/// The address in a command's field `caller_address`, if it has one.
 pub(crate) fn decode_caller_address(field: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(field).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(field).map(IpAddr::from)).ok()

@@ -41,7 +41,7 @@ static FEATURES: LazyLock<Features> = LazyLock::new(|| {
 });
 const LIST: &str = include_str!("../../levels.txt");
 
-/// What a command needs.
+/// The feature level that a command needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequiredLevel {
     /// The highest level among the command's parts.
@@ -54,11 +54,41 @@ pub struct RequiredLevel {
     pub sets_level: bool,
 }
 
-/// What an encoded command needs. The work is linear in the number of its fields.
+/// A part of a command that this program does not know. Its text continues "the command has".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownPart {
+    /// The message or enum with this name is malformed, or nested too deeply.
+    #[error("an encoding of {0}")]
+    Encoding(&'static str),
+    /// A field of a message.
+    #[error("field {number} of {type_name}")]
+    Field {
+        /// The field's number.
+        number: u64,
+        /// The message's name.
+        type_name: &'static str,
+    },
+    /// A value of an enum.
+    #[error("value {number} of {type_name}")]
+    Value {
+        /// The value's number.
+        number: i64,
+        /// The enum's name.
+        type_name: &'static str,
+    },
+    /// A version of the command format.
+    #[error("version {0} of commands")]
+    Version(u64),
+    /// A feature level that the command sets.
+    #[error("feature level {0}")]
+    Level(u32),
+}
+
+/// The feature level that an encoded command needs. The work is linear in the number of its fields.
 ///
 /// # Errors
 /// The first part that this program does not know, such as `field 9 of kv.v1.PutRequest`.
-pub fn required_level(command: &[u8]) -> Result<RequiredLevel, String> {
+pub fn required_level(command: &[u8]) -> Result<RequiredLevel, UnknownPart> {
     FEATURES.required_level(command)
 }
 
@@ -97,6 +127,20 @@ struct Type {
     name: &'static str,
     is_enum: bool,
     members: BTreeMap<u64, Member>,
+}
+
+impl Type {
+    /// The field or enum value with this number.
+    fn member(&self, number: u64) -> Result<&Member, UnknownPart> {
+        let type_name = self.name;
+        match self.members.get(&number) {
+            Some(member) => Ok(member),
+            None if self.is_enum => {
+                Err(UnknownPart::Value { number: number.cast_signed(), type_name })
+            }
+            None => Err(UnknownPart::Field { number, type_name }),
+        }
+    }
 }
 
 /// A field or an enum value.
@@ -160,7 +204,7 @@ impl Features {
         })
     }
 
-    fn required_level(&self, command: &[u8]) -> Result<RequiredLevel, String> {
+    fn required_level(&self, command: &[u8]) -> Result<RequiredLevel, UnknownPart> {
         let mut need = RequiredLevel::default();
         self.walk(&self.0[0], command, 0, &mut need)?;
         Ok(need)
@@ -173,31 +217,30 @@ impl Features {
         mut data: &[u8],
         depth: usize,
         need: &mut RequiredLevel,
-    ) -> Result<(), String> {
-        let malformed = || format!("an encoding of {}", of.name);
+    ) -> Result<(), UnknownPart> {
         // Nodes encode the elements of a field one after the other.
         let mut last = 0;
         let mut count = 0;
         while !data.is_empty() {
-            let (kind, next) = if of.is_enum {
-                ("value", decode_varint(&mut data).ok().map(|value| (value, 0, &[][..])))
-            } else {
-                ("field", next_field(&mut data))
-            };
-            let (number, size, content) =
-                next.filter(|_| depth < DEPTH_MAX).ok_or_else(malformed)?;
-            let unknown = || format!("{kind} {} of {}", number.cast_signed(), of.name);
-            let member = of.members.get(&number).ok_or_else(unknown)?;
+            if depth >= DEPTH_MAX {
+                return Err(UnknownPart::Encoding(of.name));
+            }
+            let next = if of.is_enum { next_enum_value(&mut data) } else { next_field(&mut data) };
+            let EncodedMember { number, size, content } =
+                next.ok_or(UnknownPart::Encoding(of.name))?;
+            let member = of.member(number)?;
             need.include(member.level, member.name);
-            (last, count) = (number, if number == last { count + 1 } else { 1 });
+            count = if number == last { count + 1 } else { 1 };
+            last = number;
             for limit in &member.limits {
-                if limit.max < if limit.counts { count } else { size } {
+                let measured = if limit.counts { count } else { size };
+                if measured > limit.max {
                     need.include(limit.level, member.name);
                 }
             }
             if depth == 0 {
                 if member.name == "version" && size > 1 {
-                    return Err(format!("version {size} of commands"));
+                    return Err(UnknownPart::Version(size));
                 }
                 need.op_level = need.op_level.max(member.level);
                 need.sets_level |= matches!(member.name, "found_cluster" | "raise_state_format");
@@ -210,21 +253,35 @@ impl Features {
     }
 }
 
-/// Takes a field: its number, its length or integer value, and its content.
-fn next_field<'a>(data: &mut &'a [u8]) -> Option<(u64, u64, &'a [u8])> {
+/// A field or an enum value in an encoded command.
+struct EncodedMember<'a> {
+    number: u64,
+    /// A field's length, or its value if it is a varint.
+    size: u64,
+    content: &'a [u8],
+}
+
+fn next_enum_value<'a>(data: &mut &'a [u8]) -> Option<EncodedMember<'a>> {
+    let number = decode_varint(data).ok()?;
+    Some(EncodedMember { number, size: 0, content: &[] })
+}
+
+fn next_field<'a>(data: &mut &'a [u8]) -> Option<EncodedMember<'a>> {
     let (number, wire_type) = decode_key(data).ok()?;
     let length = match wire_type {
         WireType::Varint => {
             let start = *data;
             let value = decode_varint(data).ok()?;
-            return Some((number.into(), value, &start[..start.len() - data.len()]));
+            let content = &start[..start.len() - data.len()];
+            return Some(EncodedMember { number: number.into(), size: value, content });
         }
         WireType::LengthDelimited => decode_varint(data).ok()?,
         WireType::ThirtyTwoBit => 4,
         WireType::SixtyFourBit => 8,
         WireType::StartGroup | WireType::EndGroup => return None,
     };
-    Some((number.into(), length, data.split_off(..usize::try_from(length).ok()?)?))
+    let content = data.split_off(..usize::try_from(length).ok()?)?;
+    Some(EncodedMember { number: number.into(), size: length, content })
 }
 
 #[cfg(test)]

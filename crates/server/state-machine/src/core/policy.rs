@@ -89,7 +89,7 @@ impl<'a> Policy<'a> {
         }
     }
 
-    /// That of the cluster's own upkeep, which no limit may stop.
+    /// The policy of the cluster's own upkeep, which no limit may stop.
     pub(crate) const fn housekeeping() -> Self {
         Self::control(&[], Retry::WithoutId, NO_STREAMS)
     }
@@ -119,11 +119,11 @@ impl<'a> Policy<'a> {
 /// How a command is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry<'a> {
-    /// It has no request id: a repetition is harmless, or the command recognizes it in the state.
+    /// The command has no request id: a repetition is harmless, or is recognized in the state.
     WithoutId,
-    /// It takes effect at most once for this request id, which is empty if the client gave none.
+    /// The command takes effect at most once for this request id, which is empty if the client gave none.
     ByClient(&'a str),
-    /// The same, and for a protocol without request ids the node retries it with an id of its own.
+    /// Like `ByClient`, and for a protocol without request ids the node retries it with an id of its own.
     ByNode(&'a str),
 }
 
@@ -149,7 +149,7 @@ pub enum Disk {
 pub enum Rate {
     /// One write for each name that its grants let it write. A lock only fences it, and is free.
     Counted,
-    /// The same, but its lock counts too. Only locks and sessions share its part of the rate.
+    /// Like `Counted`, but its lock counts too. Only locks and sessions share its part of the rate.
     CountedWithLocks,
     /// Nothing more: its proposer has waited for the rate before it made the command.
     CountedEarlier,
@@ -187,11 +187,11 @@ impl Rate {
 /// Whether a command is refused if it takes a namespace above a quota. Its rows count in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaCheck {
-    /// It is refused.
+    /// The command is refused.
     Enforced,
     /// Only its `apply` knows whether it adds an object, and enforces the quotas then.
     ChecksItself,
-    /// It is never refused. A deletion, for example, may pass a lock to a waiter.
+    /// The command is never refused. A deletion, for example, may pass a lock to a waiter.
     Exempt,
 }
 
@@ -207,7 +207,7 @@ pub enum Precheck<'a> {
         /// Its service.
         service: &'a str,
     },
-    /// The same, and nodes must be allowed to send its probe.
+    /// Like `Instance`, and nodes must be allowed to send its probe.
     Registration(&'a RegisterRequest),
     /// The document must parse and match its schema.
     Document,
@@ -225,11 +225,11 @@ pub enum Precheck<'a> {
 /// The keys that a command may put.
 #[derive(Clone, Copy, Debug)]
 pub enum PutKeys<'a> {
-    /// That of a put.
+    /// The key of a put.
     One(&'a Bytes),
-    /// Those of a part of a put stream.
+    /// The keys of a part of a put stream.
     Batch(&'a [StreamedPut]),
-    /// Those of both branches of a transaction.
+    /// The keys of both branches of a transaction.
     Txn(&'a TxnRequest),
 }
 
@@ -251,7 +251,7 @@ impl PutKeys<'_> {
 pub enum Mention {
     /// The object of its audit events with this action.
     AuditObject(&'static str),
-    /// The same, where that object is a prefix.
+    /// Like `AuditObject`, if that object is a prefix.
     AuditPrefix(&'static str),
     /// The grants in the detail of its audit events with this action.
     AuditGrants(&'static str),

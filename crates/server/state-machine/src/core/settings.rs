@@ -11,10 +11,10 @@ const KEPT_DECISIONS: u64 = 500_000;
 const DECISION_WINDOW: Duration = Duration::from_secs(3_600);
 const HISTORY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3_600);
 const UNFINISHED_MAX: u32 = 10_000;
-/// Of notices. Tests reach both with few deletions.
+/// How many notices the cluster keeps, and each namespace. Tests reach both with few deletions.
 pub(crate) const KEPT_MAX: u64 = if cfg!(test) { 5 } else { 100_000 };
 const NAMESPACE_NOTICES_MAX: u64 = if cfg!(test) { 3 } else { 10_000 };
-/// Of put streams.
+/// How many put streams the cluster remembers, and each namespace.
 pub(crate) const STREAMS_MAX: u64 = 10_000;
 const NAMESPACE_STREAMS_MAX: u64 = 1_000;
 const USERS_MAX: usize = 1_000_000;

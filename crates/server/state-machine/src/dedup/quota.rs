@@ -25,16 +25,21 @@ const ALWAYS_OPEN_SEQUENCES: u64 = 16;
 
 /// The namespace of the caller.
 fn home<'a>(buffer: &'a WriteBuffer<'_>) -> Result<Option<(&'a str, NamespaceRow)>, StoreError> {
+    if !buffer.counts_overhead() {
+        return Ok(None);
+    }
     let home = buffer.rights.as_ref().and_then(|rights| rights.home());
-    let Some(home) = home.filter(|_| buffer.counts_overhead()) else { return Ok(None) };
+    let Some(home) = home else { return Ok(None) };
     Ok(NamespaceRow::load(buffer, home.name.as_bytes())?.map(|row| (&*home.name, row)))
 }
 
 /// Whether an outcome of this many bytes may be kept, in a window that has `window_bytes`.
 pub(super) fn keeps(
     buffer: &WriteBuffer<'_>,
-    (id, window_bytes): (RequestId, u64),
-    (outcome, bytes): (&Outcome, u64),
+    id: RequestId,
+    window_bytes: u64,
+    outcome: &Outcome,
+    bytes: u64,
 ) -> Result<bool, StoreError> {
     // A holder needs its token to release the lock.
     if bytes <= ALWAYS_KEPT_BYTES || matches!(outcome.result, Some(Answer::Acquire(_))) {

@@ -126,35 +126,18 @@ impl Command for RegisterRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let given = SessionId::new(self.session_id);
-        let (session, ttl) = if let Some(ttl) = own_ttl(self).expect(CHECKED) {
-            (session::start(buffer, Kind::Instance, ttl, &self.service), Some(ttl))
-        } else if given.is_zero() {
-            (given, None)
-        } else {
-            match session::load_own(buffer, given)? {
-                Some(row) => (given, Some(row.ttl())),
-                None => return Err(session_not_found(given).into()),
-            }
-        };
+        let (session, ttl) = bind_session(buffer, self)?;
         let id = match self.instance_id.as_str() {
             "" => choose_id(buffer, &self.service, &self.address)?,
             id => id.to_owned(),
         };
         let key = row_key(&self.service, &id);
         let before = load(buffer, &self.service, &id)?;
-        if let Some(Err(refusal)) =
-            before.as_ref().map(|old| check_registration(old, self.registration_id))
-        {
-            return Err(refusal.into());
+        if let Some(old) = &before {
+            check_registration(old, self.registration_id)?;
         }
         let revision = buffer.revision_for(Keyspace::Instances, &key).value();
-        if self.registration_id >= revision {
-            let message = format!("there never was a registration {}", self.registration_id);
-            return Err(invalid(message + ": omit `registration_id`").into());
-        }
-        let registration_id =
-            if self.registration_id == 0 { revision } else { self.registration_id };
+        let registration_id = choose_registration_id(self.registration_id, revision)?;
         let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
         let (health, health_detail) = initial_health(self, probe.as_ref(), before.as_ref());
         let in_maintenance = maintenance::holds(buffer, &self.service, &id)?;
@@ -217,8 +200,8 @@ impl Command for RegisterRequest {
         let session = SessionId::new(registered.session_id);
         let kind = session::load(buffer, session)?.map(|row| row.kind());
         let exists = load(buffer, service, id)?.is_some_and(|stored| {
-            (stored.registration_id, stored.session_id)
-                == (registered.registration_id, registered.session_id)
+            stored.registration_id == registered.registration_id
+                && stored.session_id == registered.session_id
         });
         if !exists || !session.is_zero() && kind.is_none() {
             let what = format!("registered instance \"{id}\" of service \"{service}\"");
@@ -230,6 +213,33 @@ impl Command for RegisterRequest {
         }
         Ok(())
     }
+}
+
+/// The session that a new registration is bound to, and its TTL. A request with a TTL starts a
+/// session of its own. The session is zero if the instance stays until it is deregistered.
+fn bind_session(
+    buffer: &mut WriteBuffer<'_>,
+    request: &RegisterRequest,
+) -> Result<(SessionId, Option<Duration>), Error> {
+    if let Some(ttl) = own_ttl(request).expect(CHECKED) {
+        let own = session::start(buffer, Kind::Instance, ttl, &request.service);
+        return Ok((own, Some(ttl)));
+    }
+    let given = SessionId::new(request.session_id);
+    if given.is_zero() {
+        return Ok((given, None));
+    }
+    let row = session::load_own(buffer, given)?.ok_or_else(|| session_not_found(given))?;
+    Ok((given, Some(row.ttl())))
+}
+
+/// A new registration takes its revision as its id. One that is resumed keeps the `requested` id.
+fn choose_registration_id(requested: u64, revision: u64) -> Result<u64, Refusal> {
+    if requested >= revision {
+        let message = format!("there never was a registration {requested}: omit `registration_id`");
+        return Err(invalid(message));
+    }
+    Ok(if requested == 0 { revision } else { requested })
 }
 
 /// The checked health of a new registration, with its reason. `probe` is complete.
@@ -313,10 +323,11 @@ fn schedule_removal(instance: &mut Instance, now: LogTime) {
         && instance.state() != InstanceState::Maintenance;
     plant!(RemovalTimeOutlastsRecovery if instance.removal_time.is_some() => return);
     let limit = critical_limit(instance.deregister_critical_after).expect(CHECKED);
-    let started = instance.removal_time;
-    instance.removal_time = limit
-        .filter(|_| is_counted)
-        .map(|limit| started.unwrap_or_else(|| now.after(limit).to_timestamp()));
+    if !is_counted || limit.is_none() {
+        instance.removal_time = None;
+    } else if instance.removal_time.is_none() {
+        instance.removal_time = limit.map(|limit| now.after(limit).to_timestamp());
+    }
 }
 
 /// Removes an instance, and closes its own session.

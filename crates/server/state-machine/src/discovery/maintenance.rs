@@ -50,7 +50,7 @@ pub(super) fn begin(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Result
     };
     let key = key(service, instance_id);
     let bytes = row.encoded_len() as u64;
-    buffer.account((Kind::Service, service.as_bytes()), &key, None, Some(bytes))?;
+    buffer.account(Kind::Service, service.as_bytes(), &key, None, Some(bytes))?;
     buffer.save(key, &row);
     Ok(())
 }
@@ -58,7 +58,7 @@ pub(super) fn begin(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Result
 pub(super) fn end(buffer: &mut WriteBuffer<'_>, service: &str, id: &str) -> Result<(), StoreError> {
     let key = key(service, id);
     let bytes = buffer.get(&key)?.map(|row| row.len() as u64);
-    buffer.account((Kind::Service, service.as_bytes()), &key, bytes, None)?;
+    buffer.account(Kind::Service, service.as_bytes(), &key, bytes, None)?;
     buffer.delete(key);
     Ok(())
 }

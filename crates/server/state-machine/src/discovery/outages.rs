@@ -28,11 +28,11 @@ pub struct ServiceOutage {
 /// Why an instance is not usable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutageCause {
-    /// Its session has expired.
+    /// The instance's session has expired.
     Expired,
-    /// It was removed because it stayed critical.
+    /// The instance was removed because it stayed critical.
     Removed,
-    /// It has this health, and its check has given this reason.
+    /// The instance has this health, and its check has given this reason.
     Unusable(Health, String),
 }
 

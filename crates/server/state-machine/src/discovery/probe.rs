@@ -130,8 +130,9 @@ fn bounded_duration(
     default_ms: u64,
     bounds_ms: RangeInclusive<u64>,
 ) -> Result<prost_types::Duration, Refusal> {
-    let [default, min, max] =
-        [default_ms, *bounds_ms.start(), *bounds_ms.end()].map(Duration::from_millis);
+    let default = Duration::from_millis(default_ms);
+    let min = Duration::from_millis(*bounds_ms.start());
+    let max = Duration::from_millis(*bounds_ms.end());
     let span = given.map_or(Ok(default), |given| duration::read(&given, field))?;
     if !(min..=max).contains(&span) {
         return Err(invalid(format!("`{field}` is {span:?}; it must be from {min:?} to {max:?}")));

@@ -166,7 +166,7 @@ impl View {
         let mut services: Vec<Service> = Vec::new();
         let all = KeyRange::prefix(b"");
         // The keys have the names, so no instance is read.
-        for row in self.visible_currents((Kind::Service, Keyspace::Instances), &all) {
+        for row in self.visible_currents(Kind::Service, Keyspace::Instances, &all) {
             let (key, _) = row?;
             let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
             match services.last_mut() {

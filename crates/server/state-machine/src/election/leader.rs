@@ -58,13 +58,9 @@ impl Command for ProclaimRequest {
         let token = self.fencing_token;
         let leads = lock::is_held(buffer, &name, token)?;
         plant!(FormerLeaderProclaims => let leads = true);
-        let Some(row) = buffer.row(Keyspace::Locks, name.as_bytes())?.filter(|_| leads) else {
-            let message = format!(
-                "election {:?} has no leader with token {token}: campaign again",
-                self.name
-            );
-            let refused = refusal(Reason::WrongFencingToken, message);
-            return Err(refused.with("lock", name).with("fencing_token", token).into());
+        let row = match buffer.row(Keyspace::Locks, name.as_bytes())? {
+            Some(row) if leads => row,
+            _ => return Err(not_leader(&self.name, token).into()),
         };
         let mut lock: Lock = decode(row.value)?;
         lock.holder.get_or_insert_default().value.clone_from(&self.value);
@@ -73,6 +69,14 @@ impl Command for ProclaimRequest {
             buffer.write_row(Keyspace::Locks, &row.key, lock.encode_to_vec().into(), session)?;
         done(ProclaimResponse { revision: revision.value() })
     }
+}
+
+/// The refusal for a token that is not that of the election's leader.
+fn not_leader(election: &str, token: u64) -> Refusal {
+    let message = format!("election {election:?} has no leader with token {token}: campaign again");
+    refusal(Reason::WrongFencingToken, message)
+        .with("lock", election_lock(election))
+        .with("fencing_token", token)
 }
 
 /// Checks the name of an election.

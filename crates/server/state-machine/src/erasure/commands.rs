@@ -69,38 +69,38 @@ impl Command for RedactEventRequest {
         let name = &self.stream;
         let version = self.version;
         let mut row = load_stream(buffer, name)?;
-        if version > row.trimmed && version <= row.version {
-            let span = span_at(buffer, &row, version)?;
-            let block = span.block(buffer)?;
-            let position = span.position_of(version);
-            if let Some(event) = block.at(position) {
-                if !event.is_redacted() {
-                    let edit = |event: &StoredEvent| {
-                        if event.version == version { Edit::Redact } else { Edit::Keep }
-                    };
-                    let stored = row.bytes_stored;
-                    rewrite(buffer, &mut row, &span, &block, edit)?;
-                    if row.bytes_stored >= stored {
-                        // It frees nothing, so a limited stream can get such events without growing.
-                        audit::check(buffer, name, Use::Overdrawn)?;
-                    }
-                    save_stream(buffer, name, &row)?;
-                    notices::note(buffer, name, version, true)?;
-                    outdate_copies(buffer, position);
-                }
-                group::forget_reasons(buffer, name, position)?;
-                return done(RedactEventResponse { position });
-            }
+        if version <= row.trimmed || version > row.version {
+            return Err(event_not_found(name, version).into());
         }
-        let message = format!(
-            "stream \"{name}\" retains no event with version {version}: read the stream to see its \
-             versions"
-        );
-        Err(refusal(Reason::EventNotFound, message)
-            .with("stream", name)
-            .with("version", version)
-            .into())
+        let span = span_at(buffer, &row, version)?;
+        let block = span.block(buffer)?;
+        let position = span.position_of(version);
+        let event = block.at(position).ok_or_else(|| event_not_found(name, version))?;
+        if !event.is_redacted() {
+            let edit = |event: &StoredEvent| {
+                if event.version == version { Edit::Redact } else { Edit::Keep }
+            };
+            let stored = row.bytes_stored;
+            rewrite(buffer, &mut row, &span, &block, edit)?;
+            if row.bytes_stored >= stored {
+                // This frees no bytes, so a limited stream can get such events without growing.
+                audit::check(buffer, name, Use::Overdrawn)?;
+            }
+            save_stream(buffer, name, &row)?;
+            notices::note(buffer, name, version, true)?;
+            outdate_copies(buffer, position);
+        }
+        group::forget_reasons(buffer, name, position)?;
+        done(RedactEventResponse { position })
     }
+}
+
+fn event_not_found(name: &str, version: u64) -> Refusal {
+    let message = format!(
+        "stream \"{name}\" retains no event with version {version}: read the stream to see its \
+         versions"
+    );
+    refusal(Reason::EventNotFound, message).with("stream", name).with("version", version)
 }
 
 impl Command for EraseStreamRequest {
@@ -148,7 +148,7 @@ impl Command for EraseStreamRequest {
             return Err(erasure_running(name, stream.erasure).into());
         }
         if !stream.deleted {
-            // It frees no name, and can be repeated indefinitely.
+            // This erasure frees no name, and can be repeated indefinitely.
             audit::check(buffer, name, Use::Overdrawn)?;
         }
         let namespace = buffer.share_owner().to_owned();

@@ -29,8 +29,10 @@ pub(super) fn contains(row: &[u8], name: &str) -> bool {
 /// `None` if nothing changes. The text is edited, so that its fields keep their order. A quote within a
 /// value is escaped, so no value can imitate what is searched for.
 pub(super) fn audit_without(
-    (action, data): (&str, &[u8]),
-    (name, hash): (&str, &str),
+    action: &str,
+    data: &[u8],
+    name: &str,
+    hash: &str,
     prefixes: bool,
 ) -> Option<String> {
     let object = |text: &str| format!(r#","object":{},"#, Value::from(text));

@@ -49,9 +49,12 @@ impl ErasureRow {
 
     /// Another name, with the hash for each erased name in it that is not part of a longer word.
     fn masked(&self, text: &str) -> String {
+        if !self.summary.erases_name {
+            return text.to_owned();
+        }
         let mut masked = String::new();
         let mut from = 0;
-        for (at, name) in text.match_indices(&self.stream).filter(|_| self.summary.erases_name) {
+        for (at, name) in text.match_indices(&self.stream) {
             let end = at + name.len();
             if !text[..at].ends_with(char::is_alphanumeric)
                 && !text[end..].starts_with(char::is_alphanumeric)
@@ -87,24 +90,7 @@ pub(super) fn list_objects(
     let name = row.stream.clone();
     spend_all(buffer);
     let mut queries = roster::all(buffer)?;
-    let mut reached = vec![Input::Stream(name.clone())];
-    while let Some(input) = reached.pop() {
-        for query in queries.extract_if(.., |query| input.is_read_by(query)) {
-            let outputs =
-                Vec::from_iter(query.outputs().map(|output| format!("{:?}", row.masked(output))));
-            let copies = if query.is_view() {
-                "the rows and checkpoints of this materialized view"
-            } else {
-                "its checkpoints and its output"
-            };
-            let then = if outputs.is_empty() { "erase again" } else { "delete and erase " };
-            let detail =
-                format!("{copies} may have copies: drop it, then {then}{}", outputs.join(" and "));
-            row.list("query", &query.name, &detail);
-            reached.extend(query.outputs().cloned().map(Input::Stream));
-            reached.push(Input::View(query.id));
-        }
-    }
+    list_readers(row, &mut queries);
     if !row.summary.erases_name {
         return Ok(());
     }
@@ -132,6 +118,28 @@ pub(super) fn list_objects(
     Ok(())
 }
 
+/// Lists the queries that read the stream, also through others, and removes them from `queries`.
+fn list_readers(row: &mut ErasureRow, queries: &mut Vec<roster::Assignment>) {
+    let mut reached = vec![Input::Stream(row.stream.clone())];
+    while let Some(input) = reached.pop() {
+        for query in queries.extract_if(.., |query| input.is_read_by(query)) {
+            let outputs =
+                Vec::from_iter(query.outputs().map(|output| format!("{:?}", row.masked(output))));
+            let copies = if query.is_view() {
+                "the rows and checkpoints of this materialized view"
+            } else {
+                "its checkpoints and its output"
+            };
+            let then = if outputs.is_empty() { "erase again" } else { "delete and erase " };
+            let detail =
+                format!("{copies} may have copies: drop it, then {then}{}", outputs.join(" and "));
+            row.list("query", &query.name, &detail);
+            reached.extend(query.outputs().cloned().map(Input::Stream));
+            reached.push(Input::View(query.id));
+        }
+    }
+}
+
 /// Lists a stored role if it has the name.
 pub(super) fn list_role(row: &mut ErasureRow, stored: Bytes) -> Result<(), StoreError> {
     if contains(&stored, &row.stream) {
@@ -148,7 +156,8 @@ pub(super) fn list_role(row: &mut ErasureRow, stored: Bytes) -> Result<(), Store
 pub(super) fn mask_remainders(
     buffer: &mut WriteBuffer<'_>,
     row: &mut ErasureRow,
-    (key, stored): (Bytes, Bytes),
+    key: Bytes,
+    stored: Bytes,
 ) -> Result<(), StoreError> {
     let mut other = decode::<ErasureRow>(stored)?;
     let name = &row.stream;

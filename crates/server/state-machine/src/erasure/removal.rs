@@ -53,9 +53,9 @@ pub(crate) fn continue_erasure(
         row.next_number = 0;
         // The later stages only remove the name.
         let continues = row.summary.erases_name || row.stage() != Stage::Objects;
-        match row.stage().next().filter(|_| continues) {
-            Some(next) => row.set_stage(next),
-            None => finish(buffer, &mut row)?,
+        match row.stage().next() {
+            Some(next) if continues => row.set_stage(next),
+            _ => finish(buffer, &mut row)?,
         }
         // A group, role or rule that was removed before the list may have left outcomes until now.
         if row.stage() == Stage::Requests {
@@ -75,8 +75,9 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
         Stage::Events => Ok(load_stream(buffer, &row.stream)?.swept >= row.trimmed),
         // The rows of a group that was deleted or moved may have keys of events too.
         Stage::Groups => {
-            let cursor = (&mut row.next_key, &mut row.next_number);
-            Ok(group::drop_swept(buffer, &row.stream, cursor)? && !group::is_behind(buffer))
+            let is_complete =
+                group::drop_swept(buffer, &row.stream, &mut row.next_key, &mut row.next_number)?;
+            Ok(is_complete && !group::is_behind(buffer))
         }
         // A query that was dropped before the list is not in it, so its rows must be gone. The count of
         // a new namespace may store the key of one.
@@ -134,10 +135,10 @@ fn visit(
                 }
                 _ if !contains(&value, &row.stream) => {}
                 Table::Decision => {
-                    let names = (&*row.stream, &*row.summary.stream_hash);
-                    transaction::rename_stream_in_reason(buffer, (key, value), names)?;
+                    let hash = &row.summary.stream_hash;
+                    transaction::rename_stream_in_reason(buffer, key, value, &row.stream, hash)?;
                 }
-                _ => mask_remainders(buffer, row, (key, value))?,
+                _ => mask_remainders(buffer, row, key, value)?,
             }
         }
     }
@@ -156,11 +157,11 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
     plant!(ForeignAuditEventEdited => let namespace = "");
     let edit = |event: &StoredEvent| {
         let stored = event.data().unwrap_or_default();
-        let without = |prefixes| audit_without((event.kind(), stored), (name, hash), prefixes);
+        let without = |prefixes| audit_without(event.kind(), stored, name, hash, prefixes);
         let mut data = without(may_be_prefix);
         if data.is_some() && !namespace.is_empty() {
             // A tenant changes only its own events, and no prefix: that applies to other streams too.
-            let allowed = without(false).filter(|_| is_of_namespace(stored, namespace));
+            let allowed = if is_of_namespace(stored, namespace) { without(false) } else { None };
             is_left.set(is_left.get() || allowed != data);
             data = allowed;
         }

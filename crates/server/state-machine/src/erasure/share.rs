@@ -80,33 +80,36 @@ fn admit_to_share(
         (Shared::RunningErasures.count(buffer, namespace)?, limit)
     };
     let mut kept = Queue::load(buffer, Shared::Erasures, namespace)?;
-    let oldest =
-        kept.oldest::<u64>(buffer)?.filter(|_| is_new && kept.count() >= shares.erasures_kept);
-    let fault = match oldest {
-        _ if running >= limit => {
-            format!("{running} erasures are not done, and at most {limit} run at once")
-        }
-        Some(id) if all.running.contains(&id) => {
-            format!("erasure {id} is not done, and only {} are kept", shares.erasures_kept)
-        }
-        _ => {
-            if let Some(id) = oldest {
-                drop_erasure(buffer, id)?;
-                kept.pop(buffer, 0);
+    let oldest = kept.oldest::<u64>(buffer)?;
+    if running >= limit {
+        let fault = format!("{running} erasures are not done, and at most {limit} run at once");
+        return Err(too_many_running(namespace, limit, &fault));
+    }
+    if is_new {
+        if kept.count() >= shares.erasures_kept
+            && let Some(id) = oldest
+        {
+            if all.running.contains(&id) {
+                let fault =
+                    format!("erasure {id} is not done, and only {} are kept", shares.erasures_kept);
+                return Err(too_many_running(namespace, limit, &fault));
             }
-            if is_new {
-                kept.push(buffer, &(all.last_id + 1), 0);
-            }
-            return Ok(count_running(buffer, all, namespace, 1)?);
+            drop_erasure(buffer, id)?;
+            kept.pop(buffer, 0);
         }
-    };
+        kept.push(buffer, &(all.last_id + 1), 0);
+    }
+    Ok(count_running(buffer, all, namespace, 1)?)
+}
+
+fn too_many_running(namespace: &str, limit: u64, fault: &str) -> Error {
     let whose = match namespace {
         "" => String::new(),
         name => format!("in namespace {name:?}, "),
     };
     let message = format!("{whose}{fault}: wait, or remove a member that is down");
     let refusal = refusal(Reason::ErasureRunning, message).with("limit", limit);
-    Err(if namespace.is_empty() { refusal } else { refusal.with("namespace", namespace) }.into())
+    if namespace.is_empty() { refusal.into() } else { refusal.with("namespace", namespace).into() }
 }
 
 /// Counts an erasure that starts (1) or is done (-1). The caller stores `all`.

@@ -215,7 +215,11 @@ pub(crate) fn append(
         write::append(buffer, name, row, events, "")?;
     }
     let last_position = buffer.head.position.value();
-    let runs = targets.iter().map(|target| (target.name, target.first, target.row.version));
+    let runs = targets.iter().map(|target| Run {
+        stream: target.name,
+        first_version: target.first,
+        last_version: target.row.version,
+    });
     let response = respond(runs, first_position, last_position, false);
     let streams = targets.len();
     for Target { name, mut row, first } in targets {
@@ -238,8 +242,8 @@ pub(crate) fn append_own(
     write::append(buffer, name, &mut row, core::slice::from_ref(event), "")?;
     let bytes = row.bytes_end - before;
     if is_exempt {
-        row.exempt_count = row.exempt_count + 1;
-        row.exempt_bytes = row.exempt_bytes + bytes;
+        row.exempt_count += 1;
+        row.exempt_bytes += bytes;
     }
     retention::appended(buffer, name, &mut row, 1, STREAMS_MAX)?;
     Ok(bytes)
@@ -267,6 +271,13 @@ struct Target<'a> {
     first: u64,
 }
 
+/// The consecutive versions that the events of one append have in one stream.
+struct Run<'a> {
+    stream: &'a str,
+    first_version: u64,
+    last_version: u64,
+}
+
 /// The stream of an event.
 fn stream_of<'a>(request: &'a AppendRequest, event: &'a Event) -> &'a str {
     if event.stream.is_empty() { &request.stream } else { &event.stream }
@@ -287,15 +298,15 @@ fn streams(request: &AppendRequest) -> Vec<&str> {
     names
 }
 
-/// The response for runs of events: each with its stream and its first and last version.
+/// The response to an append, which has one run for each of its streams.
 fn respond<'a>(
-    runs: impl Iterator<Item = (&'a str, u64, u64)>,
+    runs: impl Iterator<Item = Run<'a>>,
     first_position: u64,
     last_position: u64,
     duplicate: bool,
 ) -> AppendResponse {
     let mut streams: Vec<AppendedStream> = runs
-        .map(|(stream, first_version, last_version)| AppendedStream {
+        .map(|Run { stream, first_version, last_version }| AppendedStream {
             stream: stream.to_owned(),
             first_version,
             last_version,
@@ -397,20 +408,34 @@ fn deduplicate(
             versions.push(version);
         }
         let follows = |first: &u64| (*first..).zip(&versions).all(|(due, at)| *at == Some(due));
-        let last = |first| first + versions.len() as u64 - 1;
-        runs.extend(versions[0].filter(follows).map(|first| (*name, first, last(first))));
+        if let Some(first_version) = versions[0].filter(follows) {
+            let last_version = first_version + versions.len() as u64 - 1;
+            runs.push(Run { stream: name, first_version, last_version });
+        }
     }
     let Some((stream, id, version)) = known else { return Ok(None) };
     if runs.len() < targets.len() {
         return Err(id_exists(stream, id, version, "but not as part of these events").into());
     }
+    original_response(buffer, request, targets, runs).map(Some)
+}
+
+/// The response to the first attempt of an append whose ids are stored as `runs`. Refuses a request
+/// that only reuses those ids: its content differs, or its expected version includes them.
+fn original_response(
+    buffer: &WriteBuffer<'_>,
+    request: &AppendRequest,
+    targets: &[Target<'_>],
+    runs: Vec<Run<'_>>,
+) -> Result<AppendResponse, Error> {
     let mut first_position = u64::MAX;
     let mut last_position = 0;
     let mut lookup = Lookup::default();
-    for (&(name, first, _), Target { row, .. }) in runs.iter().zip(targets) {
+    for (run, Target { row, .. }) in runs.iter().zip(targets) {
+        let name = run.stream;
         let events = request.events.iter().filter(|event| stream_of(request, event) == name);
         let expected = expected_version(request, name);
-        for (version, event) in (first..).zip(events) {
+        for (version, event) in (run.first_version..).zip(events) {
             let position = span_at(buffer, row, version)?.position_of(version);
             first_position = first_position.min(position);
             last_position = last_position.max(position);
@@ -425,7 +450,7 @@ fn deduplicate(
             return Err(id_exists(name, &event.id, version, &why).into());
         }
     }
-    Ok(Some(respond(runs.into_iter(), first_position, last_position, true)))
+    Ok(respond(runs.into_iter(), first_position, last_position, true))
 }
 
 fn id_exists(stream: &str, id: &str, version: u64, why: &str) -> Refusal {

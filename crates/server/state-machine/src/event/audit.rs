@@ -22,7 +22,7 @@ pub(crate) fn append(buffer: &mut WriteBuffer<'_>, record: Record) -> Result<(),
     append_for(buffer, record, &home)
 }
 
-/// The same, for an event that a user of the namespace `home` has caused, unless that is empty.
+/// Like [`append`], but charges the event to the namespace `home`, unless that is empty.
 pub(crate) fn append_for(
     buffer: &mut WriteBuffer<'_>,
     record: Record,
@@ -56,7 +56,7 @@ pub(crate) fn append_for(
         ..Event::default()
     };
     let bytes = event::append_own(buffer, AUDIT_STREAM, &event, !home.is_empty())?;
-    tenant::audit::charge(buffer, (home, &name), bytes)
+    tenant::audit::charge(buffer, home, &name, bytes)
 }
 
 fn namespace_field(namespace: &str) -> String {

@@ -85,6 +85,11 @@ pub(crate) fn hold<'a>(
         return Err(wrong_versions(&failed).into());
     }
     let Some(condition) = &request.condition else { return Ok(()) };
+    check_none_match(buffer, condition)
+}
+
+/// Refuses an append if a retained event after `condition.after` matches the condition.
+fn check_none_match(buffer: &WriteBuffer<'_>, condition: &AppendCondition) -> Result<(), Error> {
     let mut budget = buffer.budget;
     if condition.after > buffer.head.position.value() {
         let message = format!(

@@ -1,6 +1,6 @@
 //! Sets and lists the rules that limit all streams with a prefix.
 //!
-//! A rule holds for each append and each check of age from its entry on (`core/limits.rs`). Idle streams
+//! A rule holds for each append and each check of age from its entry on (`limits.rs`). Idle streams
 //! are trimmed by a pass over the names with the prefix: the command begins it, and a timer continues
 //! it, a bounded part in each entry.
 
@@ -124,7 +124,7 @@ fn check_space(buffer: &WriteBuffer<'_>, prefix: &str) -> Result<(), Error> {
         return Err(too_many("the list of rules for prefixes", prefixes.len(), RULES_MAX).into());
     }
     let sizes = prefixes.iter().map(|prefix| (prefix.as_str(), 1));
-    check_share(buffer, prefix, ("rules for prefixes", RULES_MAX), sizes)
+    check_share(buffer, prefix, "rules for prefixes", RULES_MAX, sizes)
 }
 
 /// Visits streams with a prefix, from the row `start` on. Returns whether more are left; the timer is

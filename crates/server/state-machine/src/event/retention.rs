@@ -44,7 +44,7 @@ use quorate_types::{Duration, LogTime, Position, plant};
 const SWEPT_PER_COMMAND: u64 = 32;
 /// How many events the timer sweeps.
 const SWEPT_PER_TIMER: u64 = 1_024;
-/// This many bytes of a swept block count as reading one row (`group::is_spent`).
+/// This many bytes of a swept block count as reading one row (`sweep::is_spent`).
 const BYTES_PER_WORK: usize = 512;
 /// The pause between two sweeps of the timer, in log time.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -328,7 +328,7 @@ pub(crate) fn expire_by_age(
     sweep_and_save(buffer, name, row, was_unswept, SWEPT_PER_COMMAND)
 }
 
-/// Whether that timer has to trim a compacted stream that is too large.
+/// Whether the age timer has to trim a compacted stream that is too large.
 pub(crate) fn trims_by_size(buffer: &WriteBuffer<'_>, name: &str) -> Result<bool, StoreError> {
     let Some(row) = buffer.load::<StreamRow>(&stream_key(name))? else { return Ok(false) };
     let limits = LimitsRow::of(buffer, name, &row)?;
@@ -371,7 +371,7 @@ fn trim_point_by_size(
     }
     let buffer = &*buffer;
     if row.exempt_count > 0 {
-        return trim_point_without_exempt(buffer, row, (limits.max_count, limits.max_bytes));
+        return trim_point_without_exempt(buffer, row, limits.max_count, limits.max_bytes);
     }
     let mut to = row.trimmed;
     if limits.max_count > 0 {
@@ -478,8 +478,8 @@ fn sweep_blocks(
     let first = row.swept + 1;
     let mut count = 0;
     let mut report = RemovalReport::default();
-    let has_time = |buffer: &WriteBuffer<'_>, count| count < events_max && !is_spent(buffer);
-    while row.has_unswept_rows() && has_time(buffer, count) {
+    let has_budget = |buffer: &WriteBuffer<'_>, count| count < events_max && !is_spent(buffer);
+    while row.has_unswept_rows() && has_budget(buffer, count) {
         let next = spans(buffer, row, row.swept + 1).next().transpose()?;
         let Some(span) = next.filter(|span| span.first() <= row.trimmed) else {
             row.swept = row.trimmed; // Compaction has removed the rest.
@@ -488,7 +488,7 @@ fn sweep_blocks(
         let block = span.block(buffer)?;
         let mut through = span.last.min(row.trimmed);
         for event in block.events().take_while(|event| event.version <= row.trimmed) {
-            if !has_time(buffer, count) {
+            if !has_budget(buffer, count) {
                 through = event.version - 1;
                 break;
             }

@@ -15,10 +15,10 @@ use crate::{
     },
     event::stream::StreamRow,
 };
-use quorate_store::{Reader, Rows, StoreError};
+use quorate_store::{Reader, Row, Rows, StoreError};
 use quorate_types::LogTime;
 
-/// What a stream's index says about a block, as it was appended.
+/// A block's row in the index of its stream. It describes the block as it was appended.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct Span {
     /// The block's last version. The field is 0 in the row, because the key has it.
@@ -90,8 +90,10 @@ impl Span {
         Ok(self.bytes_end.saturating_sub(later.map(|event| event.size() as u64).sum()))
     }
 
-    pub(crate) fn parse((key, row): (bytes::Bytes, bytes::Bytes)) -> Result<Self, StoreError> {
-        let span = Self { last: last_number(&key)?, ..write_buffer::decode(row)? };
+    /// Decodes a row of the index, as a scan returns it.
+    pub(crate) fn parse(row: Row) -> Result<Self, StoreError> {
+        let (key, value) = row;
+        let span = Self { last: last_number(&key)?, ..write_buffer::decode(value)? };
         if span.count == 0 || span.count > span.last.min(span.position) {
             return Err(miscounted("events"));
         }
@@ -164,12 +166,13 @@ pub(crate) fn last_version_where(
 pub(super) fn trim_point_without_exempt(
     reader: &dyn Reader,
     stream: &StreamRow,
-    (max_count, max_bytes): (u64, u64),
+    max_count: u64,
+    max_bytes: u64,
 ) -> Result<u64, StoreError> {
     let excess = |all: u64, limit: u64| if limit == 0 { 0 } else { all.saturating_sub(limit) };
     let count = excess(stream.version.saturating_sub(stream.exempt_count), max_count);
     let bytes = excess(stream.bytes_end.saturating_sub(stream.exempt_bytes), max_bytes);
-    if (count, bytes) == (0, 0) {
+    if count == 0 && bytes == 0 {
         return Ok(stream.trimmed);
     }
     // An event is removed if too few of the counted ones precede it.

@@ -168,13 +168,13 @@ impl StreamRow {
         self.events_stored < self.version.saturating_sub(self.swept)
     }
 
-    /// What the stream counts towards a quota, in bytes.
+    /// The bytes that the stream counts towards a quota: its name and its retained events.
     pub(crate) fn usage(&self, name: &[u8]) -> u64 {
         let bytes = name.len() as u64 + self.bytes();
         if self.exists() || self.is_limited() { bytes } else { 0 }
     }
 
-    /// What it counts besides: its row, which outlasts a deletion, and the events that wait for the sweep.
+    /// The stream's overhead: its row, which outlasts a deletion, and its unswept events.
     pub(crate) fn overhead(&self, name: &[u8]) -> Overhead {
         let rows = if *self == Self::default() { 0 } else { STREAM_BYTES + name.len() as u64 };
         let events = self.usage(name).saturating_sub(name.len() as u64);
@@ -191,7 +191,7 @@ impl StreamRow {
         self.trimmed.checked_add(1).ok_or_else(malformed)
     }
 
-    /// The stream as it is shown to readers, without its limits (`core/limits.rs`).
+    /// The stream as it is shown to readers, without its limits (`limits.rs`).
     pub(crate) fn describe(&self, name: &str) -> Result<Stream, StoreError> {
         let at = LogTime::from_millis(self.create_time_ms);
         Ok(Stream {
@@ -444,8 +444,9 @@ pub(super) fn account(
     buffer.account_overhead(
         namespace_of(Kind::Stream, name),
         &key,
-        [overhead, row.overhead(name)],
+        overhead,
+        row.overhead(name),
     )?;
     let before = before.map(|row| row.usage(name));
-    buffer.account((Kind::Stream, name), &key, before, Some(row.usage(name)))
+    buffer.account(Kind::Stream, name, &key, before, Some(row.usage(name)))
 }

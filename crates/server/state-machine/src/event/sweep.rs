@@ -19,7 +19,7 @@ pub(crate) const fn spend(buffer: &mut WriteBuffer<'_>, bytes: usize) {
     buffer.removal_work = buffer.removal_work.saturating_add(work_of(bytes));
 }
 
-/// What [`spend`] counts.
+/// The units of work that [`spend`] counts for a row or event of this size.
 pub(crate) const fn work_of(bytes: usize) -> u64 {
     16 + (bytes / 256) as u64
 }

@@ -48,7 +48,7 @@ pub(super) fn append(
             version: stream.version + 1,
             position: buffer.head.position.next().value(),
             record_time_ms: buffer.time_of_day().as_millis(),
-            id_salt: salt.filter(|_| is_derived),
+            id_salt: if is_derived { salt } else { None },
             time_offset_ms: buffer.now.as_millis() - buffer.time_of_day().as_millis(),
         };
         let mut count = 0;
@@ -60,11 +60,11 @@ pub(super) fn append(
             if count > 0 && (event.id.is_empty() != is_derived || bytes + size > BLOCK_BYTES_MAX) {
                 break;
             }
-            count = count + 1;
-            bytes = bytes + size;
+            count += 1;
+            bytes += size;
         }
         let block_events = events.split_off(..count).expect("they were counted");
-        append_block(buffer, stream, head, (block_events, bytes), default_type);
+        append_block(buffer, stream, head, block_events, bytes, default_type);
     }
     Ok(())
 }
@@ -77,7 +77,8 @@ fn append_block(
     buffer: &mut WriteBuffer<'_>,
     stream: &mut StreamRow,
     head: BlockHead,
-    (events, bytes): (&[Event], usize),
+    events: &[Event],
+    bytes: usize,
     default_type: &str,
 ) {
     let now = buffer.time_of_day();
@@ -200,7 +201,10 @@ pub(crate) fn rewrite(
     let size = |events: &[StoredEvent]| events.iter().map(|event| event.size() as u64).sum::<u64>();
     let bytes = (stream.bytes_stored + size(&after)).checked_sub(size(&before));
     let count = stream.events_stored.checked_sub((before.len() - after.len()) as u64);
-    (stream.bytes_stored, stream.events_stored) =
-        bytes.zip(count).ok_or_else(|| miscounted("removed events"))?;
+    let (Some(bytes), Some(count)) = (bytes, count) else {
+        return Err(miscounted("removed events"));
+    };
+    stream.bytes_stored = bytes;
+    stream.events_stored = count;
     Ok(())
 }

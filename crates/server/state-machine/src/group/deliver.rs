@@ -184,8 +184,8 @@ impl Group {
     }
 }
 
-/// What orders the events with this key. It becomes part of the keys of rows, so the hash replaces a key
-/// that only Kafka's clients can write.
+/// The ordering key for an event's key. It becomes part of the keys of rows, so an oversized key,
+/// such as Kafka's clients can write, is replaced by its hash.
 fn order_key(key: &[u8]) -> Bytes {
     if key.len() <= EVENT_KEY_BYTES_MAX {
         return Bytes::copy_from_slice(key);

@@ -47,7 +47,8 @@ pub(crate) fn forget_reasons(
 pub(crate) fn drop_swept(
     buffer: &mut WriteBuffer<'_>,
     stream: &str,
-    (next_key, position): (&mut Bytes, &mut u64),
+    next_key: &mut Bytes,
+    position: &mut u64,
 ) -> Result<bool, StoreError> {
     let all = group_key("").prefix();
     let hash = xxh3_64(stream.as_bytes());

@@ -20,18 +20,18 @@ use quorate_store::{Reader, StoreError};
 
 use super::rows::{EntryRow, GroupRow, List};
 
-/// What a group counts beside its settings, in bytes.
+/// The charge for a group beside its settings, in bytes.
 const GROUP_BYTES: u64 = 1_024;
-/// What an event counts without its key and with a short reason, in bytes.
+/// The charge for an event without its key and with a short reason, in bytes.
 pub(super) const ENTRY_BYTES: u64 = 192;
 /// The longest reason that needs no further bytes.
 const SHORT_REASON_BYTES: usize = 64;
-/// What a consumer counts without its name, in bytes.
+/// The charge for a consumer without its name, in bytes.
 const CONSUMER_BYTES: u64 = 64;
 /// How many bytes of events a group holds beyond a full quota. The last event may end above that.
 const OVERDRAFT_BYTES: u64 = 4 << 10;
 
-/// What a [`GroupRow`] counts. Only an update changes it, never another namespace's stream.
+/// The charge for a [`GroupRow`]. Only an update changes it, never another namespace's stream.
 pub(crate) fn group_bytes(row: &[u8]) -> Result<u64, StoreError> {
     Ok(GROUP_BYTES + decode::<GroupRow>(row)?.settings.encoded_len() as u64)
 }
@@ -46,7 +46,7 @@ pub(crate) fn is_index(key: &[u8]) -> bool {
     list_of(key).is_some_and(|list| list != List::Entries as u8 && list != List::Consumers as u8)
 }
 
-/// What the row of an event or a consumer counts.
+/// The charge for the row of an event or a consumer, in bytes.
 pub(crate) fn detail_bytes(key: &[u8], row: &[u8]) -> Result<u64, StoreError> {
     if list_of(key) == Some(List::Consumers as u8) {
         return Ok(CONSUMER_BYTES + 3 * key.len() as u64);
@@ -56,7 +56,7 @@ pub(crate) fn detail_bytes(key: &[u8], row: &[u8]) -> Result<u64, StoreError> {
         + entry.reason.len().saturating_sub(SHORT_REASON_BYTES) as u64)
 }
 
-/// What an event with this key counts when it is admitted. A list repeats the key, escaped.
+/// The charge for an event with this key when it is admitted. A list repeats the key, escaped.
 pub(super) fn entry_bytes(key: Option<&[u8]>) -> u64 {
     ENTRY_BYTES + 2 * key.map_or(0, <[u8]>::len) as u64
 }

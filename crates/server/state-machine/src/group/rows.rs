@@ -103,7 +103,7 @@ pub(super) struct EntryRow {
     /// When the delivery or the delay ends, in milliseconds of log time.
     #[prost(uint64, tag = "3")]
     pub(super) due_ms: u64,
-    /// What the event is ordered by.
+    /// The ordering key: events that share it are delivered one at a time.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub(super) key: Option<Bytes>,
     /// Whether the last delivery was not settled; it may have timed out.
@@ -368,7 +368,14 @@ impl Group {
             tracing::warn!(group = ?self.row.settings.name, "consumer group is full of parked events");
         }
         let is_first_of_key = !matches!(from.state(), State::Waiting | State::Parked);
-        let Some(key) = from.key.as_ref().filter(|_| is_first_of_key) else { return Ok(()) };
+        if is_first_of_key && let Some(key) = &from.key {
+            self.unblock_next(buffer, key)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the next event that waits for a key ready, or frees the key if none waits.
+    fn unblock_next(&mut self, buffer: &mut WriteBuffer<'_>, key: &[u8]) -> Result<(), StoreError> {
         let busy = self.row.list(List::Busy).name(key);
         let waiting = self.row.list(List::Waiting).name(key);
         let next = buffer.scan_prefix(waiting).next().transpose()?;

@@ -106,20 +106,7 @@ impl Command for CreateRequest {
             }
             return Err(exists(old, &settings).into());
         }
-        if buffer.counters.groups >= GROUPS_MAX as u64 {
-            return Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX).into());
-        }
-        let mut sizes = vec![(settings.name.clone(), settings.encoded_len())];
-        for row in buffer.scan_prefix(Key::of(Table::Group)) {
-            let other = write_buffer::decode::<GroupRow>(row?.1)?.settings;
-            sizes.push((other.name.clone(), other.encoded_len()));
-        }
-        let (name, sizes) = (&settings.name, sizes.iter().map(|(name, size)| (&**name, *size)));
-        let bytes = sizes.clone().map(|(_, size)| size).sum();
-        let counts = sizes.clone().map(|(name, _)| (name, 1));
-        check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX)?;
-        check_share(buffer, name, ("groups", GROUPS_MAX), counts)?;
-        check_share(buffer, name, ("bytes of groups", ALL_SETTINGS_BYTES_MAX), sizes)?;
+        check_space(buffer, &settings)?;
         let through = start(buffer, &settings, self.from, self.from_end, self.from_time)? - 1;
         let id = buffer.entry_number();
         let row = GroupRow { id, settings, through, counted: through, ..GroupRow::default() };
@@ -130,6 +117,26 @@ impl Command for CreateRequest {
         buffer.counters.counted_position = 0;
         done(CreateResponse { group: Some(row.settings), created: true })
     }
+}
+
+/// Checks that the cluster and the group's namespace may have one more group with these settings.
+fn check_space(buffer: &WriteBuffer<'_>, settings: &Settings) -> Result<(), Error> {
+    if buffer.counters.groups >= GROUPS_MAX as u64 {
+        return Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX).into());
+    }
+    let mut sizes = vec![(settings.name.clone(), settings.encoded_len())];
+    for row in buffer.scan_prefix(Key::of(Table::Group)) {
+        let other = write_buffer::decode::<GroupRow>(row?.1)?.settings;
+        sizes.push((other.name.clone(), other.encoded_len()));
+    }
+    let name = &settings.name;
+    let sizes = sizes.iter().map(|(name, size)| (name.as_str(), *size));
+    let bytes = sizes.clone().map(|(_, size)| size).sum();
+    let counts = sizes.clone().map(|(name, _)| (name, 1));
+    check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX)?;
+    check_share(buffer, name, "groups", GROUPS_MAX, counts)?;
+    check_share(buffer, name, "bytes of groups", ALL_SETTINGS_BYTES_MAX, sizes)?;
+    Ok(())
 }
 
 /// The refusal to create a group that exists with other settings.

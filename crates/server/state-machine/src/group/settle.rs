@@ -134,7 +134,7 @@ impl Command for SettleRequest {
         Ok(())
     }
 
-    /// A trial run would also take it for a change that the timer of overdue deliveries moves.
+    /// Decides without a trial run, which would mistake a move of the group's timer for a change.
     fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
         let Some(group) = Group::load(buffer, &self.group)? else { return Ok(Some(false)) };
         for Settlement { position, delivery_id, .. } in &self.settlements {

@@ -482,7 +482,7 @@ fn a_repeated_settlement_frees_nothing_also_while_deliveries_are_overdue() {
     let (group, settlements) = ("g".into(), vec![settlement]);
     let op = Op::Settle(SettleRequest { group, settlements, ..SettleRequest::default() });
     let frees = |h: &Harness| {
-        let rights = h.view().rights_of_caller((Default::default(), None)).unwrap();
+        let rights = h.view().rights_of_caller(Default::default(), None).unwrap();
         h.view().frees(&op, rights.into(), h.machine.head().time).unwrap()
     };
     assert!(frees(&h));

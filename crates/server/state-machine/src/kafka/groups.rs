@@ -3,7 +3,7 @@
 //! A coordinator saves a group only over the revision that it knows, and a member commits only in the
 //! stored generation. A group is deleted after seven days without members and commits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use prost::Message;
 
@@ -164,11 +164,7 @@ impl Command for CommitOffsetsRequest {
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
         require(Requirement::write(Kind::Group, &self.group));
         for offset in &self.offsets {
-            require(partitions_requirement(
-                Access::Read,
-                (&offset.topic, Some(offset.partition)),
-                0,
-            ));
+            require(partitions_requirement(Access::Read, &offset.topic, Some(offset.partition), 0));
         }
     }
 
@@ -191,23 +187,13 @@ impl Command for CommitOffsetsRequest {
         let fenced = fence(self, &row.group);
         plant!(OffsetCommitNotFenced => let fenced = Ok(()));
         fenced?;
-        let mut by_topic: BTreeMap<&str, (usize, Vec<&Offset>)> = BTreeMap::new();
-        let mut unknown = Vec::new();
-        for (index, offset) in (0_u32..).zip(&self.offsets) {
-            let topic = offset.topic.as_str();
-            if !by_topic.contains_key(topic) {
-                let found = find_topic(buffer, topic)?.filter(|_| check_topic(topic).is_ok());
-                by_topic.insert(topic, (found.map_or(0, |row| row.bases.len()), Vec::new()));
-            }
-            match by_topic.get_mut(topic) {
-                Some((count, known)) if (offset.partition as usize) < *count => known.push(offset),
-                _ => unknown.push(index),
-            }
-        }
+        let SortedOffsets { by_topic, unknown } = sort_offsets(buffer, &self.offsets)?;
         let is_new = row.revision == 0;
         let mut has_grown = false;
-        for (topic, (_, known)) in by_topic.iter().filter(|(_, (_, known))| !known.is_empty()) {
-            has_grown |= offsets::commit(buffer, (&self.group, topic), known)?;
+        for (topic, TopicOffsets { known, .. }) in &by_topic {
+            if !known.is_empty() {
+                has_grown |= offsets::commit(buffer, &self.group, topic, known)?;
+            }
         }
         if row.group.members.is_empty() && unknown.len() < self.offsets.len() {
             if row.revision == 0 {
@@ -227,6 +213,47 @@ impl Command for CommitOffsetsRequest {
     }
 }
 
+/// The offsets of a commit, sorted by their topics.
+struct SortedOffsets<'a> {
+    by_topic: BTreeMap<&'a str, TopicOffsets<'a>>,
+    /// The indexes in the request of the offsets whose partition does not exist.
+    unknown: Vec<u32>,
+}
+
+struct TopicOffsets<'a> {
+    /// 0 if the topic does not exist.
+    partition_count: usize,
+    /// The offsets whose partition exists.
+    known: Vec<&'a Offset>,
+}
+
+fn sort_offsets<'a>(
+    buffer: &WriteBuffer<'_>,
+    offsets: &'a [Offset],
+) -> Result<SortedOffsets<'a>, StoreError> {
+    let mut by_topic: BTreeMap<&str, TopicOffsets<'_>> = BTreeMap::new();
+    let mut unknown = Vec::new();
+    for (index, offset) in (0_u32..).zip(offsets) {
+        let name = offset.topic.as_str();
+        let topic = match by_topic.entry(name) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let partition_count = match find_topic(buffer, name)? {
+                    Some(found) if check_topic(name).is_ok() => found.bases.len(),
+                    _ => 0,
+                };
+                entry.insert(TopicOffsets { partition_count, known: Vec::new() })
+            }
+        };
+        if (offset.partition as usize) < topic.partition_count {
+            topic.known.push(offset);
+        } else {
+            unknown.push(index);
+        }
+    }
+    Ok(SortedOffsets { by_topic, unknown })
+}
+
 impl Command for DeleteOffsetsRequest {
     fn policy(&self) -> Policy<'_> {
         Policy {
@@ -238,12 +265,12 @@ impl Command for DeleteOffsetsRequest {
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
         require(Requirement::admin(Kind::Group, &self.group));
         for at in &self.partitions {
-            require(partitions_requirement(Access::Read, (&at.topic, Some(at.partition)), 0));
+            require(partitions_requirement(Access::Read, &at.topic, Some(at.partition), 0));
         }
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
-        // It names no topic, so that an erasure need not find the name here.
+        // The record names no topic, so that an erasure need not find the name here.
         let detail = format!("{} partitions", self.partitions.len());
         vec![Record::new("DeleteKafkaOffsets", &self.group, detail)]
     }
@@ -271,7 +298,7 @@ impl Command for DeleteOffsetsRequest {
             by_topic.entry(&at.topic).or_default().push(at.partition);
         }
         for (topic, partitions) in by_topic {
-            offsets::drop_partitions(buffer, (name, topic), &partitions)?;
+            offsets::drop_partitions(buffer, name, topic, &partitions)?;
         }
         done(Done {})
     }

@@ -133,7 +133,8 @@ pub(super) fn bytes_of(buffer: &WriteBuffer<'_>, group: &str) -> Result<usize, S
 /// Replaces or deletes a subscription, and updates the topic's totals. Returns the former one.
 pub(crate) fn subscribe(
     buffer: &mut WriteBuffer<'_>,
-    (group, topic): (&str, &str),
+    group: &str,
+    topic: &str,
     new: Option<Subscription>,
 ) -> Result<Option<Subscription>, StoreError> {
     let key = subscription_key(group, topic);
@@ -145,8 +146,8 @@ pub(crate) fn subscribe(
         }
         None => buffer.delete(key),
     }
-    let [removed, added] =
-        [old, new].map(|each| each.map(Subscription::totals).unwrap_or_default());
+    let removed = old.map(Subscription::totals).unwrap_or_default();
+    let added = new.map(Subscription::totals).unwrap_or_default();
     for key in totals_keys(group, topic) {
         let mut totals: Totals = buffer.load(&key)?.unwrap_or_default();
         totals.groups = (totals.groups + added.groups).saturating_sub(removed.groups);
@@ -163,7 +164,8 @@ pub(crate) fn subscribe(
 /// must [`check_group`].
 pub(super) fn commit(
     buffer: &mut WriteBuffer<'_>,
-    (group, topic): (&str, &str),
+    group: &str,
+    topic: &str,
     offsets: &[&Offset],
 ) -> Result<bool, Error> {
     let mut row: OffsetsRow = buffer.load(&offsets_key(topic, group))?.unwrap_or_default();
@@ -179,7 +181,7 @@ pub(super) fn commit(
     check_size("the metadata of the topic's offsets", row.len(), limit)?;
     let bytes = row.len().next_multiple_of(STEP_BYTES);
     store(buffer, topic, offsets_key(topic, group), Some(row))?;
-    let old = subscribe(buffer, (group, topic), Some(Subscription { bytes }))?;
+    let old = subscribe(buffer, group, topic, Some(Subscription { bytes }))?;
     let has_grown = bytes > old.unwrap_or_default().bytes;
     if has_grown {
         let all: Totals = buffer.load(&totals_key(topic))?.unwrap_or_default();
@@ -205,7 +207,7 @@ fn check_guest(buffer: &WriteBuffer<'_>, group: &str, topic: &str) -> Result<(),
         counts.push((text(&key[length..])?, decode::<Totals>(totals)?.groups as usize));
     }
     let counts = counts.iter().map(|(prefix, count)| (prefix.as_str(), *count));
-    check_share(buffer, group, ("groups of one topic", GUESTS_MAX), counts)
+    check_share(buffer, group, "groups of one topic", GUESTS_MAX, counts)
 }
 
 /// Checks the size of all offsets of a group.
@@ -215,7 +217,7 @@ pub(super) fn check_group(buffer: &WriteBuffer<'_>, group: &str) -> Result<(), E
 }
 
 fn delete(buffer: &mut WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), StoreError> {
-    subscribe(buffer, (group, topic), None)?;
+    subscribe(buffer, group, topic, None)?;
     store(buffer, topic, offsets_key(topic, group), None)
 }
 
@@ -226,7 +228,8 @@ pub(super) fn drop_of_group(buffer: &mut WriteBuffer<'_>, group: &str) -> Result
 /// Deletes the offsets of a group in these partitions of a topic.
 pub(super) fn drop_partitions(
     buffer: &mut WriteBuffer<'_>,
-    (group, topic): (&str, &str),
+    group: &str,
+    topic: &str,
     partitions: &[u32],
 ) -> Result<(), StoreError> {
     let key = offsets_key(topic, group);
@@ -248,7 +251,7 @@ pub(super) fn drop_of_topic(
 ) -> Result<(), StoreError> {
     for group in names(buffer, offsets_key(topic, ""))? {
         match partition {
-            Some(partition) => drop_partitions(buffer, (&group, topic), &[partition])?,
+            Some(partition) => drop_partitions(buffer, &group, topic, &[partition])?,
             None => delete(buffer, &group, topic)?,
         }
     }
@@ -264,8 +267,8 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
         let keys = totals_keys(&text(&fields.name()?)?, &text(fields.rest())?);
         for key in keys {
             let sum = counted.entry(key.bytes()).or_default();
-            sum.groups = sum.groups + own.groups;
-            sum.bytes = sum.bytes + own.bytes;
+            sum.groups += own.groups;
+            sum.bytes += own.bytes;
         }
     }
     for (key, sum) in &counted {

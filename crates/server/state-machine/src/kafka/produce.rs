@@ -11,7 +11,7 @@ use crate::{
     event::append::{RECORD_BYTES_MAX, check_description},
     kafka::{
         codecs::{self, CODECS},
-        producers::{self, SequenceCheck},
+        producers::{self, Batch, PartitionId, SequenceCheck},
         rows::{check_topic, load_partition, partitions_requirement},
         settings,
     },
@@ -51,7 +51,8 @@ impl Command for ProduceRequest {
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
         require(partitions_requirement(
             Access::Write,
-            (&self.topic, Some(self.partition)),
+            &self.topic,
+            Some(self.partition),
             self.events.len(),
         ));
     }
@@ -93,18 +94,20 @@ impl Command for ProduceRequest {
         row.check_not_erasing(&partition.stream)?;
         let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
         let mut producer = None;
-        if let Some(batch) = &self.sequence {
-            let place = (row.id, partition.base);
-            let sent = (count, self.follows_pending);
-            match producers::check_sequence(buffer, &partition.stream, place, batch, sent)? {
+        if let Some(sequence) = &self.sequence {
+            let id = PartitionId { stream_id: row.id, base: partition.base };
+            let batch = Batch { sequence, count };
+            let stream = &partition.stream;
+            match producers::check_sequence(buffer, stream, id, batch, self.follows_pending)? {
                 SequenceCheck::Append(state) => producer = Some((batch, state)),
                 SequenceCheck::Duplicate { base_offset } => {
-                    let at = (&partition, &row);
+                    let append_time_ms =
+                        settings::earlier_append_time(buffer, &partition, &row, base_offset)?;
                     return done(ProduceResponse {
                         base_offset,
                         start_offset: partition.start,
                         duplicate: true,
-                        append_time_ms: settings::earlier_append_time(buffer, at, base_offset)?,
+                        append_time_ms,
                     });
                 }
             }
@@ -115,12 +118,9 @@ impl Command for ProduceRequest {
         codecs::remember(buffer, &partition.stream, &row, self.codec);
         let base_offset = partition.end;
         if let Some((batch, state)) = producer {
-            producers::record(
-                buffer,
-                (row.id, partition.base),
-                state,
-                (batch, count, base_offset),
-            )?;
+            // A stream gets its id with its first event, so the id is read again.
+            let id = PartitionId { stream_id: row.id, base: partition.base };
+            producers::record(buffer, id, state, batch, base_offset)?;
         }
         let start_offset = partition.start_in(&row);
         let now = buffer.time_of_day().as_millis().cast_signed();

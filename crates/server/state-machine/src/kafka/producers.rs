@@ -47,8 +47,21 @@ const FORGOTTEN_PER_TIMER: usize = 256;
 /// producer.
 const FORMER_TOPICS_MAX: usize = 64;
 
-/// The id of a partition's stream, and the partition's base.
-type PartitionId = (u64, u64);
+/// Identifies a partition, also among those of deleted topics that had the same stream.
+#[derive(Clone, Copy)]
+pub(super) struct PartitionId {
+    pub(super) stream_id: u64,
+    /// The last version that the stream had before the topic.
+    pub(super) base: u64,
+}
+
+/// A batch that an idempotent producer has sent.
+#[derive(Clone, Copy)]
+pub(super) struct Batch<'a> {
+    pub(super) sequence: &'a ProducerSequence,
+    /// The number of records.
+    pub(super) count: u32,
+}
 
 /// What a partition remembers of a producer.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -132,8 +145,8 @@ impl Command for InitProducerRequest {
     }
 }
 
-fn producer_key((stream, base): PartitionId, producer: u64) -> Key {
-    Key::of(Table::KafkaProducer).u64(stream).u64(base).u64(producer)
+fn producer_key(partition: PartitionId, producer: u64) -> Key {
+    Key::of(Table::KafkaProducer).u64(partition.stream_id).u64(partition.base).u64(producer)
 }
 
 fn queue_of(namespace: &str) -> Key {
@@ -174,17 +187,16 @@ pub(super) fn check(batch: &ProducerSequence) -> Result<(), Refusal> {
     }
 }
 
-/// Compares a batch of `count` records with the earlier ones of its producer. `follows_pending` is that
-/// of the request.
+/// Compares a batch with the earlier ones of its producer. `follows_pending` is from the request.
 pub(super) fn check_sequence(
     buffer: &WriteBuffer<'_>,
     stream: &str,
-    place: PartitionId,
-    batch: &ProducerSequence,
-    (count, follows_pending): (u32, bool),
+    partition: PartitionId,
+    batch: Batch<'_>,
+    follows_pending: bool,
 ) -> Result<SequenceCheck, Error> {
-    let ProducerSequence { producer_id: id, epoch, first_sequence: first } = *batch;
-    let mut row: ProducerRow = buffer.load(&producer_key(place, id))?.unwrap_or_default();
+    let ProducerSequence { producer_id: id, epoch, first_sequence: first } = *batch.sequence;
+    let mut row: ProducerRow = buffer.load(&producer_key(partition, id))?.unwrap_or_default();
     if epoch < row.epoch {
         let message = format!("producer {id} has epoch {}, not {epoch}: restart it", row.epoch);
         return Err(refusal(Reason::ProducerFenced, message).into());
@@ -193,7 +205,8 @@ pub(super) fn check_sequence(
         row.epoch = epoch;
         row.batches = Vec::new();
     }
-    let is_same = |batch: &&BatchRow| (batch.first_sequence, batch.count) == (first, count);
+    let is_same =
+        |stored: &&BatchRow| stored.first_sequence == first && stored.count == batch.count;
     if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
         plant!(ProducerRetryAppended => return Ok(SequenceCheck::Append(row)));
         return Ok(SequenceCheck::Duplicate { base_offset });
@@ -205,7 +218,7 @@ pub(super) fn check_sequence(
     }
     // A client may not notice that its topic was created again, and librdkafka stops permanently if
     // it is unknown after any other error.
-    if row.queued_ms.is_none() && continues(buffer, stream, place, batch)? {
+    if row.queued_ms.is_none() && continues(buffer, stream, partition, batch.sequence)? {
         return Ok(SequenceCheck::Append(row));
     }
     // The client cannot send again what a restore has lost, and librdkafka stops at either refusal.
@@ -217,8 +230,10 @@ pub(super) fn check_sequence(
     }
     // A client sends the missing batch again if there is a gap, and starts anew if its producer is
     // unknown.
-    let (_, base) = place;
-    if !resumes && row.queued_ms.is_none() && (base > 0 || may_be_forgotten(buffer, stream, id)?) {
+    if !resumes
+        && row.queued_ms.is_none()
+        && (partition.base > 0 || may_be_forgotten(buffer, stream, id)?)
+    {
         let message = format!("the partition does not know producer {id}: start with sequence 0");
         return Err(refusal(Reason::UnknownProducer, message).into());
     }
@@ -230,11 +245,11 @@ pub(super) fn check_sequence(
 fn continues(
     buffer: &WriteBuffer<'_>,
     stream: &str,
-    place: PartitionId,
+    partition: PartitionId,
     batch: &ProducerSequence,
 ) -> Result<bool, StoreError> {
-    let follows = |place: PartitionId| -> Result<bool, StoreError> {
-        let former = former_row(buffer, place, batch.producer_id)?;
+    let follows = |partition: PartitionId| -> Result<bool, StoreError> {
+        let former = former_row(buffer, partition, batch.producer_id)?;
         let next = former.map(|row| (row.epoch, row.next_sequence()));
         Ok(next == Some((batch.epoch, batch.first_sequence)))
     };
@@ -242,49 +257,54 @@ fn continues(
     let other = match stream.rsplit_once(':') {
         None => format!("{stream}:0"),
         Some((topic, "0")) => topic.to_owned(),
-        Some(_) => return follows(place),
+        Some(_) => return follows(partition),
     };
-    Ok(follows(place)? || follows((load_stream(buffer, &other)?.id, u64::MAX))?)
+    if follows(partition)? {
+        return Ok(true);
+    }
+    follows(PartitionId { stream_id: load_stream(buffer, &other)?.id, base: u64::MAX })
 }
 
 /// The row of a producer in the last deleted topic of this stream to which it has written.
 fn former_row(
     buffer: &WriteBuffer<'_>,
-    (stream, mut base): PartitionId,
+    mut partition: PartitionId,
     producer: u64,
 ) -> Result<Option<ProducerRow>, StoreError> {
     for _ in 0..FORMER_TOPICS_MAX {
-        if base == 0 {
+        if partition.base == 0 {
             break;
         }
-        let start = producer_key((stream, 0), 0);
-        let end = producer_key((stream, base), 0);
+        let start = producer_key(PartitionId { base: 0, ..partition }, 0);
+        let end = producer_key(partition, 0);
         let Some((key, _)) = buffer.scan_back(&start, Some(&end)).next().transpose()? else {
             break;
         };
         let mut fields = Fields::of_key(&key);
         fields.u64()?;
-        base = fields.u64()?;
-        if let Some(row) = buffer.load::<ProducerRow>(&producer_key((stream, base), producer))? {
+        partition.base = fields.u64()?;
+        if let Some(row) = buffer.load::<ProducerRow>(&producer_key(partition, producer))? {
             return Ok(Some(row));
         }
     }
     Ok(None)
 }
 
-/// Remembers an appended batch, with its number of records and its first offset.
+/// Remembers an appended batch, whose first record has the offset `base_offset`.
 pub(super) fn record(
     buffer: &mut WriteBuffer<'_>,
-    place: PartitionId,
+    partition: PartitionId,
     mut row: ProducerRow,
-    (batch, count, base_offset): (&ProducerSequence, u32, u64),
+    batch: Batch<'_>,
+    base_offset: u64,
 ) -> Result<(), StoreError> {
+    let Batch { sequence, count } = batch;
     if row.batches.len() == BATCHES_KEPT {
         row.batches.remove(0);
     }
-    row.batches.push(BatchRow { first_sequence: batch.first_sequence, count, base_offset });
+    row.batches.push(BatchRow { first_sequence: sequence.first_sequence, count, base_offset });
     row.id_base = buffer.counters.id_base;
-    let key = producer_key(place, batch.producer_id);
+    let key = producer_key(partition, sequence.producer_id);
     let now = buffer.now;
     match row.queued_ms {
         Some(queued) if LogTime::from_millis(queued).after(REQUEUE_INTERVAL) > now => {

@@ -44,8 +44,15 @@ const BYTES_PER_PARTITION: usize = 256;
 /// Groups with their oldest waiting records, and the name at which the next page starts.
 type Backlogs = (Vec<(KafkaGroup, OldestEvent)>, Option<Vec<u8>>);
 
-/// For each topic and partition, the committed offset and the index of its member.
-type Partitions = BTreeMap<(String, u32), (Option<i64>, Option<u32>)>;
+/// The state of a group in each topic and partition.
+type Partitions = BTreeMap<(String, u32), PartitionState>;
+
+#[derive(Default)]
+struct PartitionState {
+    committed_offset: Option<i64>,
+    /// The index of the member that the partition is assigned to.
+    member_index: Option<u32>,
+}
 
 impl View {
     /// `event.v1.EventService/ListTopics`.
@@ -148,7 +155,7 @@ impl View {
         Ok(DescribeKafkaResponse { group: Some(summary), members, partitions })
     }
 
-    /// Those of at most `count_max` groups from a name on that have records after a committed offset.
+    /// The groups with records after a committed offset, among `count_max` from a name on.
     /// A topic that a settled group's members no longer consume does not count.
     ///
     /// # Errors
@@ -204,10 +211,10 @@ impl View {
             ..KafkaGroup::default()
         };
         let mut partitions = Vec::new();
-        for ((topic, partition), (committed_offset, member_index)) in
+        for ((topic, partition), PartitionState { committed_offset, member_index }) in
             all.into_iter().take(PARTITIONS_SHOWN)
         {
-            // It may be hidden from the viewer, or deleted since it was assigned.
+            // The partition may be hidden from the viewer, or deleted since it was assigned.
             let Ok(found) = catch_refusal(self.partition(&topic, partition))? else { continue };
             // A negative offset means that none is committed.
             let next = committed_offset.and_then(|offset| u64::try_from(offset).ok());
@@ -241,20 +248,23 @@ impl View {
             }
             for offset in offsets::committed(reader, &group.name, &topic)? {
                 *work += 1 + offset.metadata.len() / BYTES_PER_PARTITION;
-                all.insert((offset.topic, offset.partition), (Some(offset.offset), None));
+                let state = all.entry((offset.topic, offset.partition)).or_default();
+                state.committed_offset = Some(offset.offset);
             }
             let count = find_topic(reader, &topic)?.map_or(0, |found| found.bases.len());
             for partition in (0..).take(count) {
                 all.entry((topic.clone(), partition)).or_insert_with(|| {
                     *work += 1;
-                    (None, None)
+                    PartitionState::default()
                 });
             }
         }
+        if group.protocol_type != "consumer" {
+            return Ok(all);
+        }
         // Members name topics without their namespace, with which the group's name begins.
         let namespace = group.name.find('/').map_or("", |end| &group.name[..=end]);
-        let consumers = group.members.iter().filter(|_| group.protocol_type == "consumer");
-        for (index, member) in (0..).zip(consumers) {
+        for (index, member) in (0..).zip(&group.members) {
             for (topic, partitions) in assigned(member.assignment.clone()).unwrap_or_default() {
                 *work += 1 + partitions.len();
                 let own = [namespace, &topic].concat();
@@ -263,7 +273,7 @@ impl View {
                     if all.len() > PARTITIONS_SHOWN {
                         return Ok(all);
                     }
-                    all.entry((topic.clone(), partition)).or_default().1 = Some(index);
+                    all.entry((topic.clone(), partition)).or_default().member_index = Some(index);
                 }
             }
         }

@@ -160,7 +160,7 @@ impl View {
         let reader = self.reader().as_ref();
         check_topic(topic)?;
         if let Some(rights) = self.restricted() {
-            require_partitions(reader, rights, Access::Read, (topic, Some(index)))?;
+            require_partitions(reader, rights, Access::Read, topic, Some(index))?;
         }
         Ok(load_partition(reader, topic, index)?.0)
     }
@@ -190,7 +190,8 @@ impl View {
         for pages in 1..=SEARCHED_PAGES_MAX {
             let page = self.stored_page(&of, from, PAGE_EVENTS, PAGE_BYTES)?;
             let found = page.events.iter().find(|event| event.time_ms() >= time_ms);
-            let last = page.events.last().filter(|_| page.more && pages == SEARCHED_PAGES_MAX);
+            let gives_up = page.more && pages == SEARCHED_PAGES_MAX;
+            let last = if gives_up { page.events.last() } else { None };
             if let Some(event) = found.or(last) {
                 return Ok(Some((partition.offset_of(event.version), event.time_ms())));
             }
@@ -247,12 +248,15 @@ impl View {
         let mut found = Vec::new();
         for topic in offsets::topics_of(reader, group)? {
             for offset in offsets::committed(reader, group, &topic)? {
-                let at = (&*topic, Some(offset.partition));
-                let allowed =
-                    |rights| catch_refusal(require_partitions(reader, rights, Access::Read, at));
-                if self.restricted().map(allowed).transpose()?.is_none_or(|result| result.is_ok()) {
-                    found.push(offset);
+                if let Some(rights) = self.restricted() {
+                    let partition = Some(offset.partition);
+                    let allowed =
+                        require_partitions(reader, rights, Access::Read, &topic, partition);
+                    if catch_refusal(allowed)?.is_err() {
+                        continue;
+                    }
                 }
+                found.push(offset);
             }
         }
         Ok(found)

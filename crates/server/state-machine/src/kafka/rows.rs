@@ -102,7 +102,7 @@ pub(super) fn load_topic(reader: &dyn Reader, name: &str) -> Result<Topic, Error
     Ok(find_topic(reader, name)?.ok_or_else(|| not_found(name))?)
 }
 
-/// The same, but `None` if there is no such topic.
+/// Like [`load_topic`], but `None` if there is no such topic.
 pub(super) fn find_topic(reader: &dyn Reader, name: &str) -> Result<Option<Topic>, StoreError> {
     Ok(match load(reader, &topic_key(name))? {
         None => {
@@ -119,7 +119,7 @@ pub(super) fn implicit_topic(stream: &str, row: &StreamRow) -> Topic {
 }
 
 /// The stream of a partition. A stream cannot be renamed, so the first one stays if a topic grows.
-fn stream_at(topic: &str, index: u32, (partitions, is_grown): (usize, bool)) -> String {
+fn stream_at(topic: &str, index: u32, partitions: usize, is_grown: bool) -> String {
     plant!(GrownTopicLosesFirstStream => let is_grown = false);
     if is_grown && index == 0 {
         topic.to_owned()
@@ -135,8 +135,8 @@ pub(super) fn streams(topic: &str, partitions: usize) -> impl Iterator<Item = St
 
 /// The streams of a topic.
 pub(super) fn streams_of(topic: &Topic) -> impl Iterator<Item = String> {
-    let shape = (topic.bases.len(), topic.grown);
-    (0..).take(shape.0).map(move |index| stream_at(&topic.name, index, shape))
+    let count = topic.bases.len();
+    (0..).take(count).map(move |index| stream_at(&topic.name, index, count, topic.grown))
 }
 
 /// A partition with the row of its stream. The topic's name has been checked.
@@ -148,7 +148,7 @@ pub(super) fn load_partition(
     let created = load::<Bases>(reader, &topic_key(topic))?;
     let bases = created.as_ref().map_or(&[0][..], |row| &row.bases[..]);
     let is_grown = created.as_ref().is_some_and(|row| row.grown);
-    let stream = stream_at(topic, index, (bases.len(), is_grown));
+    let stream = stream_at(topic, index, bases.len(), is_grown);
     let row = load_stream(reader, &stream)?;
     if created.is_none() && !row.exists() {
         return Err(not_found(topic).into());
@@ -171,20 +171,24 @@ pub(crate) fn require_partitions(
     reader: &dyn Reader,
     rights: &Rights,
     access: Access,
-    (topic, partition): (&str, Option<u32>),
+    topic: &str,
+    partition: Option<u32>,
 ) -> Result<(), Error> {
     let allows = |stream: &str| {
         rights.allows(&RequiredAccess::new(access, Kind::Stream, Names::exact(stream)))
     };
-    let is_allowed = match (load::<Bases>(reader, &topic_key(topic))?, partition) {
-        (Some(row), _) => {
-            let shape = (row.bases.len(), row.grown);
-            let allows_at = |index| allows(&stream_at(topic, index, shape));
-            partition.map_or_else(|| (0..).take(shape.0).all(&allows_at), &allows_at)
+    let is_allowed = match load::<Bases>(reader, &topic_key(topic))? {
+        Some(row) => {
+            let count = row.bases.len();
+            let allows_at = |index| allows(&stream_at(topic, index, count, row.grown));
+            match partition {
+                Some(index) => allows_at(index),
+                None => (0..).take(count).all(allows_at),
+            }
         }
-        (None, _) if allows(topic) => true,
+        None if allows(topic) => true,
         // The caller may learn that the topic with several partitions is missing.
-        (None, _) => {
+        None => {
             allows(&partition_stream(topic, partition.unwrap_or(0), 2))
                 && !load_stream(reader, topic)?.exists()
         }
@@ -222,7 +226,7 @@ pub(crate) fn store(
         let size = |value: &[u8]| (key.len() + value.len()) as u64;
         let before = buffer.get(&key)?.as_deref().map(size);
         let after = row.as_deref().map(size);
-        buffer.account((Kind::Stream, name.as_bytes()), &key, before, after)?;
+        buffer.account(Kind::Stream, name.as_bytes(), &key, before, after)?;
     }
     match row {
         Some(row) => buffer.put(key, row),
@@ -234,7 +238,8 @@ pub(crate) fn store(
 /// An access to one partition of a topic or to all, which counts as this many `writes`.
 pub(crate) const fn partitions_requirement(
     access: Access,
-    (topic, partition): (&str, Option<u32>),
+    topic: &str,
+    partition: Option<u32>,
     writes: usize,
 ) -> Requirement<'_> {
     Requirement::Partitions { access, topic, partition, writes }

@@ -25,7 +25,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, plant};
+use quorate_types::{Duration, LogTime, plant};
 
 /// So many records at a time are copied to remove their timestamps.
 const STAMPED_RECORDS: usize = 4_096;
@@ -87,15 +87,36 @@ pub(super) fn check_batch(
     if request.sent_bytes == 0 {
         return Ok(());
     }
-    let defaults = Defaults::load(buffer)?;
-    let topic = &request.topic;
-    let configs = load_topic(buffer, topic)?.configs;
-    let limit = |name: &str, cluster_name: &str| -> i64 {
-        let own = configs.get(name).and_then(|value| value.parse().ok());
-        own.or_else(|| defaults.get(cluster_name).parse().ok()).unwrap_or(i64::MAX)
+    let limits = BatchLimits {
+        cluster: Defaults::load(buffer)?,
+        topic: load_topic(buffer, &request.topic)?.configs,
     };
+    check_sizes(request, &limits)?;
+    if !partition.has_append_time {
+        check_timestamps(request, &limits, buffer.time_of_day())?;
+    }
+    Ok(())
+}
+
+/// The settings that limit the batches of a topic.
+struct BatchLimits {
+    cluster: Defaults,
+    topic: BTreeMap<String, String>,
+}
+
+impl BatchLimits {
+    /// The topic's setting, or else the cluster's; `i64::MAX` if neither is a number.
+    fn get(&self, name: &str, cluster_name: &str) -> i64 {
+        let own = self.topic.get(name).and_then(|value| value.parse().ok());
+        own.or_else(|| self.cluster.get(cluster_name).parse().ok()).unwrap_or(i64::MAX)
+    }
+}
+
+/// Checks the size of a batch as it was sent, and of its records after decompression.
+fn check_sizes(request: &ProduceRequest, limits: &BatchLimits) -> Result<(), Error> {
+    let topic = &request.topic;
     let bytes = request.sent_bytes;
-    let bytes_max = limit("max.message.bytes", "message.max.bytes");
+    let bytes_max = limits.get("max.message.bytes", "message.max.bytes");
     plant!(BatchSizeNotChecked => let bytes_max = i64::MAX);
     if i64::from(bytes) > bytes_max {
         let message = format!(
@@ -104,7 +125,7 @@ pub(super) fn check_batch(
         );
         return Err(refusal(Reason::TooLarge, message).with("limit", bytes_max).into());
     }
-    let record_max = limit("max.decompressed.message.bytes", "");
+    let record_max = limits.get("max.decompressed.message.bytes", "");
     let is_larger = |event: &Event| body_bytes(event) as i64 > record_max;
     if request.codec != 0 && record_max < i64::MAX && request.events.iter().any(is_larger) {
         return Err(invalid(format!(
@@ -113,7 +134,16 @@ pub(super) fn check_batch(
         ))
         .into());
     }
-    let now = buffer.time_of_day();
+    Ok(())
+}
+
+/// Checks how far the earliest and the latest timestamp of a batch are from the time of day.
+fn check_timestamps(
+    request: &ProduceRequest,
+    limits: &BatchLimits,
+    now: LogTime,
+) -> Result<(), Error> {
+    let topic = &request.topic;
     let times = request.events.iter().map(|event| millis(event.event_time, now));
     let now = now.as_millis().cast_signed();
     let (first, last) =
@@ -121,10 +151,10 @@ pub(super) fn check_batch(
     for (side, time) in [("before", first), ("after", last)] {
         let cluster_name = format!("log.message.timestamp.{side}.max.ms");
         let name = &cluster_name["log.".len()..];
-        let max = limit(name, &cluster_name);
+        let max = limits.get(name, &cluster_name);
         let jump = if side == "after" { request.clock_jump_ms } else { 0 };
         let distance = time.abs_diff(now).saturating_sub(jump);
-        if !partition.has_append_time && max < i64::MAX && distance > max.cast_unsigned() {
+        if max < i64::MAX && distance > max.cast_unsigned() {
             let message = format!(
                 "timestamp {time} is more than {max} ms {side} the cluster's time, {now}: correct \
                  it, or raise {name} of topic {topic:?}"
@@ -156,7 +186,8 @@ pub(super) fn append(
 /// With `LogAppendTime`, when the batch at an offset was appended, unless it is trimmed.
 pub(super) fn earlier_append_time(
     buffer: &WriteBuffer<'_>,
-    (partition, row): (&Partition, &StreamRow),
+    partition: &Partition,
+    row: &StreamRow,
     offset: u64,
 ) -> Result<Option<i64>, StoreError> {
     if !partition.has_append_time || !(partition.start..partition.end).contains(&offset) {

@@ -120,7 +120,7 @@ impl Command for CreatePartitionsRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require(partitions_requirement(Access::Admin, (&self.name, None), 1));
+        require(partitions_requirement(Access::Admin, &self.name, None, 1));
         for partition in 1..self.partitions.min(rows::PARTITIONS_MAX) {
             let stream = partition_stream(&self.name, partition, self.partitions as usize);
             let names = Names::Exact(stream.into_bytes().into());
@@ -159,9 +159,11 @@ impl Command for CreatePartitionsRequest {
         }
         topic.grown |= count == 1;
         store(buffer, name, topic_key(name), Some(topic.encode_to_vec()))?;
-        // Such a name takes limits only once it is a partition.
-        for stream in streams(name, wanted).skip(count).filter(|_| limits.is_some()) {
-            set_limits(stream, limits).apply(buffer, call)?;
+        // A stream `TOPIC:NUMBER` accepts limits only once it is a partition of the stored topic.
+        if limits.is_some() {
+            for stream in streams(name, wanted).skip(count) {
+                set_limits(stream, limits).apply(buffer, call)?;
+            }
         }
         done(Done {})
     }
@@ -193,7 +195,7 @@ impl Command for AlterTopicRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require(partitions_requirement(Access::Admin, (&self.name, None), 1));
+        require(partitions_requirement(Access::Admin, &self.name, None, 1));
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
@@ -225,7 +227,7 @@ impl Command for DeleteTopicRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require(partitions_requirement(Access::Admin, (&self.name, None), 0));
+        require(partitions_requirement(Access::Admin, &self.name, None, 0));
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
@@ -270,7 +272,7 @@ impl Command for DeleteRecordsRequest {
     }
 
     fn grants<'a>(&'a self, require: Require<'_, 'a>) {
-        require(partitions_requirement(Access::Admin, (&self.topic, Some(self.partition)), 0));
+        require(partitions_requirement(Access::Admin, &self.topic, Some(self.partition), 0));
     }
 
     fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {

@@ -78,8 +78,10 @@ impl Command for CompactRequest {
 /// Does the next step of automatic compaction and of the sweeps; runs after each entry.
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     for keyspace in HISTORIES {
-        let chosen = buffer.counters.retained.filter(|_| keyspace == Keyspace::User);
-        let retained = chosen.map_or(buffer.config.retained_revisions, |rule| rule.revisions);
+        let retained = match buffer.counters.retained {
+            Some(rule) if keyspace == Keyspace::User => rule.revisions,
+            _ => buffer.config.retained_revisions,
+        };
         let newest = buffer.head.revision_of(keyspace).value();
         let kept = newest - buffer.head.compact_revision_of(keyspace).value();
         // A tenth of slack keeps the compact revision from moving with every write.
@@ -143,27 +145,33 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
         }
         through = Revision::new(left);
     }
-    let from = (Revision::new(revision).next(), changes);
+    let from = Revision::new(revision).next();
     let mut swept = Swept { revision: through.value(), changes: 0 };
     let mut dead = Vec::with_capacity(steps);
     let mut pointers = Vec::new();
     let mut bytes = 0;
     let mut freed = 0;
-    for (step, row) in (1..).zip(keyspace::changes(buffer, keyspace, from, through)) {
+    for (step, row) in (1..).zip(keyspace::changes(buffer, keyspace, from, changes, through)) {
         let row = row?;
         let ChangeId { revision, sub, .. } = row.id;
-        let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
-        let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
-        let stays = of_keys && revision == through && deletion.is_some();
+        if !row.replaced.revision.is_zero() {
+            dead.push(row.replaced.key());
+        }
+        let is_deletion = row.kind == ChangeKind::Delete;
+        // A watch may start at the compact revision, and must still see its deletions.
+        let stays = of_keys && revision == through && is_deletion;
         plant!(DeletionSweptAtCompactRevision => let stays = false);
         if stays {
             left = revision.value();
+        } else if is_deletion {
+            dead.push(row.id.key());
         }
-        dead.extend(replaced.into_iter().chain(deletion.filter(|_| !stays)).map(ChangeId::key));
         if row.has_waypoint {
             let key = row.kv()?.key;
             pointers.push(keyspace::waypoints(&key).u64(revision.value()).bytes());
-            freed += deletion.map_or(0, |_| keyspace::deletion_bytes(&key));
+            if is_deletion {
+                freed += keyspace::deletion_bytes(&key);
+            }
         }
         bytes += row.bytes();
         if step == steps || bytes > SWEEP_BYTES {
@@ -187,21 +195,28 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
 /// Deletes the next rows of deletions that were left at an earlier compact revision.
 fn sweep_retained_deletions(buffer: &mut WriteBuffer<'_>, steps: usize) -> Result<(), StoreError> {
     let revision = Revision::new(buffer.counters.left_revision);
-    let from = (revision, buffer.counters.left_changes);
+    let first = buffer.counters.left_changes;
     let mut dead = Vec::new();
     let mut bytes = 0;
-    let mut next = (0, 0);
-    for (step, row) in (1..).zip(keyspace::changes(buffer, Keyspace::User, from, revision)) {
+    let mut left_revision = 0;
+    let mut left_changes = 0;
+    for (step, row) in
+        (1..).zip(keyspace::changes(buffer, Keyspace::User, revision, first, revision))
+    {
         let row = row?;
-        dead.extend((row.kind == ChangeKind::Delete).then(|| row.id.key()));
+        if row.kind == ChangeKind::Delete {
+            dead.push(row.id.key());
+        }
         bytes += row.bytes();
         if step == steps || bytes > SWEEP_BYTES {
-            next = (revision.value(), row.id.sub + 1);
+            left_revision = revision.value();
+            left_changes = row.id.sub + 1;
             break;
         }
     }
     dead.iter().for_each(|key| buffer.delete(key));
-    (buffer.counters.left_revision, buffer.counters.left_changes) = next;
+    buffer.counters.left_revision = left_revision;
+    buffer.counters.left_changes = left_changes;
     Ok(())
 }
 

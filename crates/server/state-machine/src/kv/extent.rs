@@ -33,7 +33,7 @@ const WIDE_DIRECT: Limits = Limits { keys: 400_000, bytes: 16 << 20, released: 0
 /// The size of a transaction with all nested ones, in both branches.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
-    /// Its comparisons and operations.
+    /// The number of comparisons and operations.
     pub(super) elements: usize,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct DeletedKeys {
 }
 
 impl DeletedKeys {
-    /// Counts those in the range of the next operation against the budget.
+    /// Counts the deleted keys in the range of the next operation against the budget.
     pub(super) fn spend(&mut self, buffer: &mut WriteBuffer<'_>, op: &RequestOp) {
         let range = match &op.request {
             Some(Request::Range(read)) => KeyRange::from_wire(&read.key, &read.range_end),

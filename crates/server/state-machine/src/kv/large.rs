@@ -42,7 +42,7 @@ const SHARE_OF_WRITERS: u64 = 16;
 
 /// Reading a version takes as long as visiting so many keys in the index.
 const VERSION_WORK: u64 = 8;
-/// So many bytes of it take as long as one more key.
+/// Reading this many bytes of a version takes as long as visiting one more key.
 const BYTES_PER_WORK: u64 = 256;
 
 /// Gives a write of keys the cluster's limits instead of those of one entry.
@@ -151,7 +151,7 @@ fn next_keys(
     Ok((keys, None))
 }
 
-/// Returns whether the deletion is complete.
+/// Removes the next keys of a pending deletion. Returns whether the deletion is complete.
 fn carry_out(
     buffer: &mut WriteBuffer<'_>,
     deletion: &mut Deletion,
@@ -193,11 +193,20 @@ struct Scan {
     limit: u64,
 }
 
+impl Scan {
+    /// The work for one key, in visits of the index of keys.
+    fn work_for(&self, current: Current) -> u64 {
+        if self.reads_values { VERSION_WORK + u64::from(current.bytes) / BYTES_PER_WORK } else { 1 }
+    }
+}
+
+/// The scan of a range; `None` for a single key whose value is not read.
 fn scan_of(key: &Bytes, end: &Bytes, reads_values: bool) -> Option<Scan> {
-    let is_past = false;
-    let limit = u64::MAX;
-    let scan = || Scan { range: KeyRange::from_wire(key, end), reads_values, is_past, limit };
-    (reads_values || !end.is_empty()).then(scan)
+    if end.is_empty() && !reads_values {
+        return None;
+    }
+    let range = KeyRange::from_wire(key, end);
+    Some(Scan { range, reads_values, is_past: false, limit: u64::MAX })
 }
 
 fn add_scans(txn: &TxnRequest, scans: &mut Vec<Scan>) {
@@ -226,7 +235,7 @@ fn add_scans(txn: &TxnRequest, scans: &mut Vec<Scan>) {
 /// The ranges and values that a write of keys may read, in either branch.
 pub struct Scans {
     all: Vec<Scan>,
-    /// That of the elements of a wide transaction.
+    /// The work for the elements of a wide transaction.
     own_work: u64,
 }
 
@@ -237,7 +246,7 @@ impl core::fmt::Debug for Scans {
 }
 
 impl Scans {
-    /// Those of a command; `None` if it has none, like most.
+    /// The scans of a command; `None` if it has none, like most.
     #[must_use]
     pub fn of(op: &Op) -> Option<Self> {
         let mut scans = Vec::new();
@@ -249,7 +258,7 @@ impl Scans {
         (!scans.is_empty() || own_work > 0).then_some(Self { all: scans, own_work })
     }
 
-    /// Estimates their work in a state, in visits of the index of keys. It stops at `max`.
+    /// Estimates the work of the scans in a state, in visits of the index of keys, up to `max`.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -257,13 +266,6 @@ impl Scans {
         let reader = view.reader().as_ref();
         let mut work = self.own_work;
         for scan in self.all.iter().filter(|scan| !scan.range.is_empty()) {
-            let weight = |(_, current): (Bytes, Current)| {
-                if scan.reads_values {
-                    VERSION_WORK + u64::from(current.bytes) / BYTES_PER_WORK
-                } else {
-                    1
-                }
-            };
             let keys = keyspace::currents(reader, Keyspace::User, &scan.range);
             let keys = keys.take(usize::try_from(scan.limit).unwrap_or(usize::MAX));
             // Each key that was deleted since a past revision has a waypoint.
@@ -273,7 +275,9 @@ impl Scans {
                 reader.scan(&keyspace::waypoints(&scan.range.start), end.as_deref())
             });
             let waypoints = waypoints.into_iter().flatten().map(|row| row.map(|_| VERSION_WORK));
-            for step in keys.map(|row| row.map(weight)).chain(waypoints) {
+            for step in
+                keys.map(|row| row.map(|(_, current)| scan.work_for(current))).chain(waypoints)
+            {
                 work += step?;
                 if work >= max {
                     return Ok(max);

@@ -71,7 +71,7 @@ pub struct EarlierWrites {
 }
 
 impl EarlierWrites {
-    /// Those before the first operation.
+    /// Starts at the first operation, which sees none of the writes.
     pub(super) fn new(mut all: Writes, revision: u64) -> Self {
         all.puts.sort_unstable();
         all.deletions.sort_unstable_by(|(one, _), (other, _)| one.start.cmp(&other.start));
@@ -127,10 +127,10 @@ impl EarlierWrites {
     }
 }
 
-/// What a listing needs so far, in bytes.
+/// The memory that a listing needs so far, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ListingCost {
-    /// Its own memory.
+    /// The memory of the listing itself.
     pub kept: usize,
     /// The memory of all its pages, if they were read at once.
     pub listed: usize,
@@ -145,13 +145,13 @@ pub struct Listing {
     /// The lease whose keys it lists instead, and the view of the caller.
     lease: Option<(SessionId, View)>,
     pages: Vec<Page>,
-    /// Empty in the order of the keys.
+    /// The sorted keys; empty if the range is ordered by key.
     records: Vec<Record>,
     /// The response without its keys.
     pub summary: RangeResponse,
     /// The sum of the [`EncodedSize`] of its keys.
     pub encoded_bytes: u64,
-    /// What it needs.
+    /// The memory that the listing needs.
     pub cost: ListingCost,
 }
 
@@ -183,7 +183,8 @@ impl View {
     /// As [`View::range`], and the refusal of `check`.
     pub fn list(
         &self,
-        (request, writes): (&RangeRequest, Option<&EarlierWrites>),
+        request: &RangeRequest,
+        writes: Option<&EarlierWrites>,
         size: EncodedSize,
         check: &mut dyn FnMut(ListingCost) -> Result<(), Refusal>,
     ) -> Result<Listing, Error> {
@@ -259,7 +260,7 @@ impl Listing {
         }
         let takes_all = options == WholeRange { descending: is_reversed, ..WholeRange::default() };
         let rest = RangeRequest { key: page.first.clone(), ..self.request.clone() };
-        visit(view, (&rest, self.writes.as_ref()), |reader, found| {
+        visit(view, &rest, self.writes.as_ref(), |reader, found| {
             if takes_all || selects(&options, &found.load(reader, true)?.0) {
                 kvs.push(found.load(reader, keys_only)?.0);
             }
@@ -339,14 +340,14 @@ impl<'a> Builder<'a> {
         let writes = self.listing.writes.clone();
         // A scan only ascends, so the limit of a descending range omits its first keys.
         if self.options.descending && request.limit > 0 && !request.count_only {
-            visit(view, (request, writes.as_ref()), |reader, found| {
+            visit(view, request, writes.as_ref(), |reader, found| {
                 skipped += usize::from(self.select(reader, &found)?.is_some());
                 Ok(true)
             })?;
             skipped = skipped.saturating_sub(self.limit);
             self.listing.summary.more = skipped > 0;
         }
-        visit(view, (request, writes.as_ref()), |reader, found| {
+        visit(view, request, writes.as_ref(), |reader, found| {
             self.listing.summary.count += 1;
             if request.count_only || self.listing.summary.more && taken == self.limit {
                 return Ok(true);
@@ -368,7 +369,7 @@ impl<'a> Builder<'a> {
         let view = self.view;
         let writes = self.listing.writes.clone();
         let mut records = Vec::new();
-        visit(view, (request, writes.as_ref()), |reader, found| {
+        visit(view, request, writes.as_ref(), |reader, found| {
             let position = u32::try_from(self.listing.summary.count).unwrap_or(u32::MAX);
             self.listing.summary.count += 1;
             let Some((kv, size)) = self.select(reader, &found)? else { return Ok(true) };
@@ -474,7 +475,8 @@ fn rank_value(value: &[u8], pivot: &[u8]) -> u64 {
 /// Passes the keys of a range to a closure, as long as that returns `true`.
 fn visit(
     view: &View,
-    (request, writes): (&RangeRequest, Option<&EarlierWrites>),
+    request: &RangeRequest,
+    writes: Option<&EarlierWrites>,
     add: impl FnMut(&dyn Reader, FoundKey) -> Result<bool, Error>,
 ) -> Result<(), Error> {
     match writes {

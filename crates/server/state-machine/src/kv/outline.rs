@@ -101,7 +101,7 @@ pub const fn is_outline(outcome: &Outcome) -> bool {
 
 /// A write whose outcome may be an [`Outline`].
 pub trait Outlined {
-    /// Its response.
+    /// The complete response to the write.
     type Whole;
 
     /// Completes the outline of this request's response. `range` is called once for each range, put and
@@ -146,7 +146,7 @@ impl View {
     /// If the store cannot be read, or the history is compacted.
     pub fn complete(&self, op: &Op, outline: &Outline) -> Result<Answer, Error> {
         let range: RangeReader<'_> = &mut |request, writes| {
-            let listing = self.list((request, writes), |kv, _| kv.key.len(), &mut |_| Ok(()))?;
+            let listing = self.list(request, writes, |kv, _| kv.key.len(), &mut |_| Ok(()))?;
             let pages = (0..listing.pages()).map(|page| listing.page(self, page));
             let kvs = pages.collect::<Result<Vec<_>, _>>()?.concat();
             Ok(RangeResponse { kvs, ..listing.summary })
@@ -192,7 +192,7 @@ fn add_writes(request: &TxnRequest, done: &TxnResponse, position: &mut usize, al
 struct Reader<'a> {
     range: RangeReader<'a>,
     before: u64,
-    /// Those before the next operation.
+    /// The transaction's writes before the next operation.
     writes: Option<EarlierWrites>,
 }
 
@@ -205,19 +205,26 @@ impl Reader<'_> {
         } else if is_newest {
             request.revision = self.before;
         }
-        let writes = self.writes.as_ref().filter(|_| is_newest);
+        let writes = if is_newest { self.writes.as_ref() } else { None };
         plant!(OutlineMissesWrites => let writes = None);
         let response = (self.range)(&request, writes);
-        self.writes.iter_mut().for_each(EarlierWrites::advance);
+        if let Some(writes) = &mut self.writes {
+            writes.advance();
+        }
         response
     }
 
     /// The versions that the next operation has replaced or deleted.
-    fn replaced(&mut self, key: &Bytes, end: &Bytes, asked: bool) -> Result<Vec<KeyValue>, Error> {
+    fn replaced(
+        &mut self,
+        key: &Bytes,
+        end: &Bytes,
+        has_keys: bool,
+    ) -> Result<Vec<KeyValue>, Error> {
         let key = key.clone();
         let range_end = end.clone();
         let whole = Some(WholeRange::default());
-        Ok(self.read(RangeRequest { key, range_end, whole, ..Default::default() }, asked)?.kvs)
+        Ok(self.read(RangeRequest { key, range_end, whole, ..Default::default() }, has_keys)?.kvs)
     }
 
     fn txn(&mut self, request: &TxnRequest, done: &mut TxnResponse) -> Result<(), Error> {

@@ -200,7 +200,7 @@ fn remember(
         row.long = known;
         order.next += 1;
         buffer.put(order_key(window, row.long, row.number), id.clone());
-        forget_oldest(buffer, &mut order, (window, row.long))?;
+        forget_oldest(buffer, &mut order, window, row.long)?;
         buffer.save(meta_key(window, row.long), &order);
     }
     buffer.save(row_key(id), &row);
@@ -210,15 +210,15 @@ fn remember(
 fn forget_oldest(
     buffer: &mut WriteBuffer<'_>,
     order: &mut OrderRow,
-    (window, long): (u32, bool),
+    window: u32,
+    long: bool,
 ) -> Result<(), StoreError> {
     let config = buffer.config;
+    let streams_max = if window == 0 { config.put_streams } else { config.shares.put_streams };
     for _ in 0..FORGET_STEPS {
         // The position is empty if its stream was used again.
         if let Some(id) = buffer.get(&order_key(window, long, order.first))? {
-            if order.count
-                <= if window == 0 { config.put_streams } else { config.shares.put_streams }
-            {
+            if order.count <= streams_max {
                 return Ok(());
             }
             buffer.delete(row_key(&id));

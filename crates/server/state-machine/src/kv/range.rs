@@ -41,7 +41,7 @@ pub(crate) fn range(
         Some(_) => {
             let limit = *budget;
             // A candidate takes several times the bytes that it has in a response.
-            whole(reader, head, request, (budget, &mut |bytes| limit.check_result(bytes / 2)))
+            whole(reader, head, request, budget, &mut |bytes| limit.check_result(bytes / 2))
         }
     }
 }
@@ -75,7 +75,7 @@ impl View {
     ) -> Result<RangeResponse, Error> {
         validate_range(request)?;
         let budget = &mut Budget::new(Limits::NONE);
-        whole(self.reader().as_ref(), &self.head()?, request, (budget, reserve))
+        whole(self.reader().as_ref(), &self.head()?, request, budget, reserve)
     }
 }
 
@@ -83,7 +83,8 @@ fn whole<'a>(
     reader: &dyn Reader,
     head: &Head,
     request: &'a RangeRequest,
-    (budget, reserve): (&'a mut Budget, Reserve<'a>),
+    budget: &'a mut Budget,
+    reserve: Reserve<'a>,
 ) -> Result<RangeResponse, Error> {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let mut whole = WholeRangeBuilder {
@@ -147,7 +148,7 @@ impl WholeRangeBuilder<'_> {
         self.kept.sort_unstable_by(|(a, _), (b, _)| order(&self.options, a, b));
         for (kv, _) in self.kept.drain(self.limit.min(self.kept.len())..) {
             self.more = true;
-            self.bytes = self.bytes - memory(&kv);
+            self.bytes -= memory(&kv);
         }
     }
 
@@ -189,12 +190,13 @@ impl Collector for WholeRangeBuilder<'_> {
             let (kv, read_bytes) = found.load(reader, self.options.sort_by() != SortBy::Value)?;
             let read_bytes = read_bytes - kv.key.len();
             let mut kept_bytes = 0;
-            if !selects(&self.options, &kv) {
-            } else if self.is_in_order() && self.kept.len() == self.limit {
-                self.more = true;
-            } else {
-                kept_bytes = memory(&kv);
-                self.kept.push((kv, found));
+            if selects(&self.options, &kv) {
+                if self.is_in_order() && self.kept.len() == self.limit {
+                    self.more = true;
+                } else {
+                    kept_bytes = memory(&kv);
+                    self.kept.push((kv, found));
+                }
             }
             // The value of a past version is counted when it is returned.
             let is_counted = self.options.sort_by() == SortBy::Value || self.request.keys_only;

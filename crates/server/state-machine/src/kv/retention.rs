@@ -31,14 +31,19 @@ const AGES_MS: RangeInclusive<u64> = 1_000..=3_653 * 86_400_000;
 /// The highest revision to skip to. Clients of etcd have signed revisions.
 const SKIPPED_MAX: u64 = 1 << 62;
 
-/// The limits by count and by age in milliseconds.
-fn limits(request: &SetRetentionRequest) -> Result<(u64, u64), Refusal> {
+/// The limits of the history by count and by age; 0 is none.
+struct RetentionLimits {
+    revisions: u64,
+    age_ms: u64,
+}
+
+fn limits(request: &SetRetentionRequest) -> Result<RetentionLimits, Refusal> {
     match request.retention.ok_or_else(|| invalid("`retention` is missing"))?.limit {
-        None => Ok((0, 0)),
+        None => Ok(RetentionLimits { revisions: 0, age_ms: 0 }),
         Some(Limit::Revisions(0)) => Err(invalid("`revisions` is 0; it must be at least 1")),
-        Some(Limit::Revisions(revisions)) => Ok((revisions, 0)),
+        Some(Limit::Revisions(revisions)) => Ok(RetentionLimits { revisions, age_ms: 0 }),
         Some(Limit::Age(age)) => match duration::millis(duration::read(&age, "age")?) {
-            age_ms if AGES_MS.contains(&age_ms) => Ok((0, age_ms)),
+            age_ms if AGES_MS.contains(&age_ms) => Ok(RetentionLimits { revisions: 0, age_ms }),
             _ => Err(invalid(format!("`age` is {age}; it must be from 1 s to 10 years"))),
         },
     }
@@ -68,10 +73,10 @@ impl Command for SetRetentionRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
-        let (revisions, age_ms) = limits(self).expect(CHECKED);
+        let RetentionLimits { revisions, age_ms } = limits(self).expect(CHECKED);
         let before = buffer.counters.retained;
         // A tool that sets the same age repeatedly must not delay the compactions.
-        if before.is_none_or(|rule| (rule.revisions, rule.age_ms) != (revisions, age_ms)) {
+        if before.is_none_or(|rule| rule.revisions != revisions || rule.age_ms != age_ms) {
             if let Some(retained) = before.filter(|retained| retained.due_ms != 0) {
                 buffer.clear_timer(
                     LogTime::from_millis(retained.due_ms),
@@ -143,9 +148,8 @@ pub(crate) fn on_timer(
     deadline: LogTime,
 ) -> Result<(), StoreError> {
     buffer.clear_timer(deadline, TimerKind::KeyRetention, key);
-    let (Some(retained), kv) = (&mut buffer.counters.retained, &mut buffer.head.kv) else {
-        return Ok(());
-    };
+    let Some(retained) = &mut buffer.counters.retained else { return Ok(()) };
+    let kv = &mut buffer.head.kv;
     if key.is_empty() {
         retained.scheduled = kv.revision.value();
         retained.due_ms = 0;

@@ -13,7 +13,7 @@ use crate::{
         invalid,
         limits::{LOCK_NAME_BYTES_MAX, check_put, check_range},
         rows::{
-            keyspace::{self, Binding},
+            keyspace::{self, Binding, Current},
             pending::Pending,
             read,
         },
@@ -27,7 +27,9 @@ use crate::{
 use quorate_proto::{
     auth::v1::{Access, Kind},
     command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
-    kv::v1::{DeleteRangeRequest, DeleteRangeResponse, HeldLock, PutRequest, PutResponse},
+    kv::v1::{
+        DeleteRangeRequest, DeleteRangeResponse, HeldLock, KeyValue, PutRequest, PutResponse,
+    },
     refusal,
 };
 use quorate_types::{KeyRange, SessionId, plant};
@@ -92,45 +94,82 @@ pub(crate) fn put(
     request: &PutRequest,
 ) -> Result<PutResponse, Error> {
     check_lock(buffer, request.require_lock.as_ref())?;
-    let PutRequest { key, lease_id, keep_value, keep_session, .. } = request;
-    let mut binding = Binding { session: SessionId::new(request.session_id), lease_id: *lease_id };
-    if *lease_id != 0 {
-        let Some(session) = lease::named(buffer, *lease_id)? else {
-            return Err(lease::not_found(*lease_id).into());
-        };
-        binding.session = session;
-    } else if !binding.session.is_zero() && session::load_own(buffer, binding.session)?.is_none() {
-        return Err(session_not_found(binding.session).into());
+    let mut binding = requested_binding(buffer, request)?;
+    let current = current_if_needed(buffer, request)?;
+    if request.keep_session
+        && let Some(current) = current
+    {
+        binding = current.binding();
     }
-    let reads = request.prev_kv || *keep_value || *keep_session;
-    let current = if reads { read::existing(buffer, &buffer.head, key)? } else { None };
-    if *keep_value || *keep_session {
-        let Some(current) = current else {
-            let message = "the key does not exist, so it has no value or session to keep";
-            return Err(refusal(Reason::KeyNotFound, message).into());
-        };
-        if *keep_session {
-            binding = current.binding();
+
+    let returns_previous = request.prev_kv && !buffer.budget.is_outline();
+    let previous = match current {
+        Some(current) if returns_previous || request.keep_value => {
+            Some(keyspace::load(buffer, current.id)?)
         }
-    }
-    let is_returned = request.prev_kv && !buffer.budget.is_outline();
-    let prev = current.filter(|_| is_returned || *keep_value);
-    let prev = prev.map(|current| keyspace::load(buffer, current.id)).transpose()?;
-    let bytes = prev.as_ref().map_or(0, |prev| prev.value.len());
-    buffer.budget.add_result(if is_returned { bytes } else { 0 })?;
-    if !buffer.budget.spend(1, bytes) {
+        _ => None,
+    };
+    let read_bytes = previous.as_ref().map_or(0, |previous| previous.value.len());
+    buffer.budget.add_result(if returns_previous { read_bytes } else { 0 })?;
+    if !buffer.budget.spend(1, read_bytes) {
+        // The machine refuses a command that has exceeded its budget, and discards this response.
         return Ok(PutResponse::default());
     }
-    let kept = prev.as_ref().filter(|_| *keep_value);
+
+    let value = new_value(request, previous.as_ref());
+    let revision = buffer.write_bound(Keyspace::User, &request.key, value, binding)?.value();
+    panic_if_planted(buffer, &request.key);
+    lease::check_size(buffer, binding)?;
+    Ok(PutResponse { revision, prev_kv: if returns_previous { previous } else { None } })
+}
+
+/// Resolves the lease or session that a put names. Refuses one that the caller cannot use.
+fn requested_binding(buffer: &WriteBuffer<'_>, request: &PutRequest) -> Result<Binding, Error> {
+    let lease_id = request.lease_id;
+    if lease_id != 0 {
+        let session = lease::named(buffer, lease_id)?.ok_or_else(|| lease::not_found(lease_id))?;
+        return Ok(Binding { session, lease_id });
+    }
+    let session = SessionId::new(request.session_id);
+    if !session.is_zero() && session::load_own(buffer, session)?.is_none() {
+        return Err(session_not_found(session).into());
+    }
+    Ok(Binding { session, lease_id: 0 })
+}
+
+/// Looks up the key's newest version, if the put returns it or keeps a part of it.
+fn current_if_needed(
+    buffer: &WriteBuffer<'_>,
+    request: &PutRequest,
+) -> Result<Option<Current>, Error> {
+    let must_exist = request.keep_value || request.keep_session;
+    if !must_exist && !request.prev_kv {
+        return Ok(None);
+    }
+    let current = read::existing(buffer, &buffer.head, &request.key)?;
+    if must_exist && current.is_none() {
+        let message = "the key does not exist, so it has no value or session to keep";
+        return Err(refusal(Reason::KeyNotFound, message).into());
+    }
+    Ok(current)
+}
+
+/// The value that a put writes: its own, or with `keep_value` that of the previous version.
+fn new_value(request: &PutRequest, previous: Option<&KeyValue>) -> Bytes {
+    let kept = if request.keep_value { previous } else { None };
     plant!(KeptValueLost => let kept = None);
-    // A kept value is copied, or the feed would keep the store's block with it.
-    let value = kept.map_or_else(|| request.value.clone(), |kv| Bytes::copy_from_slice(&kv.value));
-    let revision = buffer.write_bound(Keyspace::User, key, value, binding)?.value();
+    match kept {
+        // A kept value is copied, or the feed would keep the store's block with it.
+        Some(previous) => Bytes::copy_from_slice(&previous.value),
+        None => request.value.clone(),
+    }
+}
+
+/// Panics if a test has planted a panic in the put of this key.
+fn panic_if_planted(buffer: &WriteBuffer<'_>, key: &[u8]) {
     if let Some(PlantedPanic::Put(fatal)) = &buffer.config.planted_panic {
         assert!(key != fatal.as_bytes(), "{} in the put of {fatal}", PlantedPanic::MESSAGE);
     }
-    lease::check_size(buffer, binding)?;
-    Ok(PutResponse { revision, prev_kv: prev.filter(|_| is_returned) })
 }
 
 impl Command for DeleteRangeRequest {
@@ -178,8 +217,12 @@ pub(crate) fn delete_range(
     check_lock(buffer, request.require_lock.as_ref())?;
     let range = KeyRange::from_wire(&request.key, &request.range_end);
     let Deletable { keys, count, bytes } = deletable(buffer, &range, request.prev_kv)?;
-    let direct = buffer.budget.after_direct(count, bytes);
-    buffer.budget = direct.unwrap_or(buffer.budget);
+    // The entry deletes the keys itself if they are few enough. Otherwise later entries do.
+    let budget_after = buffer.budget.after_direct(count, bytes);
+    let is_direct = budget_after.is_some();
+    if let Some(budget) = budget_after {
+        buffer.budget = budget;
+    }
     let mut response = DeleteRangeResponse { deleted: count, ..Default::default() };
     for key in keys {
         if request.prev_kv
@@ -192,28 +235,39 @@ pub(crate) fn delete_range(
             buffer.budget.add_result(size_of_val(&prev) + prev.encoded_len())?;
             response.prev_kvs.push(prev);
         }
-        if direct.is_some() {
+        if is_direct {
             buffer.delete_row(Keyspace::User, &key)?;
         }
     }
-    if direct.is_none() {
-        if !admits_deletion(buffer, &Pending::load(buffer, &buffer.head)?, &range.start)? {
-            let message = "many large deletions are still being carried out: try again";
-            return Err(refusal(Reason::Overloaded, message).into());
-        }
-        buffer.budget.spend_pending(1);
-        buffer.counters.deletion_bytes += keyspace::deletions_bytes(count, bytes);
-        let count = u32::try_from(count).expect("the limits of writes are lower");
-        buffer.delete_logically(&range, SessionId::ZERO, count);
+    if !is_direct {
+        defer_deletion(buffer, &range, count, bytes)?;
     }
     response.revision = buffer.head.kv_revision().value();
     Ok(response)
 }
 
+/// Hides the `count` keys of a range now, and leaves their rows to later entries (`large.rs`).
+fn defer_deletion(
+    buffer: &mut WriteBuffer<'_>,
+    range: &KeyRange,
+    count: u64,
+    key_bytes: u64,
+) -> Result<(), Error> {
+    if !admits_deletion(buffer, &Pending::load(buffer, &buffer.head)?, &range.start)? {
+        let message = "many large deletions are still being carried out: try again";
+        return Err(refusal(Reason::Overloaded, message).into());
+    }
+    buffer.budget.spend_pending(1);
+    buffer.counters.deletion_bytes += keyspace::deletions_bytes(count, key_bytes);
+    let count = u32::try_from(count).expect("the limits of writes are lower");
+    buffer.delete_logically(range, SessionId::ZERO, count);
+    Ok(())
+}
+
 /// The keys in a range.
 #[derive(Default)]
 struct Deletable {
-    /// All of them if the entry deletes them itself, or returns them.
+    /// The list is complete only if the entry deletes the keys itself, or returns them.
     keys: Vec<Bytes>,
     count: u64,
     bytes: u64,
@@ -234,8 +288,8 @@ fn deletable(
             break;
         }
         let Some(key) = key else { continue };
-        found.count = found.count + 1;
-        found.bytes = found.bytes + key.len() as u64;
+        found.count += 1;
+        found.bytes += key.len() as u64;
         if is_returned {
             budget.expect_result(found.bytes as usize + found.keys.len() * size_of::<Bytes>())?;
         }

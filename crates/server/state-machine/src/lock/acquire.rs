@@ -283,7 +283,7 @@ fn refuse_wait(
     Ok(None)
 }
 
-/// What a request asks for. Opens a session of this kind unless the request has one.
+/// The request as a waiter, to queue or to grant. Opens a session of this kind unless it has one.
 fn claim(
     buffer: &mut WriteBuffer<'_>,
     request: &AcquireRequest,

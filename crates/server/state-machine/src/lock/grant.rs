@@ -55,11 +55,12 @@ pub(crate) fn admit(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), Stor
         && let Some(next) = next_waiter(buffer, name)?
         && next.waiter.mode().fits_beside(Sharing::load(buffer, name)?.grants)
     {
-        if !core::mem::take(&mut is_first) && !buffer.release_budget.take(name.len()) {
+        if !is_first && !buffer.release_budget.take(name.len()) {
             schedule_admission(buffer, name);
             break;
         }
         grant_to_waiter(buffer, next)?;
+        is_first = false;
     }
     Ok(())
 }

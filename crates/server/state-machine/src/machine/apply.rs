@@ -15,13 +15,13 @@ use crate::{
         Command, Error, QuotaCheck, Rate, Record, WriteBuffer, catch_refusal,
         command::{self, COMMAND_VERSION, validate},
         invalid,
-        level::{self, FIRST_LEVEL},
+        level::{self, FIRST_LEVEL, UnknownPart},
         request_id::Requests,
         rows::{
             applied::Applied,
             head::{self, Counters, Head},
             holds::RestoreHolds,
-            write_buffer::{Finished, timers::first_timer},
+            write_buffer::{Finished, RunStart, timers::first_timer},
         },
         settings::{MachineConfig, PlantedPanic},
         tenant::{self, audit::Use, usage},
@@ -46,8 +46,9 @@ use quorate_types::{LogIndex, LogTime, plant, planted_helper};
 /// A run of entries ends early after about this many bytes of rows and outcomes.
 const RUN_BYTES_MAX: usize = 16 << 20;
 
-/// It also ends before a command above this size in bytes, once it has removed so many keys. The many scans of
-/// such a command would each pass these keys, and no budget may depend on the run.
+/// A run also ends before a command above this size in bytes, once it has removed more than
+/// [`PASSED_KEYS_MAX`] keys. The many scans of such a command would each pass these keys, and no budget
+/// may depend on the run.
 const SHORT_BYTES: usize = 8 << 10;
 const PASSED_KEYS_MAX: usize = 256;
 
@@ -72,6 +73,13 @@ pub enum ApplyError {
     /// The next entry panics. The state stays readable, so the node need not stop.
     #[error("{0}")]
     Failed(ApplyFailure),
+}
+
+/// A run of entries that was applied to a buffer, and is not stored yet.
+struct Run {
+    /// The position of the last entry that the run began.
+    last: usize,
+    result: Result<Result<Finished, ApplyError>, Panic>,
 }
 
 /// The state machine.
@@ -199,19 +207,26 @@ impl Machine {
         let is_gapless =
             entries.iter().zip(1..).all(|(entry, n)| entry.index == self.head.index.forward(n));
         assert!(is_gapless, "entries are applied without a gap");
-        let (last, run) = self.run(entries);
+        let Run { last, result } = self.run(entries);
+        let finished = match result {
+            // The entries before the damage can still be applied.
+            Ok(Err(ApplyError::Store(StoreError::Damaged(_)))) if last > 0 => {
+                return self.apply(&entries[..last]);
+            }
+            Ok(finished) => finished?,
+            Err(panic) => {
+                plant!(UnknownCommandSkipped => return apply_without(self, entries, &entries[last]));
+                self.panicked = Some((entries[last].clone(), panic));
+                return self.apply(entries);
+            }
+        };
+        Ok(self.commit(finished)?)
+    }
+
+    /// Stores the batch of a run, and moves the machine to its end.
+    fn commit(&mut self, finished: Finished) -> Result<Applied, StoreError> {
         let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
-            match run {
-                Ok(Err(ApplyError::Store(StoreError::Damaged(_)))) if last > 0 => {
-                    return self.apply(&entries[..last]);
-                }
-                Ok(finished) => finished?,
-                Err(panic) => {
-                    plant!(UnknownCommandSkipped => return apply_without(self, entries, &entries[last]));
-                    self.panicked = Some((entries[last].clone(), panic));
-                    return self.apply(entries);
-                }
-            };
+            finished;
         assert!(applied.head.time >= self.head.time, "log time never goes back");
         self.store.commit_changes(batch)?;
         self.is_loaded = true;
@@ -219,7 +234,10 @@ impl Machine {
             match timers_from.map_or(Ok(None), |from| first_timer(self.store.as_ref(), from)) {
                 Ok(timer) => self.next_timer = timer.map(|timer| timer.deadline),
                 // The batch is stored, so its outcomes must be returned. The next run fails instead.
-                Err(_) => (self.next_timer, self.is_loaded) = (timers_from, false),
+                Err(_) => {
+                    self.next_timer = timers_from;
+                    self.is_loaded = false;
+                }
             }
         }
         self.head = applied.head.clone();
@@ -230,18 +248,18 @@ impl Machine {
         Ok(applied)
     }
 
-    /// Applies entries to a buffer, and returns the position of the last one that it began. That
-    /// changes only the caches, which are loaded again unless the caller stores the result.
-    fn run(&mut self, entries: &[Entry]) -> (usize, Result<Result<Finished, ApplyError>, Panic>) {
+    /// Applies entries to a buffer. That changes only the caches, which are loaded again unless the
+    /// caller commits the result.
+    fn run(&mut self, entries: &[Entry]) -> Run {
         self.is_loaded = false;
         let rows = Watched::new(self.store.as_ref());
         let requests = core::mem::take(&mut self.requests);
-        let state = (self.head.clone(), self.counters);
-        let mut buffer = WriteBuffer::new(&rows, &self.config, &Areas, state, requests);
+        let start = RunStart { head: self.head.clone(), counters: self.counters, requests };
+        let mut buffer = WriteBuffer::new(&rows, &self.config, &Areas, start);
         buffer.expect_timers_from(self.next_timer);
         buffer.reserve(entries.len());
         let mut last = 0;
-        let run = failure::catch(|| -> Result<Finished, ApplyError> {
+        let result = failure::catch(|| -> Result<Finished, ApplyError> {
             for (position, entry) in entries.iter().enumerate() {
                 let is_long =
                     matches!(&entry.payload, Payload::Command(data) if data.len() > SHORT_BYTES);
@@ -262,12 +280,15 @@ impl Machine {
             Ok(buffer.finish())
         });
         // A failed read explains whatever followed it, also a panic.
-        (last, rows.check().map_or_else(|error| Ok(Err(error.into())), |()| run))
+        if let Err(error) = rows.check() {
+            return Run { last, result: Ok(Err(error.into())) };
+        }
+        Run { last, result }
     }
 }
 
-/// Rows with the right checksums that contradict each other may do so on every member, so they must not
-/// end the process either.
+/// Turns a contradiction between rows into a panic, which [`failure::catch`] reports as a failed entry.
+/// Such rows have the right checksums and may be on every member, so they must not end the process.
 fn fail_if_corrupt(error: &ApplyError) {
     if let ApplyError::Store(error @ StoreError::Corrupt(_)) = error {
         tracing::error!(%error, "the state contradicts itself");
@@ -275,6 +296,7 @@ fn fail_if_corrupt(error: &ApplyError) {
     }
 }
 
+/// Applies one entry: the timers that are due, its payload, and a step of all background work.
 fn apply_entry(
     buffer: &mut WriteBuffer<'_>,
     callers: &mut Callers,
@@ -295,11 +317,30 @@ fn apply_entry(
             Payload::Command(_) => restore::leap(buffer)?,
         }
     }
+    fire_timers(buffer)?;
+    apply_payload(buffer, callers, entry)?;
+    continue_background_work(buffer, first_block)?;
+    Work::Step("final-checks").begin();
+    timers::schedule_pending_work(buffer);
+    check_head(buffer);
+    Ok(())
+}
+
+/// Handles the due timers in a unit of their own, so that a refused command does not undo them.
+fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     buffer.begin();
     Work::Step("timers").begin();
     timers::fire(buffer)?;
     Work::Step("usage").begin();
     usage::settle(buffer)?;
+    Ok(())
+}
+
+fn apply_payload(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    entry: &Entry,
+) -> Result<(), ApplyError> {
     buffer.begin();
     Work::Payload.begin();
     match &entry.payload {
@@ -309,6 +350,15 @@ fn apply_entry(
     }
     let is_planted = buffer.config.planted_panic == Some(PlantedPanic::Entry(entry.index));
     assert!(!is_planted, "{}", PlantedPanic::MESSAGE);
+    Ok(())
+}
+
+/// Does a step of each area's background work. The entry's own events start at `first_block` in
+/// [`Applied::events`].
+fn continue_background_work(
+    buffer: &mut WriteBuffer<'_>,
+    first_block: usize,
+) -> Result<(), StoreError> {
     if buffer.counters.ended_sessions > 0 {
         Work::Step("ended-sessions").begin();
         // This release gets a revision of its own, because it is not part of the command.
@@ -332,9 +382,6 @@ fn apply_entry(
     Work::Step("usage").begin();
     usage::settle(buffer)?;
     counting::continue_counting(buffer)?;
-    Work::Step("final-checks").begin();
-    timers::schedule_pending_work(buffer);
-    check_head(buffer);
     Ok(())
 }
 
@@ -360,7 +407,8 @@ fn apply_command(
     let origin = command.origin.unwrap_or_default();
     let op = supported_op(buffer, data, command.op);
     plant!(UnknownCommandSkipped => let op = op.or(Ok(None)));
-    let op = op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?;
+    let op =
+        op.map_err(|part| ApplyError::Unknown { index: buffer.index, part: part.to_string() })?;
     let decision = match op {
         _ if command.version != COMMAND_VERSION => {
             Err(invalid(format!("unknown command version {}", command.version)))
@@ -368,7 +416,7 @@ fn apply_command(
         None => Err(invalid("unknown command")),
         Some(op) => {
             let jwt = command.jwt.as_ref();
-            let rights = command.actor.map(|actor| callers.rights(buffer, (actor, jwt)));
+            let rights = command.actor.map(|actor| callers.rights(buffer, actor, jwt));
             buffer.rights = rights.transpose()?;
             buffer.caller_address = command::decode_caller_address(&command.caller_address);
             let decision = catch_refusal(decide(buffer, callers, &origin, &op))?;
@@ -394,13 +442,14 @@ fn supported_op(
     buffer: &WriteBuffer<'_>,
     data: &[u8],
     op: Option<Op>,
-) -> Result<Option<Op>, String> {
+) -> Result<Option<Op>, UnknownPart> {
     let raised = op.as_ref().and_then(level::level_set_by);
     if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
-        return Err(format!("feature level {level}"));
+        return Err(UnknownPart::Level(level));
     }
     let need = level::required_level(data)?;
-    Ok(op.filter(|_| need.op_level <= buffer.counters.format.max(FIRST_LEVEL)))
+    let state_level = buffer.counters.format.max(FIRST_LEVEL);
+    Ok(if need.op_level <= state_level { op } else { None })
 }
 
 /// Executes a command, or repeats the response if it was executed before. There is no outcome yet
@@ -486,7 +535,7 @@ fn audit(buffer: &mut WriteBuffer<'_>, op: &Op, records: Vec<Record>) -> Result<
     let command = command::of(op);
     #[cfg(any(test, feature = "simulated"))]
     assert!(command.may_audit(), "{} has an event without an address", first.action);
-    // Such a call has its effect outside the state.
+    // A recorded call has its effect outside the state, so it is audited without a change.
     if !matches!(op, Op::RecordCall(_)) && !buffer.has_changed()? {
         return Ok(());
     }

@@ -42,7 +42,7 @@ pub(crate) fn authorize(
 ) -> Result<Authorization, StoreError> {
     let mut mode = rights.head.mode;
     let applies = |mode| matches!(mode, Mode::Observe | Mode::Enforce);
-    let mut found =
+    let mut verdict =
         if applies(mode) { rights.authenticate(now).map_err(Error::from) } else { Ok(()) };
     let mut is_open = false;
     request.requires(&mut |requirement| match requirement {
@@ -51,20 +51,21 @@ pub(crate) fn authorize(
         Requirement::AnyMode if rights.head.version == 0 => {
             let message = "this cluster has no users: run `quorate auth init` first";
             mode = Mode::Enforce;
-            found = Err(refusal(Reason::AuthNotInitialized, message).into());
+            verdict = Err(refusal(Reason::AuthNotInitialized, message).into());
         }
         Requirement::AnyMode => {
-            (mode, found) = (Mode::Enforce, rights.authenticate(now).map_err(Error::from))
+            mode = Mode::Enforce;
+            verdict = rights.authenticate(now).map_err(Error::from);
         }
         Requirement::Node => {
             let message = "only a node may propose this command";
             mode = Mode::Enforce;
-            found = Err(refusal(Reason::PermissionDenied, message).into());
+            verdict = Err(refusal(Reason::PermissionDenied, message).into());
         }
-        _ if !applies(mode) || rights.is_administrator() || found.is_err() => {}
-        requirement => found = Authorizer { reader, rights }.check(&requirement),
+        _ if !applies(mode) || rights.is_administrator() || verdict.is_err() => {}
+        requirement => verdict = Authorizer { reader, rights }.check(&requirement),
     });
-    Ok(match catch_refusal(found)? {
+    Ok(match catch_refusal(verdict)? {
         Ok(()) => Authorization::Allowed,
         Err(refusal) if mode == Mode::Enforce => Authorization::Denied(refusal),
         Err(refusal) => Authorization::Observed(refusal),
@@ -122,7 +123,7 @@ impl Authorizer<'_> {
                 None => Ok(()),
             },
             Requirement::Partitions { access, topic, partition, writes: _ } => {
-                kafka::require_partitions(reader, rights, *access, (topic, *partition))
+                kafka::require_partitions(reader, rights, *access, topic, *partition)
             }
             Requirement::Role(name) => self.role(name),
             Requirement::User(name) => self.user(name),
@@ -141,13 +142,13 @@ impl Authorizer<'_> {
     }
 
     fn check_all(&self, object: &dyn Requires) -> Result<(), Error> {
-        let mut found = Ok(());
+        let mut verdict = Ok(());
         object.requires(&mut |requirement| {
-            if found.is_ok() {
-                found = self.check(&requirement);
+            if verdict.is_ok() {
+                verdict = self.check(&requirement);
             }
         });
-        found
+        verdict
     }
 
     fn owner(&self, session: SessionId, fault: impl FnOnce() -> String) -> Result<(), Error> {

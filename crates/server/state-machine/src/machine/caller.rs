@@ -30,7 +30,8 @@ impl Callers {
     pub(super) fn rights(
         &mut self,
         buffer: &WriteBuffer<'_>,
-        caller @ (actor, jwt): (Actor, Option<&JwtIdentity>),
+        actor: Actor,
+        jwt: Option<&JwtIdentity>,
     ) -> Result<Arc<Rights>, StoreError> {
         // Tokens of one subject and expiry share a key, and may still differ in their groups or keys.
         let key =
@@ -40,7 +41,7 @@ impl Callers {
         {
             return Ok(rights);
         }
-        let rights = Arc::new(rights_of_caller(buffer, &buffer.head, caller)?);
+        let rights = Arc::new(rights_of_caller(buffer, &buffer.head, actor, jwt)?);
         if jwt.is_none() || rights.is_known() {
             self.0.insert(key, &rights);
         }
@@ -69,7 +70,8 @@ pub(super) fn authorize_query(
     let Some(query) = all.iter().find(|query| query.id == commit.query_id) else {
         return Ok(());
     };
-    let rights = callers.rights(buffer, query.caller())?;
+    let (actor, jwt) = query.caller();
+    let rights = callers.rights(buffer, actor, jwt)?;
     if !rights.is_known() {
         let message = "the query has no user: resume it as the user that is to run it";
         return Err(refusal(Reason::PermissionDenied, message).into());

@@ -14,7 +14,10 @@ use crate::{
     core::{
         Fields, Key, Table, WriteBuffer, decode,
         level::{FIRST_LEVEL, draft_of},
-        rows::head::{self, Head},
+        rows::{
+            head::{self, Head},
+            write_buffer::RunStart,
+        },
         settings::MachineConfig,
         tenant::{
             rows::NamespaceRow,
@@ -80,8 +83,9 @@ fn convert(store: &dyn Store, head_row: &[u8]) -> Result<Head, StoreError> {
     store.commit(Batch { rows: vec![(head::key(), Some(head_row.into()))] })?;
 
     let config = MachineConfig::default();
-    let mut buffer =
-        WriteBuffer::new(store, &config, &Areas, head::load(store)?, dedup::load(store)?);
+    let (head, counters) = head::load(store)?;
+    let start = RunStart { head, counters, requests: dedup::load(store)? };
+    let mut buffer = WriteBuffer::new(store, &config, &Areas, start);
     buffer.begin();
     // This step comes first, because it decides which changes of the others count against a quota.
     restart_recounts(&mut buffer)?;
@@ -161,7 +165,7 @@ fn count_offsets(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         let group = text(&fields.name()?)?;
         let topic = text(fields.rest())?;
         buffer.delete(key);
-        kafka::offsets::subscribe(buffer, (&group, &topic), Some(Subscription::decode(&value)?))?;
+        kafka::offsets::subscribe(buffer, &group, &topic, Some(Subscription::decode(&value)?))?;
     }
     Ok(())
 }

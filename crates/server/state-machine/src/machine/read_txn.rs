@@ -8,8 +8,7 @@ use crate::{
         budget::Budget,
         catch_refusal,
         command::Command as _,
-        request_id::Requests,
-        rows::head,
+        rows::write_buffer::RunStart,
         settings::{Limits, MachineConfig},
     },
     kv::{
@@ -39,8 +38,8 @@ impl View {
     ) -> Result<TxnResponse, Error> {
         let config = MachineConfig::default();
         let reader = self.reader().as_ref();
-        let state = head::load(reader)?;
-        let mut buffer = WriteBuffer::new(reader, &config, &Areas, state, Requests::default());
+        let start = RunStart::without_requests(reader)?;
+        let mut buffer = WriteBuffer::new(reader, &config, &Areas, start);
         buffer.budget = Budget::new(Limits::NONE);
         let mut choices = Vec::new();
         choose_branches(&mut buffer, request, &mut choices)?;
@@ -77,9 +76,8 @@ impl View {
         request.check()?;
         let config = MachineConfig::default();
         let reader = self.reader().as_ref();
-        let (head, counters) = head::load(reader)?;
-        let mut buffer =
-            WriteBuffer::new(reader, &config, &Areas, (head, counters), Requests::default());
+        let start = RunStart::without_requests(reader)?;
+        let mut buffer = WriteBuffer::new(reader, &config, &Areas, start);
         let decision = catch_refusal(txn(&mut buffer, request))?;
         assert_eq!(buffer.weight, 0, "a transaction that only reads writes no row");
         let bytes = decision.as_ref().map_or(0, TxnResponse::encoded_len);

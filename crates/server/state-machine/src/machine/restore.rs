@@ -26,7 +26,7 @@ use crate::{
         duration, miscounted,
         rows::{
             head::{self, HISTORIES, Head},
-            write_buffer::{self, Finished},
+            write_buffer::{self, Finished, RunStart},
         },
         settings::MachineConfig,
         tenant::usage,
@@ -95,7 +95,8 @@ pub fn restore_with(
     let (head, counters) = head::load(store)?;
     let config = MachineConfig::default();
     let requests = dedup::load(store)?;
-    let mut buffer = WriteBuffer::new(store, &config, &Areas, (head, counters), requests);
+    let mut buffer =
+        WriteBuffer::new(store, &config, &Areas, RunStart { head, counters, requests });
     buffer.begin();
     // No call waits for this, so all work is done at once.
     buffer.release_budget = ReleaseBudget::unlimited();

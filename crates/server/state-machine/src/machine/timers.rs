@@ -24,7 +24,7 @@ const TIMERS_PER_ENTRY_MAX: usize = 64;
 /// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
 /// bounded: what is left over is due with the next one.
 pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let mut has_passed = false;
+    let mut has_run_shard_pass = false;
     for _ in 0..TIMERS_PER_ENTRY_MAX {
         let Some(timer) = buffer.due_timer()? else { break };
         let kind = timer.known_kind()?;
@@ -58,11 +58,11 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             TimerKind::KeyRetention => kv::retention::on_timer(buffer, &key, deadline)?,
             TimerKind::DecisionAge => transaction::expire_decisions(buffer, &name()?, deadline)?,
             TimerKind::DecisionHistory => transaction::expire_history(buffer, &key, deadline)?,
-            TimerKind::ShardPass if has_passed => {
+            TimerKind::ShardPass if has_run_shard_pass => {
                 shard::postpone_pass(buffer, &name()?)?;
             }
             TimerKind::ShardPass => {
-                has_passed = true;
+                has_run_shard_pass = true;
                 shard::run_pass(buffer, &name()?)?;
             }
             TimerKind::ShardDeadline => shard::on_timer(buffer, &name()?)?,
@@ -93,12 +93,12 @@ pub(super) fn fire(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 
 /// Runs after each entry: while there is pending work, a timer ensures that another entry comes.
 pub(super) fn schedule_pending_work(buffer: &mut WriteBuffer<'_>) {
-    let left = buffer.counters.ended_sessions > 0
+    let has_work = buffer.counters.ended_sessions > 0
         || buffer.counters.counting_namespaces > 0
         || !buffer.head.kv.deleting_from.is_zero()
         || compaction::is_behind(buffer)
         || group::is_behind(buffer);
-    if left && buffer.counters.work_due_ms == 0 {
+    if has_work && buffer.counters.work_due_ms == 0 {
         let due = buffer.now.after(WORK_INTERVAL);
         buffer.set_timer(due, TimerKind::LeftoverWork, &[]);
         buffer.counters.work_due_ms = due.as_millis();

@@ -10,12 +10,11 @@ use bytes::Bytes;
 use crate::{
     core::{
         Fields, Keyspace, Table, View, WriteBuffer, catch_refusal, command,
-        request_id::Requests,
         rows::{
             block::Block,
-            head,
             keyspace::ChangeRow,
             tables::{Owner, last_number},
+            write_buffer::RunStart,
         },
         settings::MachineConfig,
     },
@@ -53,22 +52,28 @@ pub enum RowAccess {
     Write,
 }
 
-type Used = (Bytes, Option<Bytes>, RowAccess);
+/// A row that the command has read or written.
+struct UsedRow {
+    key: Bytes,
+    /// `None` if the row is missing or deleted.
+    value: Option<Bytes>,
+    access: RowAccess,
+}
 
 struct Recording<'a> {
     reader: &'a dyn Reader,
-    rows: Mutex<Vec<Used>>,
+    rows: Mutex<Vec<UsedRow>>,
 }
 
 impl Recording<'_> {
-    fn record(&self, row: Used) {
-        lock(&self.rows).push(row);
+    fn record(&self, key: Bytes, value: Option<Bytes>, access: RowAccess) {
+        lock(&self.rows).push(UsedRow { key, value, access });
     }
 
     fn scanned<'a>(&'a self, rows: Rows<'a>) -> Rows<'a> {
         Box::new(rows.inspect(|row| {
             if let Ok((key, value)) = row {
-                self.record((key.clone(), Some(value.clone()), RowAccess::Scan));
+                self.record(key.clone(), Some(value.clone()), RowAccess::Scan);
             }
         }))
     }
@@ -77,7 +82,7 @@ impl Recording<'_> {
 impl Reader for Recording<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self.reader.get(key)?;
-        self.record((Bytes::copy_from_slice(key), value.clone(), RowAccess::Get));
+        self.record(Bytes::copy_from_slice(key), value.clone(), RowAccess::Get);
         Ok(value)
     }
 
@@ -96,12 +101,12 @@ impl View {
         &self,
         config: &MachineConfig,
         entry: &Entry,
-        (call, op): (&Origin, &Op),
+        call: &Origin,
+        op: &Op,
     ) -> Result<Vec<(Object, RowAccess)>, StoreError> {
-        let (head, counters) = head::load(self.reader().as_ref())?;
+        let start = RunStart::without_requests(self.reader().as_ref())?;
         let reader = Recording { reader: self.reader().as_ref(), rows: Mutex::default() };
-        let mut buffer =
-            WriteBuffer::new(&reader, config, &Areas, (head, counters), Requests::default());
+        let mut buffer = WriteBuffer::new(&reader, config, &Areas, start);
         buffer.enter(entry);
         buffer.begin();
         if catch_refusal(command::of(op).apply(&mut buffer, call))?.is_err() {
@@ -110,34 +115,39 @@ impl View {
         buffer.growth.clear();
         let written = Batch::from(buffer.finish().batch).rows;
         let read = reader.rows.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let written = written.into_iter().map(|(key, value)| (key, value, RowAccess::Write));
+        let written = written.into_iter().map(|(key, value)| UsedRow {
+            key,
+            value,
+            access: RowAccess::Write,
+        });
         read.into_iter().chain(written).filter_map(|row| object(row).transpose()).collect()
     }
 }
 
-fn object((key, value, mut how): Used) -> Result<Option<(Object, RowAccess)>, StoreError> {
+fn object(row: UsedRow) -> Result<Option<(Object, RowAccess)>, StoreError> {
+    let UsedRow { key, value, mut access } = row;
     let object = match (Table::from_byte(key[0])?.declaration().owner, value) {
-        (Owner::Listed(_), _) if how == RowAccess::Scan => return Ok(None),
+        (Owner::Listed(_), _) if access == RowAccess::Scan => return Ok(None),
         (Owner::Raw(kind) | Owner::Listed(kind), _) => named(kind, &key[1..]),
         (Owner::Escaped(kind), _) => named(kind, &Fields::of_key(&key).name()?),
         (Owner::Part, _) => in_part(Keyspace::from_byte(key[1])?, &key[2..]),
         (Owner::BoundPart, _) => in_part(Keyspace::from_byte(key[9])?, &key[10..]),
         (Owner::Change, Some(row)) => {
-            let change = ChangeRow::decode((&key, row))?;
-            if change.keyspace == Keyspace::User && how != RowAccess::Write {
-                how = RowAccess::Value;
+            let change = ChangeRow::decode(&key, row)?;
+            if change.keyspace == Keyspace::User && access != RowAccess::Write {
+                access = RowAccess::Value;
             }
             in_part(change.keyspace, &change.kv()?.key)
         }
         // Filters pass over the events of other streams, so only writes count.
-        (Owner::Event, Some(row)) if how == RowAccess::Write => {
+        (Owner::Event, Some(row)) if access == RowAccess::Write => {
             named(Kind::Stream, Block::parse(last_number(&key)?, &row)?.stream().as_bytes())
         }
         (Owner::Session, _) => Object::Session(Fields::of_key(&key).u64()?),
         (Owner::Cluster, _) => Object::Cluster,
         (Owner::Change | Owner::Event | Owner::Internal, _) => return Ok(None),
     };
-    Ok(Some((object, how)))
+    Ok(Some((object, access)))
 }
 
 fn in_part(keyspace: Keyspace, key: &[u8]) -> Object {

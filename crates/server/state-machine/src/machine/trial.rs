@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::{
     core::{
-        Error, Rights, View, WriteBuffer, catch_refusal, command, request_id::Requests, rows::head,
+        Error, Rights, View, WriteBuffer, catch_refusal, command, rows::write_buffer::RunStart,
         settings::MachineConfig,
     },
     dedup,
@@ -27,8 +27,11 @@ impl View {
     /// If the store cannot be read.
     pub fn frees(&self, op: &Op, rights: Arc<Rights>, now: LogTime) -> Result<bool, StoreError> {
         // A command that panics must not reach the log for that reason.
-        let tried = failure::catch(|| catch_refusal(self.try_command(op, rights, now)));
-        Ok(tried.unwrap_or(Ok(Ok(false)))?.unwrap_or(false))
+        match failure::catch(|| self.try_command(op, rights, now)) {
+            Ok(Ok(frees)) => Ok(frees),
+            Ok(Err(Error::Store(error))) => Err(error),
+            Ok(Err(Error::Refused(_))) | Err(_) => Ok(false),
+        }
     }
 
     /// The outcome that a retry of this caller's command would get, if it is one of its namespace's
@@ -68,9 +71,9 @@ impl View {
         now: LogTime,
     ) -> Result<WriteBuffer<'a>, StoreError> {
         let reader = self.reader().as_ref();
-        let (before, counters) = head::load(reader)?;
-        let state = (before.clone(), counters);
-        let mut buffer = WriteBuffer::new(reader, config, &Areas, state, Requests::default());
+        let start = RunStart::without_requests(reader)?;
+        let mut buffer = WriteBuffer::new(reader, config, &Areas, start);
+        let before = &buffer.head;
         // A renewal must move its deadline, also if this node's clock is behind.
         let time = now.max(before.time).after(Duration::from_millis(1));
         let index = before.index.next();
@@ -100,7 +103,7 @@ mod tests {
             Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() })
         };
         let frees = |h: &Harness, before| {
-            let rights = h.view().rights_of_caller((Default::default(), None)).unwrap();
+            let rights = h.view().rights_of_caller(Default::default(), None).unwrap();
             h.view().frees(&trim(before), rights.into(), h.machine.head().time).unwrap()
         };
         assert!(frees(&h, Before::BeforeVersion(150)));

@@ -303,7 +303,7 @@ fn release_rows(
         } else {
             buffer.delete_row(keyspace, key)?;
         }
-        if (keyspace, why) == (Keyspace::Instances, End::Expired) {
+        if keyspace == Keyspace::Instances && why == End::Expired {
             buffer.observer.instance_expired(buffer, key)?;
         }
     }

@@ -164,7 +164,7 @@ impl Command for OpenSessionRequest {
             return Err(lease::exists(lease_id).into());
         }
         let kind = if lease_id == 0 { Kind::Explicit } else { Kind::Lease };
-        let session = start_with(buffer, (kind, lease_id), ttl, &self.owner);
+        let session = start_with(buffer, kind, lease_id, ttl, &self.owner);
         done(OpenSessionResponse {
             session_id: session.value(),
             ttl: Some(duration::to_wire(ttl)),
@@ -226,12 +226,13 @@ pub(crate) fn start(
     ttl: Duration,
     owner: &str,
 ) -> SessionId {
-    start_with(buffer, (kind, 0), ttl, owner)
+    start_with(buffer, kind, 0, ttl, owner)
 }
 
 fn start_with(
     buffer: &mut WriteBuffer<'_>,
-    (kind, lease_id): (Kind, i64),
+    kind: Kind,
+    lease_id: i64,
     ttl: Duration,
     owner: &str,
 ) -> SessionId {

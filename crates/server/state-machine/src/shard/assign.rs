@@ -31,7 +31,7 @@ pub(super) struct Candidate<'a> {
     /// The member's weight; at least 1.
     pub(super) weight: u32,
     pub(super) zone: &'a str,
-    /// How many moves to it may begin only for the sake of the balance.
+    /// How many moves to the member may begin only for the sake of the balance.
     pub(super) intake: usize,
 }
 
@@ -53,7 +53,7 @@ pub(super) enum Placement {
 pub(super) struct Slot {
     pub(super) place: Placement,
     pub(super) pin: Option<usize>,
-    /// Some load of it has failed, so other shards move first.
+    /// Some load of the shard has failed, so other shards move first.
     pub(super) has_failed: bool,
 }
 
@@ -145,12 +145,13 @@ impl<'a> Balance<'a> {
     /// Turns the counts into excesses. Shares are rounded up first for members that have that many
     /// already, which saves a move each, and then by the largest remainder.
     fn subtract_shares(&mut self, total: i64) {
-        let weight = |(at, member): (usize, &Candidate<'_>)| {
+        let weight = |at: usize| {
+            let member = &self.members[at];
             let has_share = self.is_recipient(at) || member.is_in_grace && member.had_share;
             plant!(ShardWeightsIgnored if has_share => return 1);
             if has_share { i64::from(member.weight) } else { 0 }
         };
-        let weights: Vec<i64> = self.members.iter().enumerate().map(weight).collect();
+        let weights: Vec<i64> = (0..self.members.len()).map(weight).collect();
         let sum = weights.iter().sum::<i64>().max(1);
         let mut left = total;
         let mut fractional = Vec::new();

@@ -69,7 +69,7 @@ impl Command for DefineRequest {
 
     fn audit(&self, _: &WriteBuffer<'_>, response: &Answer) -> Vec<Record> {
         match response {
-            // Each member may send `if_not_exists` when self starts.
+            // Each member may send `if_not_exists` when it starts.
             Answer::DefineShards(DefineResponse { set: Some(set), created })
                 if *created || !self.if_not_exists =>
             {
@@ -118,7 +118,7 @@ fn create(buffer: &mut WriteBuffer<'_>, set: &ShardSet) -> Result<(), Error> {
         return Err(limit("the cluster", SETS_MAX, "shard sets", "delete one").into());
     }
     let sizes = names.iter().chain([name]).map(|name| (name.as_str(), 1));
-    check_share(buffer, name, ("shard sets", SETS_MAX), sizes)?;
+    check_share(buffer, name, "shard sets", SETS_MAX, sizes)?;
     let mut sets = ServiceSets::load(buffer, service.as_bytes())?;
     if sets.names.len() >= SERVICE_SETS_MAX {
         let whose = format!("service {service:?}");
@@ -126,12 +126,7 @@ fn create(buffer: &mut WriteBuffer<'_>, set: &ShardSet) -> Result<(), Error> {
     }
     sets.names.push(name.clone());
     let names = sets.names.iter().map(String::as_str);
-    check_share_of(
-        buffer,
-        (service, name),
-        ("shard sets of one service", SERVICE_SETS_MAX),
-        names,
-    )?;
+    check_share_of(buffer, service, name, "shard sets of one service", SERVICE_SETS_MAX, names)?;
     sets.save(buffer, service.as_bytes());
     let shards = set.shard_count;
     Control { shards, unowned: shards.into(), ..Control::default() }.save(buffer, name);
@@ -354,8 +349,9 @@ fn ready(
 ) -> Result<bool, StoreError> {
     let mut row = ShardRow::load(buffer, &set.name, grant.shard)?;
     let shard = &row.shard;
-    if (shard.state(), shard.next_session_id, shard.fencing_token)
-        != (State::Preparing, session_id, grant.fencing_token)
+    if shard.state() != State::Preparing
+        || shard.next_session_id != session_id
+        || shard.fencing_token != grant.fencing_token
     {
         return Ok(false);
     }

@@ -39,6 +39,14 @@ fn doubled(first_ms: u64, count: u32, doublings_max: u32) -> u64 {
     backoff::doubled(Duration::from_millis(first_ms), doublings, Duration::MAX).as_millis() as u64
 }
 
+/// The results of one owner's loads in a report.
+#[derive(Default)]
+struct OwnerResults {
+    has_loaded: bool,
+    /// The last shard that the owner could not load.
+    failed: Option<ShardRow>,
+}
+
 /// Records the results in a report. Returns the shards whose results no longer apply.
 pub(super) fn record(
     buffer: &mut WriteBuffer<'_>,
@@ -48,8 +56,7 @@ pub(super) fn record(
     let loaded = report.loaded.iter().map(|grant| (grant.shard, grant.fencing_token, None));
     let failed =
         report.failed.iter().map(|load| (load.shard, load.fencing_token, Some(&load.error)));
-    // For each owner, whether it has loaded a shard, and the last one that has failed.
-    let mut owners: BTreeMap<String, (bool, Option<ShardRow>)> = BTreeMap::new();
+    let mut owners: BTreeMap<String, OwnerResults> = BTreeMap::new();
     let mut ignored = Vec::new();
     for (number, token, error) in loaded.chain(failed) {
         let mut row = ShardRow::load(buffer, &set.name, number)?;
@@ -63,18 +70,18 @@ pub(super) fn record(
             ignored.push(number);
             continue;
         }
-        let (has_loaded, failed) = owners.entry(shard.owner.clone()).or_default();
+        let results = owners.entry(shard.owner.clone()).or_default();
         if let Some(error) = error {
             row.fail(buffer, error.clone());
-            *failed = Some(row.clone());
+            results.failed = Some(row.clone());
         } else {
-            *has_loaded = true;
+            results.has_loaded = true;
             row.set_load(buffer, Load::Loaded);
         }
         row.save(buffer, &set.name)?;
         plant!(ShardFailureEndsGrant if error.is_some() => row.end_grant(buffer, set, crate::core::End::Closed)?);
     }
-    for (id, (has_loaded, failed)) in owners {
+    for (id, OwnerResults { has_loaded, failed }) in owners {
         request_pass(buffer, &set.name)?;
         let stored = MemberRow::load(buffer, &set.name, &id)?;
         let Some(stored) = stored.filter(|row| row.member.session_id == report.session_id) else {
@@ -124,7 +131,7 @@ impl ShardRow {
         self.shard.failure = Some(LoadFailure { instance_id, error, count, ..earlier });
     }
 
-    /// Whether it has an owner whose load counts as successful.
+    /// Whether the shard has an owner whose load counts as successful.
     pub(super) fn is_loaded(&self) -> bool {
         self.shard.state() != State::Unowned
             && matches!(self.shard.load(), Load::Loaded | Load::Unspecified)
@@ -160,7 +167,7 @@ impl MemberRow {
         }
     }
 
-    /// Records that it could not load a shard.
+    /// Records that the member could not load a shard.
     fn record_failure(&mut self, row: &ShardRow) {
         self.last_failure.clone_from(&row.shard.failure);
         self.last_failure_ms = row.failed_ms;
@@ -204,15 +211,15 @@ impl MemberRow {
 /// The shards of one member.
 #[derive(Clone, Copy, Default)]
 struct Tally {
-    /// Those that it has loaded, and when it loaded the last of them.
+    /// The shards that the member has loaded, and when it loaded the last of them.
     loaded: usize,
     loaded_ms: u64,
     /// When it loaded the first of them.
     serves_since_ms: Option<u64>,
-    /// Those that it loads or that move to it: without a failure, and with one.
+    /// The shards that the member loads or that move to it: without a failure, and with one.
     arriving: usize,
     retried: usize,
-    /// Those that are not loaded and have failed at this member first, and when the last one did.
+    /// The unloaded shards that have failed at this member first, and when the last one did.
     failed_first: u32,
     failed_first_ms: u64,
     /// Whether no other member has a result for one of those yet.
@@ -229,6 +236,19 @@ impl Tally {
         let pause = doubled(2 * STAY_MS, self.failed_first, EXCLUSION_DOUBLINGS_MAX);
         self.failed_first_ms.saturating_add(pause)
     }
+}
+
+/// Orders the members that could take a failed shard. The least wins; earlier fields decide first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    is_not_pin: bool,
+    /// The member's index among the sessions that could not load this shard, oldest first.
+    failure_rank: Option<usize>,
+    has_failure: bool,
+    is_standby: bool,
+    serves_nothing: bool,
+    /// A fixed-point number with 16 fractional bits.
+    shards_per_weight: u64,
 }
 
 /// The rows of a set during a pass.
@@ -253,7 +273,7 @@ impl Loads<'_> {
                 && let Some(owner) = find(self.members, &shard.owner)
             {
                 let Tally { loaded, loaded_ms, serves_since_ms: since, .. } = &mut tallies[owner];
-                *loaded = *loaded + 1;
+                *loaded += 1;
                 *loaded_ms = row.load_ms.max(*loaded_ms);
                 *since = Some(row.load_ms.min(since.unwrap_or(u64::MAX)));
             }
@@ -261,8 +281,11 @@ impl Loads<'_> {
             if (row.is_moving() || !row.is_loaded())
                 && let Some(at) = find(self.members, receiver)
             {
-                let Tally { arriving, retried, .. } = &mut tallies[at];
-                *(if shard.failure.is_some() { retried } else { arriving }) += 1;
+                if shard.failure.is_some() {
+                    tallies[at].retried += 1;
+                } else {
+                    tallies[at].arriving += 1;
+                }
             }
             if let Some(failure) = &shard.failure
                 && let Some(&first) = row.failed_sessions.first().and_then(|id| sessions.get(id))
@@ -289,7 +312,7 @@ impl Loads<'_> {
 
     /// Fails the loads that are overdue, ends exclusions, and excludes the members that could not
     /// load a shard that is loaded now. Returns whether it has excluded one.
-    pub(super) fn judge(
+    pub(super) fn review(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         changes_left: &mut usize,
@@ -312,30 +335,12 @@ impl Loads<'_> {
                 row.fail(buffer, error);
                 self.members[owner].record_failure(row);
             } else if row.is_loaded() && row.shard.failure.take().is_some() {
-                let owner = find(self.members, &row.shard.owner);
-                // If the owner has failed too, the cause was probably the shard or a dependency.
-                let is_common = row.failed_sessions.contains(&row.shard.session_id)
-                    || owner.is_some_and(|at| self.members[at].has_failed_with(row, self.set));
-                // Serving nothing is no fault while the owner served nothing either.
-                let since_ms = owner.and_then(|at| tallies[at].serves_since_ms);
-                let was_serving = since_ms.is_some_and(|since_ms| since_ms < row.failed_ms);
-                let others = row.failed_sessions.iter().filter(|id| **id != row.shard.session_id);
-                for &other in others.filter_map(|id| sessions.get(id)) {
-                    let member = &mut self.members[other];
-                    // Without an exclusion, the shard would return to its pin at once.
-                    let is_pin = member.member.instance_id == row.shard.pin;
-                    if member.member.excluded_until.is_none()
-                        && (!is_common || is_pin || was_serving && tallies[other].loaded == 0)
-                    {
-                        member.exclude(buffer, self.set);
-                        has_excluded = true;
-                    }
-                }
+                has_excluded |= self.exclude_failed_members(buffer, at, &tallies, &sessions);
             } else {
                 continue;
             }
             *changes_left -= 1;
-            row.save(buffer, &self.set.name)?;
+            self.shards[at].save(buffer, &self.set.name)?;
         }
         for (row, stored) in self.members.iter().zip(stored) {
             if *row != stored {
@@ -345,9 +350,42 @@ impl Loads<'_> {
         Ok(has_excluded)
     }
 
+    /// Excludes the members that could not load a shard which its owner has loaded now. `sessions`
+    /// has the index of each session's member. Returns whether a member was excluded.
+    fn exclude_failed_members(
+        &mut self,
+        buffer: &WriteBuffer<'_>,
+        shard: usize,
+        tallies: &[Tally],
+        sessions: &BTreeMap<u64, usize>,
+    ) -> bool {
+        let row = &self.shards[shard];
+        let owner = find(self.members, &row.shard.owner);
+        // If the owner has failed too, the cause was probably the shard or a dependency.
+        let is_common = row.failed_sessions.contains(&row.shard.session_id)
+            || owner.is_some_and(|at| self.members[at].has_failed_with(row, self.set));
+        // Serving nothing is no fault while the owner served nothing either.
+        let since_ms = owner.and_then(|at| tallies[at].serves_since_ms);
+        let was_serving = since_ms.is_some_and(|since_ms| since_ms < row.failed_ms);
+        let others = row.failed_sessions.iter().filter(|id| **id != row.shard.session_id);
+        let mut has_excluded = false;
+        for &other in others.filter_map(|id| sessions.get(id)) {
+            let member = &mut self.members[other];
+            // Without an exclusion, the shard would return to its pin at once.
+            let is_pin = member.member.instance_id == row.shard.pin;
+            if member.member.excluded_until.is_none()
+                && (!is_common || is_pin || was_serving && tallies[other].loaded == 0)
+            {
+                member.exclude(buffer, self.set);
+                has_excluded = true;
+            }
+        }
+        has_excluded
+    }
+
     /// Asks the owners to release the failed shards whose back-off has ended. Returns their number,
     /// and when the next back-off ends.
-    pub(super) fn move_on(
+    pub(super) fn move_failed(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         changes_left: &mut usize,
@@ -377,7 +415,10 @@ impl Loads<'_> {
                 .filter(|at| open.binary_search(at).is_ok() && rank(*at).is_none());
             // A new member or a new pin may be the remedy, which should not wait for a long back-off.
             let is_urgent = is_leaving || pin.is_some() || newest_ms > row.since_ms;
-            let count = shard.failure.as_ref().filter(|_| !is_urgent).map_or(1, |all| all.count);
+            let count = match &shard.failure {
+                Some(failure) if !is_urgent => failure.count,
+                _ => 1,
+            };
             let due_ms = row.load_ms.saturating_add(doubled(STAY_MS, count, STAY_DOUBLINGS_MAX));
             if due_ms > self.now_ms {
                 next_ms = next_ms.min(due_ms);
@@ -390,14 +431,14 @@ impl Loads<'_> {
                 let member = &members[*at].member;
                 let tally = &tallies[*at];
                 let count = (tally.loaded + tally.arriving + tally.retried) as u64;
-                let is_standby = member.state() != member::State::Active;
-                let doubts = (member.failure.is_some(), is_standby, tally.loaded == 0);
-                (
-                    pin != Some(*at),
-                    rank(*at),
-                    doubts,
-                    (count << 16) / u64::from(member.weight.max(1)),
-                )
+                Preference {
+                    is_not_pin: pin != Some(*at),
+                    failure_rank: rank(*at),
+                    has_failure: member.failure.is_some(),
+                    is_standby: member.state() != member::State::Active,
+                    serves_nothing: tally.loaded == 0,
+                    shards_per_weight: (count << 16) / u64::from(member.weight.max(1)),
+                }
             };
             let takers = if is_leaving && open.is_empty() { &healthy } else { &open };
             let others = takers
@@ -409,9 +450,9 @@ impl Loads<'_> {
             row.shard.next.clone_from(&members[next].member.instance_id);
             row.shard.next_session_id = members[next].member.session_id;
             row.enter(buffer, &self.set.name, State::Releasing)?;
-            moving = moving + 1;
-            moves = moves + 1;
-            *changes_left = *changes_left - 1;
+            moving += 1;
+            moves += 1;
+            *changes_left -= 1;
         }
         Ok((moves, next_ms))
     }
@@ -419,16 +460,18 @@ impl Loads<'_> {
     /// How many shards each member may take now from members that serve them. A member begins with
     /// one, so that a bad deployment interrupts only that.
     pub(super) fn intakes(&self) -> Vec<usize> {
-        let intake = |(row, tally): (&MemberRow, Tally)| {
-            if row.is_excluded() || tally.is_suspect || tally.paused_until_ms() > self.now_ms {
-                return 0;
-            }
-            let is_unproven = row.member.reports_loads && tally.loaded == 0;
-            let is_on_trial = is_unproven || row.member.failure.is_some();
-            let limit = if is_on_trial { 1 } else { self.set.moves_max as usize };
-            limit.saturating_sub(tally.arriving)
-        };
-        self.members.iter().zip(self.tallies()).map(intake).collect()
+        let members = self.members.iter().zip(self.tallies());
+        members.map(|(row, tally)| self.intake(row, &tally)).collect()
+    }
+
+    fn intake(&self, row: &MemberRow, tally: &Tally) -> usize {
+        if row.is_excluded() || tally.is_suspect || tally.paused_until_ms() > self.now_ms {
+            return 0;
+        }
+        let is_unproven = row.member.reports_loads && tally.loaded == 0;
+        let is_on_trial = is_unproven || row.member.failure.is_some();
+        let limit = if is_on_trial { 1 } else { self.set.moves_max as usize };
+        limit.saturating_sub(tally.arriving)
     }
 
     /// Forgets the failures of members that could take a shard, but get none although the set is at

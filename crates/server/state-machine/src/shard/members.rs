@@ -131,8 +131,7 @@ pub(super) fn refresh(
         }
     }
     let count = |state| members.iter().filter(|row| row.own_state(set) == state).count();
-    let [active, standby, critical] = [State::Active, State::Standby, State::Critical].map(count);
-    let is_failing = critical > active + standby;
+    let is_failing = count(State::Critical) > count(State::Active) + count(State::Standby);
     plant!(ShardsFollowFailingFleet => let is_failing = false);
     let mut control = Control::load(buffer, &set.name)?;
     if control.is_failing != is_failing {

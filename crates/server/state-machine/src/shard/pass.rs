@@ -45,11 +45,11 @@ pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), S
     };
     let mut changes_left = CHANGES_PER_PASS;
     // An exclusion can activate the members on standby, which the next pass does first.
-    if pass.loads().judge(buffer, &mut changes_left)? {
+    if pass.loads().review(buffer, &mut changes_left)? {
         return request_pass(buffer, name);
     }
     let broken = pass.end_steps(buffer)?;
-    let (mut moves, move_at_ms) = pass.loads().move_on(buffer, &mut changes_left)?;
+    let (mut moves, move_at_ms) = pass.loads().move_failed(buffer, &mut changes_left)?;
     let intakes = pass.loads().intakes();
     let mut plan = pass.plan(buffer, &intakes)?;
     if buffer.counters.holds.holds_locks() {

@@ -89,7 +89,7 @@ pub(crate) fn load_set(reader: &dyn Reader, name: &str) -> Result<ShardSet, Erro
     })
 }
 
-/// The same, but `None` if there is no such set.
+/// Like [`load_set`], but `None` if there is no such set.
 pub(crate) fn find_set(reader: &dyn Reader, name: &str) -> Result<Option<ShardSet>, StoreError> {
     // A zero byte would lead to the rows of another set.
     if name.contains('\0') { Ok(None) } else { Part::Set.load(reader, name, &[]) }
@@ -157,16 +157,16 @@ impl MemberRow {
         matches!(self.member.state(), member::State::Active | member::State::Standby)
     }
 
-    /// Whether it gets no shards because of its loads.
+    /// Whether the member gets no shards because of its loads.
     pub(super) fn is_excluded(&self) -> bool {
         plant!(ShardExclusionIgnored => return false);
         self.member.excluded_until.is_some()
     }
 
-    /// Its failure, unless it is leaving anyway.
+    /// The member's failure, unless it is leaving anyway.
     pub(super) fn open_failure(&self) -> Option<&LoadFailure> {
         let stays = !matches!(self.member.state(), member::State::Absent | member::State::Draining);
-        self.member.failure.as_ref().filter(|_| stays)
+        if stays { self.member.failure.as_ref() } else { None }
     }
 }
 

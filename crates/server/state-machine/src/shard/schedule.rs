@@ -36,7 +36,7 @@ pub(super) fn request_pass(buffer: &mut WriteBuffer<'_>, set: &str) -> Result<()
     Ok(())
 }
 
-/// The same for all sets.
+/// Ensures that a pass over each set will run.
 pub(crate) fn request_all_passes(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     super::rows::names(buffer)?.iter().try_for_each(|set| request_pass(buffer, set))
 }

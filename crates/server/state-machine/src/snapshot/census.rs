@@ -19,7 +19,7 @@ use quorate_types::KeyRange;
 pub struct Census {
     /// Keys of users, with those that a pending deletion has yet to remove.
     pub keys: u64,
-    /// Those of them that can be read.
+    /// Keys of users that no pending deletion hides.
     pub live_keys: u64,
     /// Sessions.
     pub sessions: u64,

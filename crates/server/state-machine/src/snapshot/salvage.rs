@@ -12,7 +12,7 @@ use crate::{
             block::{Block, block_key},
             effect::ChangeKind,
             keyspace::{self, ChangeId, ChangeRow, Current},
-            pending::Pending,
+            pending::{Pending, VersionOrigin},
             tables::last_number,
         },
         text,
@@ -52,7 +52,7 @@ impl View {
     /// order of their positions. It keeps only the keys in memory whose index is damaged.
     ///
     /// # Errors
-    /// That of `take`, or of the store if it fails for another reason than damage.
+    /// The error of `take`, or of the store if it fails for another reason than damage.
     pub fn salvage<E: From<StoreError>>(
         &self,
         take: &mut dyn FnMut(Salvaged) -> Result<(), E>,
@@ -98,11 +98,15 @@ impl<E: From<StoreError>> Salvage<'_, E> {
         let written = id.as_ref().map(|id| format!(", written at revision {}", id.revision));
         let what = || format!("the key {}{}", quoted(key), written.unwrap_or_default());
         let read = id.clone().and_then(|id| keyspace::load(self.reader, id));
-        let origin =
-            |kv: &KeyValue| (Revision::new(kv.mod_revision), SessionId::new(kv.session_id));
-        let kv =
-            self.or_skip(read, what)?.filter(|kv| self.pending.hiding(key, origin(kv)).is_none());
-        kv.map_or(Ok(()), |kv| (self.take)(Salvaged::Key(kv)))
+        let Some(kv) = self.or_skip(read, what)? else { return Ok(()) };
+        let origin = VersionOrigin {
+            revision: Revision::new(kv.mod_revision),
+            session: SessionId::new(kv.session_id),
+        };
+        if self.pending.hiding(key, origin).is_some() {
+            return Ok(());
+        }
+        (self.take)(Salvaged::Key(kv))
     }
 
     fn keys(&mut self) -> Result<(), E> {
@@ -126,7 +130,7 @@ impl<E: From<StoreError>> Salvage<'_, E> {
         let mut is_complete = true;
         for found in scan_readable(self.reader, &Key::of(Table::KvChange).prefix()) {
             let change = match found? {
-                Found::Row(row) => ChangeRow::decode(row).ok(),
+                Found::Row((key, row)) => ChangeRow::decode(&key, row).ok(),
                 Found::Unreadable(_) => None,
             };
             let Some((kv, change)) = change.and_then(|change| Some((change.kv().ok()?, change)))
@@ -145,7 +149,10 @@ impl<E: From<StoreError>> Salvage<'_, E> {
             }
         }
         newest.into_iter().try_for_each(|(row, id)| self.key(&row[2..], Ok(id)))?;
-        for Damage { range, reason } in ranges.iter().filter(|_| !is_complete) {
+        if is_complete {
+            return Ok(());
+        }
+        for Damage { range, reason } in ranges {
             self.skip(format!("{}, unless they are exported", describe_rows(range)), reason)?;
         }
         Ok(())
@@ -169,7 +176,8 @@ impl<E: From<StoreError>> Salvage<'_, E> {
         let streams = scan_readable(self.reader, &Key::of(Table::Stream).prefix());
         for found in streams.take_while(|_| !lost.is_empty()) {
             if let Found::Row((key, row)) = found?
-                && let (Ok(name), Ok(row)) = (text(Fields::of_key(&key).rest()), decode(row))
+                && let Ok(name) = text(Fields::of_key(&key).rest())
+                && let Ok(row) = decode(row)
             {
                 self.lost_versions(&name, &row, &lost)?;
             }

@@ -67,7 +67,7 @@ fn describe(key: &Bytes, value: &Bytes, row: &mut ScrubbedRow) -> Result<(), Sto
     let mut fields = Fields::of_key(key);
     if is(Table::Change) || is(Table::KvChange) {
         row.revision = fields.u64()?;
-        let change = ChangeRow::decode((key.clone(), value.clone()))?;
+        let change = ChangeRow::decode(key, value.clone())?;
         if change.keyspace == Keyspace::User {
             row.key = change.kv()?.key;
         }

@@ -231,17 +231,14 @@ fn create(
         return changed(false);
     }
     let replaced = old.is_some();
-    let exists = |all: &[Definition], new: &Definition| {
-        find(all, &new.name).is_some_and(|old| old.kind == new.kind)
-    };
-    let mut needed = members
-        .iter()
-        .filter(|member| !(member.if_not_exists && exists(&all, definition_of(member))));
-    let mut checked = needed.try_for_each(|member| check_uses(buffer, &all, member));
-    if or_replace {
-        checked = checked.and_then(|()| check_readers(buffer, &all, members, replaced));
+    for member in members {
+        if !is_skipped(&all, member) {
+            check_uses(buffer, &all, member)?;
+        }
     }
-    checked?;
+    if or_replace {
+        check_readers(buffer, &all, members, replaced)?;
+    }
     let mut roster = None;
     let mut created = Vec::new();
     for (number, member) in (0_u64..).zip(members) {
@@ -249,7 +246,7 @@ fn create(
         let found = all.binary_search_by_key(&&new.name, |other| &other.name);
         plant!(StatementSetInPart if found.is_ok() && members.len() > 1 => continue);
         let at = match found {
-            Ok(_) if member.if_not_exists && exists(&all, &new) => continue,
+            Ok(_) if is_skipped(&all, member) => continue,
             Ok(at) if replaced => {
                 all.remove(at);
                 at
@@ -270,8 +267,16 @@ fn create(
         return changed(false);
     }
     check_limits(buffer, all, &created)?;
-    roster.map(|roster| roster.save(buffer)).transpose()?;
+    if let Some(roster) = roster {
+        roster.save(buffer)?;
+    }
     done(CatalogChanged { changed: true, replaced })
+}
+
+/// Whether a member has `IF NOT EXISTS`, and a definition of its name and kind exists.
+fn is_skipped(all: &[Definition], member: &CreateDefinition) -> bool {
+    let new = definition_of(member);
+    member.if_not_exists && find(all, &new.name).is_some_and(|old| old.kind == new.kind)
 }
 
 /// The definition of the member with this number, as it is stored.
@@ -447,7 +452,8 @@ fn check_limits(
         ("sources, views and queries", DEFINITIONS_MAX, sizes(|_| 1)),
         ("bytes of definitions", CATALOG_BYTES_MAX, sizes(Definition::encoded_len)),
     ];
-    let limits = &limits[usize::from(!is_query(new[0]))..];
+    // The first limit concerns only queries.
+    let limits = if is_query(new[0]) { &limits[..] } else { &limits[1..] };
     for (what, limit, sizes) in limits {
         if sizes.iter().map(|(_, size)| size).sum::<usize>() > *limit {
             return Err(full(*limit, what).into());
@@ -455,7 +461,7 @@ fn check_limits(
     }
     for (what, limit, sizes) in limits {
         for definition in new {
-            check_share(buffer, &definition.name, (what, *limit), sizes.iter().copied())?;
+            check_share(buffer, &definition.name, what, *limit, sizes.iter().copied())?;
         }
     }
     Ok(())

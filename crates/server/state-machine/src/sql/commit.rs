@@ -86,7 +86,7 @@ impl Command for CommitQuery {
             return done(Done {});
         }
         let append = if !row.has_pending_output() {
-            if !view_commit::store(buffer, (&roster, query), &mut row, self)? {
+            if !view_commit::store(buffer, &roster, query, &mut row, self)? {
                 buffer.save(query_key(id), &row);
                 return done(Done {});
             }

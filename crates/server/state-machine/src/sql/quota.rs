@@ -19,7 +19,7 @@ use quorate_proto::command::v1::Refusal;
 use quorate_store::StoreError;
 use quorate_types::LogTime;
 
-/// What follows the reason of such a pause.
+/// The suffix of the reason for a pause that ends once the quota has free bytes.
 const RESUMES: &str = "; the query then resumes by itself";
 
 /// Makes a query that was paused for this refusal wait for free bytes, if they are what it lacks.
@@ -29,9 +29,8 @@ pub(super) fn wait(
     refusal: &Refusal,
 ) -> Result<(), StoreError> {
     let needed = refusal.metadata.get("needed").and_then(|bytes| bytes.parse::<u64>().ok());
-    let (Some(name), Some(needed)) = (refusal.metadata.get("namespace"), needed) else {
-        return Ok(());
-    };
+    let Some(needed) = needed else { return Ok(()) };
+    let Some(name) = refusal.metadata.get("namespace") else { return Ok(()) };
     let Some(mut namespace) = NamespaceRow::load(buffer, name.as_bytes())? else { return Ok(()) };
     let mut row = QueryRow::load(buffer, id)?;
     // The next owner sends the earlier parts of the commit again, so their deletion is no reason to resume.

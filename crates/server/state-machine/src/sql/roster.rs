@@ -168,10 +168,15 @@ impl Roster {
         let counts = self.offers.keys().map(|&node| (count(node), node));
         let (min_count, least_loaded) = counts.clone().min()?;
         let (max_count, most_loaded) = counts.max()?;
-        let of =
+        let first_of =
             |node| self.queries.iter().position(|query| query.node == node && query.needs_owner());
-        let at = of(0).or_else(|| of(most_loaded).filter(|_| max_count > min_count + 1))?;
-        (self.queries[at].node, self.queries[at].epoch) = (least_loaded, epoch);
+        let at = match first_of(0) {
+            Some(unowned) => unowned,
+            None if max_count > min_count + 1 => first_of(most_loaded)?,
+            None => return None,
+        };
+        self.queries[at].node = least_loaded;
+        self.queries[at].epoch = epoch;
         Some(())
     }
 }
@@ -254,7 +259,8 @@ impl View {
     }
 }
 
-/// What a query needs of its user, with all queries, which have the names of the views that it reads.
+/// The grants that a query's user needs. The second field lists all queries, because a query refers
+/// to its input views by id, and a grant by name.
 pub(crate) struct Needs<'a>(pub(crate) &'a Assignment, pub(crate) &'a [Assignment]);
 
 impl Requires for Needs<'_> {

@@ -86,11 +86,11 @@ fn versions(buffer: &WriteBuffer<'_>, name: &str, id: u64) -> Result<Vec<Assignm
 /// How a query is paused.
 #[derive(Clone, Copy)]
 enum Pause {
-    /// It loses its owner.
+    /// The query loses its owner.
     AtOnce,
-    /// It keeps an owner until its committed output is appended.
+    /// The query keeps an owner until its committed output is appended.
     Draining,
-    /// It keeps an owner, which waits for this many bytes of memory.
+    /// The query keeps an owner, which waits for this many bytes of memory.
     ForMemory(u64),
 }
 
@@ -110,11 +110,9 @@ fn pause(
     reason.clone_into(&mut row.reason);
     buffer.save(query_key(id), &row);
     for query in roster.queries.iter_mut().filter(|query| query.id == id) {
-        (query.paused, query.draining, query.awaited_bytes) = match how {
-            Pause::AtOnce => (true, false, 0),
-            Pause::Draining => (true, row.has_pending_output(), 0),
-            Pause::ForMemory(bytes) => (false, false, bytes),
-        };
+        query.paused = matches!(how, Pause::AtOnce | Pause::Draining);
+        query.draining = matches!(how, Pause::Draining) && row.has_pending_output();
+        query.awaited_bytes = if let Pause::ForMemory(bytes) = how { bytes } else { 0 };
         query.disown();
     }
     roster.save(buffer)
@@ -127,13 +125,11 @@ pub(crate) fn pause_if_refused(
     commit: &CommitQuery,
     decision: Result<Option<Outcome>, Refusal>,
 ) -> Result<Option<Outcome>, Error> {
-    let pauses = |refusal: &&Refusal| {
-        !matches!(refusal.reason(), Reason::InvalidArgument | Reason::TooLarge)
-    };
-    let Some(refusal) = decision.as_ref().err().filter(pauses).filter(|_| buffer.rights.is_none())
-    else {
+    let Err(refusal) = &decision else { return Ok(decision?) };
+    let is_malformed = matches!(refusal.reason(), Reason::InvalidArgument | Reason::TooLarge);
+    if is_malformed || buffer.rights.is_some() {
         return Ok(decision?);
-    };
+    }
     let reason = match refusal.metadata.get("erasure_id") {
         // The reason outlasts the erasure, so it must not name the stream.
         Some(id) => &format!(
@@ -216,8 +212,9 @@ fn resume(
         skip_invalid: new.skip_invalid.or(old.skip_invalid),
     };
     // A query without a user runs as the one that resumes it.
+    let (actor, jwt) = query.caller();
     let adopts = buffer.requester().user != 0
-        && !rights_of_caller(buffer, &buffer.head, query.caller())?.is_known();
+        && !rights_of_caller(buffer, &buffer.head, actor, jwt)?.is_known();
     if adopts {
         query.adopt(buffer);
     }
@@ -275,7 +272,7 @@ impl View {
                 break;
             }
             let mut row = QueryRow::load(reader, query.id)?;
-            hide_quotes(viewer, (query, &roster.queries), &mut row);
+            hide_quotes(viewer, query, &roster.queries, &mut row);
             let view = self.view_status(query.id, is_replacement)?;
             if view.is_some() && row.reason.is_empty() {
                 // A view that runs may wait for a paused input.

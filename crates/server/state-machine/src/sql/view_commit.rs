@@ -2,6 +2,9 @@
 //!
 //! Each commit with changes trims the changelog. That keeps the commit itself and a little more for live
 //! readers, and much more for stored queries that have yet to read it.
+//!
+//! A view is always the result of one position: a commit of several entries waits in an overlay, which
+//! its last entry reveals (decision 78).
 
 use super::{
     query_row::QueryRow,
@@ -18,7 +21,7 @@ use quorate_store::StoreError;
 
 /// How much of its changelog a view keeps, in bytes, and at most which part of its namespace's quota.
 const VIEW_LOG_KEPT: (u64, u64) = (4 << 20, 32);
-/// The same while a stored query has not read it.
+/// The bounds that replace [`VIEW_LOG_KEPT`] for changes that a stored query has not read.
 const VIEW_LOG_HELD: (u64, u64) = (256 << 20, 4);
 
 /// Checks what does not depend on the state.
@@ -52,22 +55,25 @@ fn check(buffer: &WriteBuffer<'_>, query: &Assignment, part: &CommitQuery) -> Re
         }
     }
     let position = part.progress.as_ref().map_or(0, |progress| progress.position);
-    let fault = match query.is_view() {
-        false if !part.changes.is_empty() => "only a materialized view has `changes`",
-        true if part.events.iter().any(|event| event.stream.is_empty()) => {
-            "the events of a materialized view must name their stream"
+    if query.is_view() {
+        if part.events.iter().any(|event| event.stream.is_empty()) {
+            return Err(invalid("the events of a materialized view must name their stream").into());
         }
-        true if position > buffer.head.position.value() => "`position` is after the last event",
-        _ => return Ok(()),
-    };
-    Err(invalid(fault).into())
+        if position > buffer.head.position.value() {
+            return Err(invalid("`position` is after the last event").into());
+        }
+    } else if !part.changes.is_empty() {
+        return Err(invalid("only a materialized view has `changes`").into());
+    }
+    Ok(())
 }
 
 /// Stores the changes in a part. Returns `false` if the part has to be repeated, because changes of a
 /// former owner are left; some of those are deleted instead.
 pub(super) fn store(
     buffer: &mut WriteBuffer<'_>,
-    (roster, query): (&Roster, &Assignment),
+    roster: &Roster,
+    query: &Assignment,
     row: &mut QueryRow,
     part: &CommitQuery,
 ) -> Result<bool, Error> {
@@ -91,7 +97,7 @@ pub(super) fn store(
             row.is_folding = view.is_folding;
         }
         if view.totals.next_change > first {
-            trim(buffer, (roster, query), &mut view, first)?;
+            trim(buffer, roster, query, &mut view, first)?;
         }
     }
     view.save(buffer, query.id);
@@ -101,7 +107,8 @@ pub(super) fn store(
 /// Trims the changes before the number `before`.
 fn trim(
     buffer: &mut WriteBuffer<'_>,
-    (roster, query): (&Roster, &Assignment),
+    roster: &Roster,
+    query: &Assignment,
     view: &mut ViewRow,
     before: u64,
 ) -> Result<(), StoreError> {

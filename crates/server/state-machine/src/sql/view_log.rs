@@ -48,7 +48,7 @@ pub(super) fn append(
             let key = chunk_key(id, number);
             let value = core::mem::take(&mut chunk).encode_to_vec();
             chunk_bytes = 0;
-            counted = counted + counted_bytes(&key, &value);
+            counted += counted_bytes(&key, &value);
             buffer.put(key, value);
         }
     }

@@ -40,6 +40,13 @@ pub struct ViewPage {
     pub next: Option<Bytes>,
 }
 
+/// The encoded keys from `start` until before `end`. The default includes all keys.
+#[derive(Clone, Copy, Default)]
+pub(super) struct KeyBounds<'a> {
+    pub(super) start: &'a [u8],
+    pub(super) end: Option<&'a [u8]>,
+}
+
 /// The counts of a view's rows and changes.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(super) struct Totals {
@@ -55,7 +62,24 @@ pub(super) struct Totals {
     pub(super) log_bytes: u64,
 }
 
-/// What a materialized view has besides the row of its query. It stays until a dropped view is swept.
+impl Totals {
+    fn add_row(&mut self, key: &[u8], row: &[u8]) {
+        self.rows += 1;
+        self.bytes += (key.len() + row.len()) as u64;
+    }
+
+    fn remove_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), StoreError> {
+        let bytes = (key.len() + row.len()) as u64;
+        if self.rows == 0 || self.bytes < bytes {
+            return Err(miscounted("changes of a view"));
+        }
+        self.rows -= 1;
+        self.bytes -= bytes;
+        Ok(())
+    }
+}
+
+/// A materialized view's state beside its query's row. It stays until a dropped view is swept.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ViewRow {
     /// As of the last commit.
@@ -120,7 +144,7 @@ impl ViewRow {
         buffer.save(view_key(id), self);
     }
 
-    /// Records that its streams have new events between these positions, inclusive.
+    /// Records that the view's streams have new events between these positions, inclusive.
     pub(super) const fn add_input(&mut self, first: u64, last: u64) {
         if first <= last {
             if self.first_input == 0 {
@@ -130,7 +154,7 @@ impl ViewRow {
         }
     }
 
-    /// Records that it has read its streams through a position.
+    /// Records that the view has read its streams through a position.
     pub(super) fn pass_input(&mut self, position: u64) {
         if position >= self.last_input {
             self.first_input = 0;
@@ -159,16 +183,12 @@ impl ViewRow {
             if before.is_empty() != change.before.is_empty() || read_bytes > COMMAND_BYTES_MAX {
                 return Err(mismatch(change).into());
             }
-            let size = |row: &[u8]| match row.len() {
-                0 => (0, 0),
-                bytes => (1, (change.key.len() + bytes) as u64),
-            };
-            let old = size(&before);
-            let new = size(&change.after);
-            let rest = totals.rows.checked_sub(old.0).zip(totals.bytes.checked_sub(old.1));
-            let (rows, bytes) = rest.ok_or_else(|| miscounted("changes of a view"))?;
-            totals.rows = rows + new.0;
-            totals.bytes = bytes + new.1;
+            if !before.is_empty() {
+                totals.remove_row(&change.key, &before)?;
+            }
+            if !change.after.is_empty() {
+                totals.add_row(&change.key, &change.after);
+            }
             if is_staged {
                 buffer.put_copy(overlay_key(id, &change.key), &change.after);
             } else {
@@ -294,7 +314,9 @@ impl ViewRow {
             spend(buffer, row.0.len() + row.1.len());
             buffer.delete(row.0);
         }
-        Ok(next.map(|key| self.resume_from = key).is_none())
+        let Some(next) = next else { return Ok(true) };
+        self.resume_from = next;
+        Ok(false)
     }
 
     fn shows_overlay(&self) -> bool {
@@ -312,15 +334,17 @@ impl ViewRow {
         get(reader, id, key, self.shows_overlay())
     }
 
-    /// The first committed rows from `start` until before `end`. The keys that the overlay deletes
+    /// The first committed rows within the bounds of `keys`. The keys that the overlay deletes
     /// count as bytes too, so a page may be empty although it is not the last.
     pub(super) fn page(
         &self,
         reader: &dyn Reader,
         id: u64,
-        (start, end): (&[u8], Option<&[u8]>),
-        (rows_max, bytes_max): (usize, usize),
+        keys: KeyBounds<'_>,
+        rows_max: usize,
+        bytes_max: usize,
     ) -> Result<ViewPage, StoreError> {
+        let KeyBounds { start, end } = keys;
         let scan = |key: fn(u64, &[u8]) -> Key, floor: &Bytes| {
             let end = end.map(|end| key(id, end).bytes()).or_else(|| key(id, b"").prefix().end);
             let range = KeyRange { start: key(id, start).bytes().max(floor.clone()), end };
@@ -433,7 +457,7 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
         let id = last_number(&key)?;
         let Some(view) = ViewRow::find(reader, id)? else { continue };
         let Totals { rows, bytes, next_change, log_bytes } = view.totals;
-        let all = view.page(reader, id, (&[], None), (usize::MAX, usize::MAX))?.rows;
+        let all = view.page(reader, id, KeyBounds::default(), usize::MAX, usize::MAX)?.rows;
         recount.equal("a view's rows", rows, all.len() as u64)?;
         let sizes = all.iter().map(|(key, row)| (key.len() + row.len()) as u64);
         recount.equal("a view's bytes", bytes, sizes.sum())?;

@@ -11,7 +11,7 @@ use super::{
     query_row::QueryRow,
     roster::{self, Assignment, Needs},
     view_log,
-    view_rows::{ViewPage, ViewRow},
+    view_rows::{KeyBounds, ViewPage, ViewRow},
 };
 use crate::core::{Requirement, Requires as _, Rights, View, rows::block::Block};
 use quorate_proto::{
@@ -25,7 +25,7 @@ use quorate_types::Duration;
 /// How far a materialized view is, and how large.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ViewState {
-    /// Its rows are the result of the events up to and including this position.
+    /// The view's rows are the result of the events up to and including this position.
     pub position: u64,
     /// The log time of its last commit, in milliseconds since 1970; 0 before the first.
     pub log_time_ms: u64,
@@ -46,7 +46,8 @@ pub struct ViewState {
 /// Hides the texts that may quote the input of a query from a viewer that may not read all of it.
 pub(super) fn hide_quotes(
     viewer: Option<&Rights>,
-    (query, all): (&Assignment, &[Assignment]),
+    query: &Assignment,
+    all: &[Assignment],
     row: &mut QueryRow,
 ) {
     let Some(viewer) = viewer else { return };
@@ -77,16 +78,17 @@ impl View {
         let Some(view) = ViewRow::find(reader, id)? else { return Ok(None) };
         let mut row = QueryRow::load(reader, id)?;
         let last = self.head()?.position.value();
-        let position = self.included((&view, &row), last, &mut BTreeMap::new())?;
+        let position = self.included(&view, &row, last, &mut BTreeMap::new())?;
         let viewer = self.viewer().filter(|rights| rights.is_restricted());
         if viewer.is_some() && !row.reason.is_empty() {
             let all = roster::all(reader)?;
-            let query = all.iter().find(|query| query.id == id);
-            query.into_iter().for_each(|query| hide_quotes(viewer, (query, &all), &mut row));
+            if let Some(query) = all.iter().find(|query| query.id == id) {
+                hide_quotes(viewer, query, &all, &mut row);
+            }
         }
         let is_ready = view.is_whole && position >= row.created_after;
         if row.reason.is_empty() && (position < last || !is_ready) {
-            row.reason = self.paused_input(id, (&view, &row))?.unwrap_or_default();
+            row.reason = self.paused_input(id, &view, &row)?.unwrap_or_default();
         }
         let time = row.progress.log_time.or(row.commit_time).unwrap_or_default();
         let millis =
@@ -107,13 +109,14 @@ impl View {
     fn paused_input(
         &self,
         id: u64,
-        (view, row): (&ViewRow, &QueryRow),
+        view: &ViewRow,
+        row: &QueryRow,
     ) -> Result<Option<String>, StoreError> {
         let reader = self.reader().as_ref();
         let mut all = None::<Vec<Assignment>>;
         let mut inputs =
             |id: u64, view: &ViewRow, row: &QueryRow| -> Result<Vec<u64>, StoreError> {
-                // The cursors save a lookup the read of the roster.
+                // The cursors name all input views, so the roster need not be read.
                 if view.is_whole && !view.lacks_cursor {
                     return Ok(row.cursors.iter().map(|cursor| cursor.view_id).collect());
                 }
@@ -147,7 +150,7 @@ impl View {
         let Some(query) = all.iter().find(|query| query.id == id && is_visible(&query.name)) else {
             return Ok("it waits for a paused materialized view of its input".to_owned());
         };
-        hide_quotes(viewer, (query, &all), &mut row);
+        hide_quotes(viewer, query, &all, &mut row);
         Ok(format!("it waits for the paused materialized view {:?}: {}", query.name, row.reason))
     }
 
@@ -155,7 +158,8 @@ impl View {
     /// visited, since many ways may lead to one.
     fn included(
         &self,
-        (view, row): (&ViewRow, &QueryRow),
+        view: &ViewRow,
+        row: &QueryRow,
         last: u64,
         known: &mut BTreeMap<u64, u64>,
     ) -> Result<u64, StoreError> {
@@ -174,7 +178,7 @@ impl View {
             } else if let Some(&through) = known.get(&id) {
                 through
             } else {
-                let through = self.included((&input, &QueryRow::load(reader, id)?), last, known)?;
+                let through = self.included(&input, &QueryRow::load(reader, id)?, last, known)?;
                 *known.entry(id).or_insert(through)
             };
             included = included.min(through);
@@ -216,7 +220,7 @@ impl View {
     ) -> Result<ViewPage, StoreError> {
         let reader = self.reader().as_ref();
         let Some(view) = ViewRow::find(reader, id)? else { return Ok(ViewPage::default()) };
-        view.page(reader, id, (start, end), (rows_max, bytes_max))
+        view.page(reader, id, KeyBounds { start, end }, rows_max, bytes_max)
     }
 
     /// The row of a view with this encoded key, as JSON.

@@ -5,7 +5,7 @@
 
 use super::{
     id_state::IdState,
-    rows::{BranchKey, ResourceRow, load_resources, resource_key},
+    rows::{ResourceRow, load_resources, resource_key},
 };
 use crate::{
     core::{
@@ -41,7 +41,8 @@ pub(super) fn is_excluded(
 /// Whether the caller, which administers a resource, may abort a transaction of another user.
 pub(super) fn may_abort(
     buffer: &WriteBuffer<'_>,
-    (id, id_state): (TransactionId, &IdState),
+    id: TransactionId,
+    id_state: &IdState,
     resource: &str,
 ) -> Result<bool, StoreError> {
     if resource.is_empty() {
@@ -77,6 +78,11 @@ pub(super) fn may_abort(
     Ok(may_write && !owner.is_administrator() && namespace.is_none_or(is_member))
 }
 
+/// Whether the resource `other` is hidden from a viewer that resolves the resource `own`.
+fn is_hidden(viewer: &Rights, own: &str, other: &str) -> bool {
+    prefix_namespace(other) != prefix_namespace(own) && !viewer.may_read(Kind::Resource, other)
+}
+
 /// Decides what the viewer is to do with branches.
 pub(super) struct Verdicts<'a> {
     view: &'a View,
@@ -93,14 +99,16 @@ impl<'a> Verdicts<'a> {
     /// it. Of another user's transaction, the state shows no more than the verdict.
     pub(super) fn of(
         &mut self,
-        resource: (&str, &ResourceRow),
-        (id, number): BranchKey,
+        name: &str,
+        resource: &ResourceRow,
+        id: TransactionId,
+        number: u32,
     ) -> Result<(Verdict, State), StoreError> {
         let view = self.view;
         let id_state = IdState::of(view.reader().as_ref(), id)?;
         // The id identifies the database, even if it has been registered under another name since.
         let is_same =
-            |(at, named): &(u32, &Resource)| *at == number && named.resource_id == resource.1.id;
+            |(at, named): &(u32, &Resource)| *at == number && named.resource_id == resource.id;
         let listed = id_state.resources().find(is_same).map(|(_, named)| named.name.as_str());
         let is_listed = listed.is_some();
         plant!(UnlistedBranchCommitted => let is_listed = true);
@@ -115,8 +123,11 @@ impl<'a> Verdicts<'a> {
         else {
             return Ok((verdict, id_state.state()));
         };
-        let verdict =
-            self.of_other_user(viewer, resource, (id, &id_state), listed)?.unwrap_or(verdict);
+        let verdict = match listed {
+            Some(listed) if is_hidden(viewer, name, listed) => Verdict::Unknown,
+            Some(_) => verdict,
+            None => self.of_other_user(viewer, name, resource, id, &id_state)?.unwrap_or(verdict),
+        };
         let state = match verdict {
             Verdict::Commit => State::Committed,
             Verdict::Rollback => State::Aborted,
@@ -131,17 +142,11 @@ impl<'a> Verdicts<'a> {
     fn of_other_user(
         &mut self,
         viewer: &Rights,
-        (name, resource): (&str, &ResourceRow),
-        (id, id_state): (TransactionId, &IdState),
-        listed: Option<&str>,
+        name: &str,
+        resource: &ResourceRow,
+        id: TransactionId,
+        id_state: &IdState,
     ) -> Result<Option<Verdict>, StoreError> {
-        let is_hidden = |other: &str| {
-            prefix_namespace(other) != prefix_namespace(name)
-                && !viewer.may_read(Kind::Resource, other)
-        };
-        if let Some(listed) = listed {
-            return Ok(is_hidden(listed).then_some(Verdict::Unknown));
-        }
         let view = self.view;
         let reader = view.reader().as_ref();
         let session: Option<SessionRow> = load(reader, &session::key(id.session))?;
@@ -157,7 +162,7 @@ impl<'a> Verdicts<'a> {
         let mut may_commit = false;
         for (other, _) in resources.iter().filter(|(_, row)| row.id == resource.id) {
             if !is_excluded(reader, &session, other)? {
-                if is_hidden(other) {
+                if is_hidden(viewer, name, other) {
                     // That name has a resolver of its own, and all ids get the same verdict here.
                     return Ok(Some(Verdict::Unknown));
                 }

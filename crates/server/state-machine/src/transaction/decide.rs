@@ -127,7 +127,7 @@ impl Command for CommitRequest {
         };
         plant!(CommitWithoutSession if matches!(id_state, IdState::SessionEnded) => let session = Some(Default::default()));
         if let Some(session) = session {
-            let row = match commit(buffer, (id, &session), self) {
+            let row = match commit(buffer, id, &session, self) {
                 Err(Error::Refused(refusal)) if refusal.reason() != Reason::TooLarge => {
                     aborted(reason_name(refusal.reason()), &refusal.message)
                 }
@@ -137,7 +137,7 @@ impl Command for CommitRequest {
                 plant!(FailedConditionRefused => return Err(failed_condition(row.reason).into()));
                 buffer.rollback();
             }
-            id_state = store(buffer, (id, &session), row)?;
+            id_state = store(buffer, id, &session, row)?;
         }
         done(CommitResponse { transaction: Some(id_state.describe(id, &buffer.head, None)) })
     }
@@ -151,7 +151,8 @@ fn has_writes(request: &CommitRequest) -> bool {
 /// the caller must undo the unit of work.
 fn commit(
     buffer: &mut WriteBuffer<'_>,
-    (id, session): (TransactionId, &SessionRow),
+    id: TransactionId,
+    session: &SessionRow,
     request: &CommitRequest,
 ) -> Result<DecisionRow, Error> {
     let mut row = DecisionRow::default();
@@ -177,7 +178,7 @@ fn commit(
             // Clients replace their session after this cause.
             return Ok(aborted("FORGOTTEN", &reason));
         }
-        if let Some(reason) = count_branch(buffer, namespace, (name, known.unfinished))? {
+        if let Some(reason) = count_branch(buffer, namespace, name, known.unfinished)? {
             return Ok(aborted("TOO_MANY_UNFINISHED", &reason));
         }
         known.unfinished += 1;
@@ -205,7 +206,8 @@ fn commit(
 fn count_branch(
     buffer: &mut WriteBuffer<'_>,
     namespace: &str,
-    (resource, unfinished): (&str, u32),
+    resource: &str,
+    unfinished: u32,
 ) -> Result<Option<String>, StoreError> {
     if namespace.is_empty() {
         return Ok(None);
@@ -232,9 +234,10 @@ impl Command for AbortRequest {
             // An abort releases locks in databases, so it is accepted while disk space is short.
             // But each abort adds a row.
             disk: Disk::UsesReserve,
-            rate: match (self.resource.is_empty(), self.prepared) {
-                (true, true) => Rate::Commit { has_writes: false },
-                (is_own, _) => Rate::Abort { by_resolver: !is_own },
+            rate: if self.resource.is_empty() && self.prepared {
+                Rate::Commit { has_writes: false }
+            } else {
+                Rate::Abort { by_resolver: !self.resource.is_empty() }
             },
             quota: QuotaCheck::Exempt,
             precheck: Precheck::None,
@@ -267,8 +270,8 @@ impl Command for AbortRequest {
         let report: ReportRow = buffer.load(&report_key(&self.resource))?.unwrap_or_default();
         let is_reported =
             report.branches.iter().any(|seen| seen.branch.starts_with(&encode_id(id)));
-        let [first, last] =
-            [0, u64::MAX].map(|number| decision_key(TransactionId { number, ..id }));
+        let first = decision_key(TransactionId { number: 0, ..id });
+        let last = decision_key(TransactionId { number: u64::MAX, ..id });
         let is_first = buffer.scan(&first, Some(&last[..])).next().transpose()?.is_none()
             && buffer.get(&history_key(id))?.is_none();
         // A trial run decides the rest, such as whether the transaction is the caller's.
@@ -284,7 +287,7 @@ impl Command for AbortRequest {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
         let mut id_state = IdState::of_assigned(buffer, id, buffer.entry_number())?;
         if id_state.is_foreign(buffer.rights.as_deref())
-            && !may_abort(buffer, (id, &id_state), &self.resource)?
+            && !may_abort(buffer, id, &id_state, &self.resource)?
         {
             return Err(not_found(id).into());
         }
@@ -298,7 +301,7 @@ impl Command for AbortRequest {
                 // One session has 2^48 numbers to abort. A resolver tries again in its next round.
                 audit::check_pace(buffer)?;
             }
-            id_state = store(buffer, (id, session), aborted("REQUESTED", reason))?;
+            id_state = store(buffer, id, session, aborted("REQUESTED", reason))?;
         }
         let transaction = id_state.describe(id, &buffer.head, buffer.rights.as_deref());
         done(AbortResponse { transaction: Some(transaction) })
@@ -307,9 +310,10 @@ impl Command for AbortRequest {
 
 /// Whether a checked request, if it succeeds, aborts a transaction of another user.
 fn is_intervention(buffer: &WriteBuffer<'_>, request: &AbortRequest) -> Result<bool, StoreError> {
-    let Some(rights) = buffer.rights.as_ref().filter(|_| buffer.head.auth.version != 0) else {
+    if buffer.head.auth.version == 0 {
         return Ok(false);
-    };
+    }
+    let Some(rights) = &buffer.rights else { return Ok(false) };
     let id_state = IdState::of(buffer, parse_id(&request.transaction_id).expect(CHECKED))?;
     Ok(matches!(id_state, IdState::Undecided(session) if session.user != rights.actor().user_id))
 }
@@ -317,8 +321,10 @@ fn is_intervention(buffer: &WriteBuffer<'_>, request: &AbortRequest) -> Result<b
 /// Replaces the name of a stream in the reason of a stored abort, which may quote a refused append.
 pub(crate) fn rename_stream_in_reason(
     buffer: &mut WriteBuffer<'_>,
-    (key, row): (bytes::Bytes, bytes::Bytes),
-    (old, new): (&str, &str),
+    key: bytes::Bytes,
+    row: bytes::Bytes,
+    old: &str,
+    new: &str,
 ) -> Result<(), StoreError> {
     let mut row: DecisionRow = crate::core::rows::write_buffer::decode(row)?;
     // That refusal also quotes a topic and its partitions, whose names start with the stream's.
@@ -327,7 +333,8 @@ pub(crate) fn rename_stream_in_reason(
             row.reason = row.reason.replace(&format!("\"{old}{end}"), &format!("\"{new}{end}"));
         }
     }
-    let [old, new] = [old, new].map(|name| format!("stream \"{name}\""));
+    let old = format!("stream \"{old}\"");
+    let new = format!("stream \"{new}\"");
     row.reason = Settlement::fit_reason(&row.reason.replace(&old, &new));
     buffer.save(key, &row);
     Ok(())
@@ -349,7 +356,8 @@ fn aborted(cause: &str, reason: &str) -> DecisionRow {
 
 fn store(
     buffer: &mut WriteBuffer<'_>,
-    (id, session): (TransactionId, &SessionRow),
+    id: TransactionId,
+    session: &SessionRow,
     mut row: DecisionRow,
 ) -> Result<IdState, StoreError> {
     row.user = session.user;

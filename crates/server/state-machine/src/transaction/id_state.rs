@@ -117,7 +117,7 @@ impl IdState {
         head: &Head,
         caller: Option<&Rights>,
     ) -> Transaction {
-        let is_other_user = caller.filter(|_| self.is_foreign(caller));
+        let other_user = if self.is_foreign(caller) { caller } else { None };
         let mut transaction = Transaction {
             transaction_id: id.to_string(),
             state: self.state().into(),
@@ -125,12 +125,12 @@ impl IdState {
         };
         let (cause, reason) = match self {
             Self::Decided(mut row) => {
-                if let Some(is_other_user) = is_other_user {
+                if let Some(other_user) = other_user {
                     row.branches.retain(|branch| {
                         branch
                             .resource
                             .iter()
-                            .any(|of| is_other_user.may_read(Kind::Resource, &of.name))
+                            .any(|of| other_user.may_read(Kind::Resource, &of.name))
                     });
                 } else {
                     transaction.reason = row.reason;

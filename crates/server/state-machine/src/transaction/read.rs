@@ -54,15 +54,21 @@ pub struct TransactionCounts {
 
 /// Branches of one resource that are in doubt.
 struct InDoubt {
-    /// For each branch: since when it is in doubt, in milliseconds of log time, and whether it is
-    /// unfinished.
-    branches: BTreeMap<BranchKey, (u64, bool)>,
+    branches: BTreeMap<BranchKey, Doubt>,
     report: Option<ReportRow>,
+}
+
+/// Why a branch is in doubt, and since when.
+struct Doubt {
+    /// In milliseconds of log time.
+    since_ms: u64,
+    /// Whether the branch is committed but not finished. Otherwise a scan has only reported it.
+    unfinished: bool,
 }
 
 impl InDoubt {
     fn oldest_ms(&self) -> Option<u64> {
-        self.branches.values().map(|(since_ms, _)| *since_ms).min()
+        self.branches.values().map(|doubt| doubt.since_ms).min()
     }
 }
 
@@ -85,8 +91,9 @@ impl View {
             response.scan_time =
                 report.map(|report| to_time_of_day(&head, report.time_ms).to_timestamp());
         }
-        for branch in branches {
-            response.push_verdicts(verdicts.of((&resource.name, &row), branch)?.0);
+        for (id, number) in branches {
+            let (verdict, _) = verdicts.of(&resource.name, &row, id, number)?;
+            response.push_verdicts(verdict);
         }
         Ok(response)
     }
@@ -145,8 +152,8 @@ impl View {
             let (name, row) = resource?;
             let after = last.filter(|(last, _)| *last == name).map(|(_, branch)| branch);
             let count = size + 1 - response.branches.len();
-            for ((id, number), (since_ms, unfinished)) in
-                self.in_doubt((&name, &row), after, count)?.branches
+            for ((id, number), Doubt { since_ms, unfinished }) in
+                self.in_doubt(&name, &row, after, count)?.branches
             {
                 if response.branches.len() == size {
                     response.next_page_token = token;
@@ -155,7 +162,8 @@ impl View {
                 let state = if unfinished {
                     State::Committed
                 } else {
-                    verdicts.of((&name, &row), (id, number))?.1
+                    let (_, state) = verdicts.of(&name, &row, id, number)?;
+                    state
                 };
                 response.branches.push(BranchInDoubt {
                     resource: name.clone(),
@@ -196,7 +204,7 @@ impl View {
                 response.next_page_token = last;
                 break;
             }
-            let doubt = self.in_doubt((&name, &row), None, usize::MAX)?;
+            let doubt = self.in_doubt(&name, &row, None, usize::MAX)?;
             let report = doubt.report.as_ref();
             read += doubt.branches.len();
             last.clone_from(&name);
@@ -227,7 +235,7 @@ impl View {
         };
         for resource in self.resources(resource_key("").prefix()) {
             let (name, row) = resource?;
-            let doubt = self.in_doubt((&name, &row), None, usize::MAX)?;
+            let doubt = self.in_doubt(&name, &row, None, usize::MAX)?;
             let (scan_ms, omitted) = doubt
                 .report
                 .as_ref()
@@ -252,7 +260,8 @@ impl View {
     /// The branches of a resource that follow `after`. Only the first `count` are complete.
     fn in_doubt(
         &self,
-        (name, row): (&str, &ResourceRow),
+        name: &str,
+        row: &ResourceRow,
         after: Option<BranchKey>,
         count: usize,
     ) -> Result<InDoubt, StoreError> {
@@ -261,7 +270,7 @@ impl View {
         for reported in report.iter().flat_map(|report| &report.branches) {
             let branch = decode_branch(&reported.branch)?;
             if after.is_none_or(|after| after < branch) {
-                branches.insert(branch, (reported.time_ms, false));
+                branches.insert(branch, Doubt { since_ms: reported.time_ms, unfinished: false });
             }
         }
         // The range has the deleted rows of all recent commits, which a scan would have to skip.
@@ -276,7 +285,7 @@ impl View {
                 let (key, time) = stored?;
                 branches.insert(
                     decode_branch(&key[table.len()..])?,
-                    (Fields::of_value(&time).u64()?, true),
+                    Doubt { since_ms: Fields::of_value(&time).u64()?, unfinished: true },
                 );
             }
         }

@@ -81,7 +81,7 @@ impl Command for RegisterResourceRequest {
             return Err(too_many("the list of resources", names.len(), RESOURCES_MAX).into());
         }
         let counts = names.iter().map(|name| (name.as_str(), 1));
-        check_share(buffer, name, ("resources", RESOURCES_MAX), counts)?;
+        check_share(buffer, name, "resources", RESOURCES_MAX, counts)?;
         let id = canonical(&resource.resource_id);
         let create_ms = buffer.now.as_millis();
         buffer.save(resource_key(name), &ResourceRow { id, create_ms, unfinished: 0 });
@@ -128,7 +128,7 @@ impl Command for DeleteResourceRequest {
         for stored in buffer.scan_prefix(table.clone()).take(BATCH_MAX.min(count as usize)) {
             branches.push(decode_branch(&stored?.0[table.len()..])?);
         }
-        let abandoned_count = finish(buffer, (name, &mut row), branches, None)?;
+        let abandoned_count = finish(buffer, name, &mut row, branches, None)?;
         if row.unfinished == 0 {
             buffer.delete(key);
             buffer.delete(report_key(name));
@@ -185,7 +185,7 @@ impl Command for FinishRequest {
                 .filter(|rights| rights.is_restricted() && !rights.allows(&all));
             let user = caller.map(|rights| rights.actor().user_id);
             let branches = parse_branches(&finished.branches, BATCH_MAX).expect(CHECKED);
-            finished_count += finish(buffer, (&resource.name, &mut row), branches, user)?;
+            finished_count += finish(buffer, &resource.name, &mut row, branches, user)?;
         }
         done(FinishResponse { finished_count })
     }
@@ -195,7 +195,8 @@ impl Command for FinishRequest {
 /// transactions. Returns their number.
 fn finish(
     buffer: &mut WriteBuffer<'_>,
-    (name, resource): (&str, &mut ResourceRow),
+    name: &str,
+    resource: &mut ResourceRow,
     branches: Vec<BranchKey>,
     user: Option<u64>,
 ) -> Result<u32, StoreError> {

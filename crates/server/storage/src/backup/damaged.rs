@@ -10,7 +10,6 @@ use crate::{
     backup::stopped::{RUN_BYTES, StoppedError, lock_shared},
     data_dir::{DELTA_FILE, STATE_DIRECTORY, STATE_FILE, WAL_DIRECTORY},
     wal::{ReadOnlyLog, entries_after},
-    without_advice,
 };
 use quorate_raft::{Entry, LogStart};
 use quorate_state_machine::{
@@ -126,9 +125,10 @@ fn tail(directory: &Path, machine: &Machine) -> Result<Tail, String> {
     let state = LogStart { index: head.index, term: head.term, time: head.time };
     let log = match ReadOnlyLog::open(files.clone()) {
         Ok(log) => log,
+        Err(error) if !error.is_damage() => return Err(error.to_string()),
         Err(error) => {
-            let intact = entries_after(&files, state).ok().flatten().filter(|_| error.is_damage());
-            let (committed, entries) = intact.ok_or_else(|| without_advice(&error))?;
+            let intact = entries_after(&files, state).ok().flatten();
+            let (committed, entries) = intact.ok_or_else(|| error.without_advice())?;
             let last = entries.last().map_or(state.index, |entry| entry.index);
             let entries = entries.into_iter().filter(move |entry| entry.index > state.index);
             return Ok(Tail {
@@ -144,7 +144,7 @@ fn tail(directory: &Path, machine: &Machine) -> Result<Tail, String> {
     }
     // As at a start: a state that is not part of the log is a snapshot that has replaced it.
     let term = (state.index <= log.last).then(|| log.term(state.index)).transpose();
-    let follows = term.map_err(|error| without_advice(&error))? == Some(state.term);
+    let follows = term.map_err(|error| error.without_advice())? == Some(state.term);
     let last = if follows { log.last } else { state.index };
     let committed = log.commit.min(last);
     let is_torn = log.is_torn;
@@ -186,7 +186,7 @@ fn replay(
                 format!("the first of them needs damaged rows: {}", error.message())
             }
             Ok(Err(error)) => format!("the first of them cannot be applied: {error}"),
-            Err(error) => without_advice(&error),
+            Err(error) => error.without_advice(),
         };
         break;
     }

@@ -105,7 +105,7 @@ impl BackupFile {
         Ok(Self { path: path.into(), partial, force, writer, encryption })
     }
 
-    /// What `writer` fills, as an error names it.
+    /// The path of `writer`'s file, for error messages.
     fn written(&self) -> PathBuf {
         if self.encryption.is_some() { std::env::temp_dir() } else { self.partial.0.clone() }
     }

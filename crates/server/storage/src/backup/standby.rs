@@ -30,16 +30,16 @@ const FORMAT_VERSION: u64 = 2;
 /// Why a directory cannot be used as that of a standby.
 #[derive(Debug, thiserror::Error)]
 pub enum StandbyError {
-    /// It has no standby.
+    /// The directory has no standby.
     #[error("{} has no standby: name the --data-dir of `quorate archive follow`", .0.display())]
     Absent(PathBuf),
-    /// It was promoted.
+    /// The standby was promoted.
     #[error(
         "{} was promoted: start `quorate node` on it; a new standby needs an empty directory",
         .0.display()
     )]
     Promoted(PathBuf),
-    /// It belongs to a node.
+    /// The directory belongs to a node.
     #[error("{} is the data directory of a node: a standby needs an empty one", .0.display())]
     Member(PathBuf),
     /// Another process works there.
@@ -53,8 +53,8 @@ pub enum StandbyError {
         /// The process, if it is known.
         holder: String,
     },
-    /// It is damaged, or the disk fails.
-    #[error("{}", crate::without_advice(.0))]
+    /// The directory is damaged, or the disk fails.
+    #[error("{}", .0.without_advice())]
     Directory(#[from] Error),
 }
 
@@ -142,7 +142,7 @@ impl StandbyDir {
         path.join(PROMOTED_FILE).exists()
     }
 
-    /// What was last recorded.
+    /// The notes that were last recorded.
     #[must_use]
     pub const fn notes(&self) -> StandbyNotes {
         self.notes

@@ -72,6 +72,17 @@ pub enum StoppedError {
     Store(#[from] StoreError),
 }
 
+impl StoppedError {
+    /// The text without the advice to replace the member, as [`Error::without_advice`].
+    #[must_use]
+    pub fn without_advice(&self) -> String {
+        match self {
+            Self::Directory(error) => error.without_advice(),
+            _ => self.to_string(),
+        }
+    }
+}
+
 fn entries(first: LogIndex, last: LogIndex) -> String {
     if first == last {
         format!("entry {last} is")

@@ -297,7 +297,8 @@ fn put_start(buffer: &mut Vec<u8>, start: LogStart) {
 
 pub(super) fn put_append(
     buffer: &mut Vec<u8>,
-    (hard, leader_term): (HardState, Term),
+    hard: HardState,
+    leader_term: Term,
     truncate_from: Option<LogIndex>,
     reset_to: Option<LogStart>,
     entries: &[Entry],

@@ -126,7 +126,7 @@ impl Wal {
             opened => return opened.map(|(wal, log)| (wal, log, None)),
         };
         let spare_bytes = options.segment_bytes.next_multiple_of(SECTOR);
-        if !salvage::rewrite(files.as_ref(), (state, loaded), spare_bytes)? {
+        if !salvage::rewrite(files.as_ref(), state, loaded, spare_bytes)? {
             return Err(damage);
         }
         let (wal, log) = Self::open_shared(files, options, loaded)?;
@@ -225,14 +225,21 @@ impl Wal {
         self.check()?;
         let hard = append.hard;
         plant!(VoteNotPersisted => let hard = quorate_raft::HardState { vote: None, ..hard });
-        let hard = (hard, append.log_mark.leader_term);
+        let leader_term = append.log_mark.leader_term;
         let mut reset_to = append.reset_to;
         if let Some(start) = reset_to.take_if(|start| self.live.connects(*start)) {
             self.live.purge(start);
             format::put_purge(&mut self.buffer, start);
         }
-        self.live.append(hard, append.truncate_from, reset_to, &append.entries);
-        format::put_append(&mut self.buffer, hard, append.truncate_from, reset_to, &append.entries);
+        self.live.append(hard, leader_term, append.truncate_from, reset_to, &append.entries);
+        format::put_append(
+            &mut self.buffer,
+            hard,
+            leader_term,
+            append.truncate_from,
+            reset_to,
+            &append.entries,
+        );
         let invalid_from = reset_to.map(|_| LogIndex::ZERO).or(append.truncate_from);
         if let Some(from) = invalid_from {
             self.full.iter_mut().for_each(|segment| segment.record_truncation(from));
@@ -317,7 +324,7 @@ impl Wal {
         if self.ends_with_entries {
             // Term, vote and the log's end then survive damage in the last entries (`salvage.rs`).
             let LogState { hard, leader_term, last, .. } = self.synced;
-            format::put_append(&mut self.buffer, (hard, leader_term), Some(last.next()), None, &[]);
+            format::put_append(&mut self.buffer, hard, leader_term, Some(last.next()), None, &[]);
         }
         self.write_batch(None).inspect_err(|error| self.failed = Some(error.to_string()))?;
         self.unproven = false;

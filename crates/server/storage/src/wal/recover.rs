@@ -299,7 +299,7 @@ impl Reader<'_> {
                     self.out.extents.note(entries[0].index, span);
                 }
                 let log = &mut self.out.log;
-                if !log.append((hard, leader_term), truncate_from, reset_to, entries) {
+                if !log.append(hard, leader_term, truncate_from, reset_to, entries) {
                     return Err("the entries do not follow those before them");
                 }
                 log.unload(self.loaded);
@@ -460,7 +460,7 @@ pub(super) fn batch(
             return Some(Err(Damage { offset: start as u64, batch_end: batch.end }));
         };
         batch.records.push(start..start + length);
-        start = start + length;
+        start += length;
         batch.chain = crc;
     }
     Some(Ok(batch))

@@ -33,7 +33,8 @@ const BATCH_BYTES: u64 = 256 << 10;
 /// entry in the durable state. A segment of `spare_bytes` could be recycled.
 pub(super) fn rewrite(
     files: &dyn Files,
-    (state, loaded): (LogStart, Loaded),
+    state: LogStart,
+    loaded: Loaded,
     spare_bytes: u64,
 ) -> Result<bool, Error> {
     let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
@@ -121,7 +122,7 @@ impl ReadableSegment {
         let stated = self.header.map(|header| header.id.salt).or_else(|| salt_at(SECTOR));
         stated.or(known).or_else(|| {
             let salts: BTreeSet<u32> = self.sectors().filter_map(salt_at).collect();
-            salts.first().copied().filter(|_| salts.len() == 1)
+            if salts.len() == 1 { salts.first().copied() } else { None }
         })
     }
 
@@ -212,7 +213,7 @@ impl Scan {
                     self.log = Some(Replay::opened(LogState { last, ..LogState::default() }));
                 }
                 let Some(log) = &mut self.log else { return Some(()) };
-                log.append((hard, leader_term), truncate_from, reset_to, entries).then_some(())?;
+                log.append(hard, leader_term, truncate_from, reset_to, entries).then_some(())?;
                 log.unload(loaded);
             }
         }
@@ -222,7 +223,7 @@ impl Scan {
     /// The log after the last damage, unless it may lack its end.
     fn finish(self) -> Option<Replay> {
         plant!(SalvageAcceptsShortLog => return self.log);
-        self.log.filter(|_| self.is_end && self.proven <= self.end)
+        if self.is_end && self.proven <= self.end { self.log } else { None }
     }
 }
 
@@ -266,7 +267,8 @@ fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], spare_bytes: u64)
         bytes.append(&mut batch);
     };
     write(&|batch| format::put_state(batch, &log));
-    let hard = (log.hard, log.leader_term);
+    let hard = log.hard;
+    let leader_term = log.leader_term;
     let last = log.last.forward(entries.len() as u64);
     while !entries.is_empty() {
         let mut size = 0;
@@ -275,11 +277,11 @@ fn encode(id: SegmentId, log: LogState, mut entries: &[Entry], spare_bytes: u64)
             size >= BATCH_BYTES
         });
         let (run, rest) = entries.split_at(reaching.map_or(entries.len(), |at| at + 1));
-        write(&|batch| format::put_append(batch, hard, None, None, run));
+        write(&|batch| format::put_append(batch, hard, leader_term, None, None, run));
         entries = rest;
     }
     // As in `Wal::prove`. Damage in the last batch would otherwise pass for a torn write.
-    write(&|batch| format::put_append(batch, hard, Some(last.next()), None, &[]));
+    write(&|batch| format::put_append(batch, hard, leader_term, Some(last.next()), None, &[]));
     let closed = bytes.len() as u64 + SECTOR;
     let file_bytes = if closed == spare_bytes { closed + SECTOR } else { closed };
     bytes.resize(usize::try_from(file_bytes).expect("the entries are in memory"), 0);

@@ -71,7 +71,8 @@ impl LogState {
     #[must_use]
     pub(super) fn append(
         mut self,
-        (hard, leader_term): (HardState, Term),
+        hard: HardState,
+        leader_term: Term,
         truncate_from: Option<LogIndex>,
         reset_to: Option<LogStart>,
         entries: &[Entry],
@@ -137,14 +138,15 @@ impl LiveLog {
     /// If the append does not follow the log, which the core never produces.
     pub(super) fn append(
         &mut self,
-        hard: (HardState, Term),
+        hard: HardState,
+        leader_term: Term,
         truncate_from: Option<LogIndex>,
         reset_to: Option<LogStart>,
         entries: &[Entry],
     ) {
         self.state = self
             .state
-            .append(hard, truncate_from, reset_to, entries)
+            .append(hard, leader_term, truncate_from, reset_to, entries)
             .expect("the core appends where its log ends and truncates behind its start");
         if reset_to.is_some() {
             self.terms.clear();
@@ -198,12 +200,14 @@ impl Replay {
     #[must_use]
     pub(super) fn append(
         &mut self,
-        hard: (HardState, Term),
+        hard: HardState,
+        leader_term: Term,
         truncate_from: Option<LogIndex>,
         reset_to: Option<LogStart>,
         entries: Vec<Entry>,
     ) -> bool {
-        let Some(state) = self.state.append(hard, truncate_from, reset_to, &entries) else {
+        let Some(state) = self.state.append(hard, leader_term, truncate_from, reset_to, &entries)
+        else {
             return false;
         };
         if let Some(start) = reset_to {

@@ -56,8 +56,8 @@ impl Row {
             loop {
                 let byte = bytes[offset];
                 number |= usize::from(byte & 0x7f) << shift;
-                offset = offset + 1;
-                shift = shift + 7;
+                offset += 1;
+                shift += 7;
                 if byte < 0x80 {
                     return number;
                 }

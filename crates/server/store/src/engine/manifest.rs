@@ -112,7 +112,7 @@ pub(super) struct Manifest {
     pub(super) retained: Vec<Retained>,
     parts: Parts,
     root: Option<Arc<Stored>>,
-    /// What is wrong with it in the file. The next checkpoint then writes all parts again.
+    /// The damage in the stored manifest. If there is any, the next checkpoint writes all parts again.
     pub(super) flaws: Vec<String>,
 }
 
@@ -402,8 +402,10 @@ fn encode_superblock(sequence: u64, root: &Pointer) -> Vec<u8> {
 /// The sequence and the root; `None` if the page is damaged.
 fn decode_superblock(space: &Space, page: &[u8]) -> Result<Option<(u64, Pointer)>> {
     let (body, mut checksum) = page.split_at(BODY_BYTES);
-    let intact = xxh3_64(body) == checksum.get_u64_le();
-    let Some(mut fields) = body.strip_prefix(MAGIC).filter(|_| intact) else { return Ok(None) };
+    if xxh3_64(body) != checksum.get_u64_le() {
+        return Ok(None);
+    }
+    let Some(mut fields) = body.strip_prefix(MAGIC) else { return Ok(None) };
     let format = fields.get_u32_le();
     let sequence = fields.get_u64_le();
     let len = fields.get_u16_le();

@@ -41,7 +41,7 @@ fn weight(segments: &[Arc<Segment>]) -> u64 {
 }
 
 fn rows_of(segment: &Arc<Segment>) -> Result<Cursor> {
-    Cursor::new(vec![Arc::clone(segment)].into(), (&[], None), false, true)
+    Cursor::new(vec![Arc::clone(segment)].into(), &[], None, false, true)
 }
 
 /// The rows of a small segment, if all of them can be read.
@@ -149,7 +149,8 @@ impl Table {
 
     /// The segments of the run before that a run overlaps.
     fn overlapped(&self, upper: usize) -> &[Arc<Segment>] {
-        let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
+        let lower = &self.runs[upper - 1].segments;
+        let upper = &self.runs[upper].segments;
         let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return &[] };
         let lower = &lower[ending_below(lower, &first.meta.first)..];
         &lower[..lower.partition_point(|segment| segment.meta.first <= last.meta.last)]
@@ -202,8 +203,8 @@ impl Table {
         assert!(self.runs[upper - 1].merged_below.is_none(), "a run is in one merge at a time");
         assert!(budget > 0, "a merge advances");
         let Run { segments, merged_below, is_stale } = self.runs[upper].clone();
-        let from = (merged_below.as_deref().unwrap_or_default(), None);
-        let mut newer = Cursor::new(segments.clone(), from, false, true)?;
+        let from = merged_below.as_deref().unwrap_or_default();
+        let mut newer = Cursor::new(segments.clone(), from, None, false, true)?;
         let writer = Writer::new(context, (upper > 1).then(|| &*self.runs[0].segments));
         let (merged, work) = overlay(&mut newer, &self.runs[upper - 1].segments, writer, budget)?;
         self.runs[upper - 1].segments = merged;

@@ -118,10 +118,12 @@ pub(super) fn correct<'a>(
                 };
                 let may_search = !is_searched && searches > 0;
                 searches -= u32::from(may_search);
-                let len_max = match may_search {
-                    false => 0,
-                    true if span.start as u64 == segment.meta.bytes => LIST_SEARCH_MAX,
-                    true => BLOCK_SEARCH_MAX,
+                let len_max = if !may_search {
+                    0
+                } else if span.start as u64 == segment.meta.bytes {
+                    LIST_SEARCH_MAX
+                } else {
+                    BLOCK_SEARCH_MAX
                 };
                 let copy = correct_bit(bytes, checksum, len_max).map(Bytes::from);
                 lock(&segment.flaws).entry(span.start).and_modify(|flaw| {
@@ -291,8 +293,7 @@ fn copy(segment: &Arc<Segment>, range: &KeyRange, writer: &mut Writer<'_>) -> Re
 }
 
 fn copy_rows(segment: &Arc<Segment>, range: &KeyRange, writer: &mut Writer<'_>) -> Result<()> {
-    let mut rows =
-        Cursor::new(vec![Arc::clone(segment)].into(), (&range.start, None), false, true)?;
+    let mut rows = Cursor::new(vec![Arc::clone(segment)].into(), &range.start, None, false, true)?;
     while let Some(change) = rows.change().filter(|change| range.contains(change.0)) {
         writer.push(change)?;
         rows.advance()?;

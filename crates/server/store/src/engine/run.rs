@@ -166,7 +166,8 @@ impl Cursor {
     /// at the other bound. `long` says that whole segments will be read.
     pub(super) fn new(
         segments: Segments,
-        (start, end): (&[u8], Option<&[u8]>),
+        start: &[u8],
+        end: Option<&[u8]>,
         back: bool,
         long: bool,
     ) -> Result<Self> {
@@ -244,7 +245,8 @@ impl Cursor {
         let edge = if self.back { loaded.summary.ends.len() - 1 } else { 0 };
         // The range of a block begins with the last key before it and a zero. If a scan ends there, it
         // must not read that block, which may be damaged.
-        let sought = key.map(|key| key.strip_suffix(&[0]).filter(|_| self.back).unwrap_or(key));
+        let sought =
+            if self.back { key.map(|key| key.strip_suffix(&[0]).unwrap_or(key)) } else { key };
         let block = sought.map_or(edge, |key| loaded.summary.block_for(key));
         self.loaded = Some(loaded);
         self.enter_block(block, key)

@@ -132,7 +132,7 @@ impl Flaw {
     }
 }
 
-/// What is in memory of a segment.
+/// The parts of a segment that are in memory.
 pub(super) struct Loaded {
     pub(super) summary: Summary,
     /// All blocks as they are stored, verified.
@@ -154,7 +154,8 @@ impl Loaded {
     fn stored(&self, index: usize) -> Option<Bytes> {
         match &self.whole {
             Some(whole) => Some(whole.slice(self.summary.span(index))),
-            None => self.last(index).filter(|_| !self.is_compressed(index)),
+            None if self.is_compressed(index) => None,
+            None => self.last(index),
         }
     }
 }
@@ -278,7 +279,7 @@ impl Segment {
         *lock(&self.cached) = None;
     }
 
-    /// What is in memory now.
+    /// The parts of this segment that are in memory now.
     fn present(&self) -> Option<Arc<Loaded>> {
         let resident = self.resident.get().map(|resident| Arc::clone(&resident.loaded));
         resident.or_else(|| lock(&self.cached).clone())
@@ -288,7 +289,8 @@ impl Segment {
     /// returns the keys that it hides, and a copy if there is one.
     fn read_part(
         &self,
-        (span, checksum): (Range<usize>, u64),
+        span: Range<usize>,
+        checksum: u64,
         describe: impl FnOnce() -> (KeyRange, Option<Bytes>),
     ) -> Result<Bytes> {
         if self.is_flawed()
@@ -311,7 +313,7 @@ impl Segment {
 
     fn read_summary(&self) -> Result<Summary> {
         let end = self.meta.bytes as usize;
-        let bytes = self.read_part((end..self.extent.len(), self.meta.checksum), || {
+        let bytes = self.read_part(end..self.extent.len(), self.meta.checksum, || {
             let present = self.present().map(|loaded| loaded.summary.clone());
             let saved = self.meta.saved_bytes as usize;
             let summary =
@@ -322,7 +324,7 @@ impl Segment {
     }
 
     fn read_block(&self, summary: &Summary, index: usize) -> Result<Bytes> {
-        self.read_part((summary.span(index), summary.checksums[index]), || {
+        self.read_part(summary.span(index), summary.checksums[index], || {
             let after = |block| successor(summary.last_key(block));
             let start = index.checked_sub(1).map_or_else(|| self.range().start, after);
             // A slice would keep the whole segment in memory.

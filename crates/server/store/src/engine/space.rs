@@ -196,7 +196,7 @@ impl Space {
             assert!(free.take(piece), "the pages are free");
             pieces.push(piece);
             from = offset;
-            left = left - len;
+            left -= len;
         }
         pieces
     }
@@ -393,7 +393,7 @@ impl Extent {
             let start = piece.offset + skip;
             let len = left.min(piece.len.saturating_sub(skip));
             skip = skip.saturating_sub(piece.len);
-            left = left - len;
+            left -= len;
             (len > 0).then_some(start..start + len)
         })
     }

@@ -100,11 +100,11 @@ struct Live {
     persisting: Option<Instant>,
     /// The retained checkpoints of the manifest, for callers that must not wait for a persist.
     retained: Vec<Retained>,
-    /// What the next persist retains instead.
+    /// The checkpoints that replace `retained` at the next persist.
     to_retain: Option<Vec<Saved>>,
     /// How many purges have ended their merges.
     purges: u64,
-    /// That number when a purge last began to wipe. Older checkpoints are refused.
+    /// The value of `purges` when a purge last began to wipe. Older checkpoints are refused.
     wiped_purges: u64,
 }
 
@@ -228,12 +228,12 @@ impl Engine {
         let fitting = fitting.unwrap_or(usize::MAX).max(self.context.options.segment);
         let held = live.bytes;
         let max = self.context.options.buffer.min(fitting);
-        match live.persisting.filter(|_| held > max / 2) {
-            Some(since) => {
+        match live.persisting {
+            Some(since) if held > max / 2 => {
                 let delay = delay(added, max.saturating_sub(held), since.elapsed());
                 drop(self.persisted.wait_timeout(live, delay));
             }
-            None => drop(live),
+            _ => drop(live),
         }
         if held > max { self.persist() } else { Ok(()) }
     }

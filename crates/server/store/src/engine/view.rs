@@ -177,8 +177,9 @@ impl Scan {
         {
             for index in (0..self.tables.get(&id).map_or(0, |table| table.runs.len())).rev() {
                 let segments = self.tables[&id].runs[index].segments.clone();
-                let range = (&*self.start, self.end.as_deref());
-                match run::Cursor::new(segments, range, self.back, false).map(Source::Run) {
+                let cursor =
+                    run::Cursor::new(segments, &self.start, self.end.as_deref(), self.back, false);
+                match cursor.map(Source::Run) {
                     Ok(source) if self.is_inside(&source) => self.sources.push(source),
                     Ok(_) => {}
                     Err(error) => self.stop_at(error)?,

@@ -47,7 +47,7 @@ impl Stream {
                     for (place, data) in first.into_iter().flat_map(|first| (first..).zip(data)) {
                         model.note(place, data);
                     }
-                    let expected = expected_version.filter(|_| !all);
+                    let expected = if all { None } else { *expected_version };
                     StreamOp::Append { first, data: data.clone(), expected }
                 }
                 (Call::ReadStream { from, stream }, Some(Answer::Events { events })) => {

@@ -221,7 +221,10 @@ impl<'a> Checker<'a> {
             let reads = last.entry(op.client).or_default();
             let seen = |read: &usize| {
                 let read = &self.ops[*read];
-                stamp(read).filter(|_| read.before(&op)).map_or(0, |stamp| stamp.revision)
+                match stamp(read) {
+                    Some(stamp) if read.before(&op) => stamp.revision,
+                    _ => 0,
+                }
             };
             let floor = reads.iter().map(seen).max().unwrap_or(0);
             // A client has one open call at a time, so only the last few reads can overlap.

@@ -49,7 +49,7 @@ pub(super) fn check_all<'a>(checker: &mut Checker<'a>) {
             Call::Deregister { service, instance } => {
                 changed(service, instance, None);
                 if let (End::Ok(_), Some(stamp)) = (op.end, stamp) {
-                    // It observed the instance that it removed.
+                    // The call observed the instance that it removed.
                     resolves.push((stamp.revision.saturating_sub(1), at));
                 }
             }

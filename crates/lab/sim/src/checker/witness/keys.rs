@@ -128,9 +128,10 @@ impl<'j, 'a> Keys<'j, 'a> {
     fn note_known(&mut self) {
         for at in 0..self.checker.ops.len() {
             let op = self.checker.ops[at];
-            let Some(Stamp { revision, .. }) = stamp(&op).filter(|_| changed(&op)) else {
+            let Some(Stamp { revision, .. }) = stamp(&op) else { continue };
+            if !changed(&op) {
                 continue;
-            };
+            }
             self.write(at, revision, true);
         }
     }
@@ -455,7 +456,10 @@ impl<'j, 'a> Keys<'j, 'a> {
             }
             What::Absent => {
                 let found = self.open_deletion(&[sight.key], sight.at, sight.line);
-                let Some(at) = found.filter(|_| version.at < sight.at) else { return false };
+                let Some(at) = found else { return false };
+                if version.at >= sight.at {
+                    return false;
+                }
                 self.placed.insert(at, (sight.at, sight.line));
                 self.checker.note_placed(at);
                 self.line(sight.key).end(version, sight.at);

@@ -311,8 +311,10 @@ impl<'a> LockChecker<'_, 'a> {
         };
         let closed = |close: &usize| ops[*close].called < line;
         let releases = self.lock.releases.get(&token);
-        let session = grant.session.filter(|_| !grant_op.is_unknown());
-        let Some(session) = session else { return true };
+        let Some(session) = grant.session else { return true };
+        if grant_op.is_unknown() {
+            return true;
+        }
         releases.is_some_and(|releases| releases.iter().any(released))
             || self.sessions.closes(session).iter().any(closed)
             || self.sessions.expiry_min(session, time).is_none_or(|expiry| expiry <= time)

@@ -65,15 +65,15 @@ impl<'a> Timeline<'a> {
 /// An observation of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What<'a> {
-    /// It had this value.
+    /// The key had this value.
     Is(&'a str),
-    /// It had this value, written at this revision.
+    /// The key had this value, written at this revision.
     IsOf(&'a str, u64),
-    /// It did not exist.
+    /// The key did not exist.
     Absent,
-    /// It existed.
+    /// The key existed.
     Present,
-    /// It did not have this value.
+    /// The key did not have this value.
     Not(&'a str),
 }
 

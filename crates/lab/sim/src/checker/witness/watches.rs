@@ -29,7 +29,7 @@ struct Watch<'a> {
     complete: bool,
     /// The index of the next change that it may have to deliver.
     next: usize,
-    /// It was rejected, and delivers nothing until it begins again.
+    /// The watch was rejected, and delivers nothing until it begins again.
     over: bool,
 }
 

@@ -176,7 +176,8 @@ impl Run<'_> {
             kv.lease_id = old.lease_id;
         }
         self.write(KvEvent { kind: Kind::Put.into(), kv: Some(kv), prev_kv: old.clone() })?;
-        Ok(PutResponse { revision, prev_kv: old.filter(|_| put.prev_kv) })
+        let prev_kv = if put.prev_kv { old } else { None };
+        Ok(PutResponse { revision, prev_kv })
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Reason> {

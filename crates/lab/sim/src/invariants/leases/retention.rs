@@ -51,7 +51,8 @@ impl Retained {
     /// Checks an entry, whose command has compacted up to `asked` or has set a retention.
     pub(super) fn follow(
         &mut self,
-        (before, head): (&Head, &Head),
+        before: &Head,
+        head: &Head,
         asked: u64,
         set: Option<Retention>,
     ) -> Result<(), Broken> {

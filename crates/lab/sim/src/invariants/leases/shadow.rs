@@ -127,7 +127,7 @@ impl Leases {
             }
         }
         self.check_endings(done, &step)?;
-        self.retained.follow((&before, &applied.head), asked, set)?;
+        self.retained.follow(&before, &applied.head, asked, set)?;
         let is_compacted = applied.head.kv.compact_revision != before.kv.compact_revision;
         if is_compacted && asked == 0 {
             let limit = self.retained.retention.limit;

@@ -21,7 +21,10 @@ impl Model {
     pub(crate) fn backoffs(&self) -> impl Iterator<Item = (u32, u64, Duration)> {
         self.table.shards.iter().filter_map(|slot| {
             let shard = &slot.row;
-            let failure = shard.failure.as_ref().filter(|_| shard.load() == Load::Failed)?;
+            if shard.load() != Load::Failed {
+                return None;
+            }
+            let failure = shard.failure.as_ref()?;
             let doublings = failure.count.saturating_sub(1).min(STAY_DOUBLINGS_MAX);
             Some((shard.number, shard.session_id, STAY * (1 << doublings)))
         })

@@ -176,7 +176,9 @@ impl Model {
         let mut needed = None;
         if is_reassigned {
             self.check_giver(&old.row, &new, &what)?;
-            needed = self.table.moves_needed().filter(|_| self.has_choice(&old.row, &new));
+            if self.has_choice(&old.row, &new) {
+                needed = self.table.moves_needed();
+            }
         }
         if old.row.state() != new.state() {
             self.table.shards[at].since = self.table.now;

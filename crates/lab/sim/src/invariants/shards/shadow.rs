@@ -71,7 +71,8 @@ impl Shards {
             }
         }
         let done = result_of(&command, &applied);
-        let op = command.op.as_ref().filter(|_| !matches!(done, Some(Done::Refusal(_))));
+        let is_refused = matches!(done, Some(Done::Refusal(_)));
+        let op = if is_refused { None } else { command.op.as_ref() };
         for change in &applied.changes {
             self.follow_change(change, op)?;
         }

@@ -34,7 +34,7 @@ pub(crate) struct Permissions {
     /// The roles of each user.
     pub(crate) users: BTreeMap<String, BTreeSet<String>>,
     pub(crate) roles: BTreeMap<String, Vec<Grant>>,
-    /// Those that were not removed; some have expired.
+    /// The tokens that were not removed; some have expired.
     pub(crate) tokens: Vec<Token>,
     pub(crate) namespaces: BTreeSet<String>,
     /// The hashes of all recovery tokens. Each works once, so it stays revoked.
@@ -95,8 +95,10 @@ impl Permissions {
     }
 
     pub(super) fn allows(&self, actor: Actor, wanted: &Grant) -> bool {
-        let election = wanted.name.strip_prefix(b"election/");
-        let name = election.filter(|_| wanted.kind() == Kind::Lock).unwrap_or(&wanted.name);
+        let name = match wanted.name.strip_prefix(b"election/") {
+            Some(election) if wanted.kind() == Kind::Lock => election,
+            _ => &wanted.name[..],
+        };
         let covers = |grant: &Grant| {
             if grant.prefix {
                 name.starts_with(&grant.name)
@@ -121,7 +123,10 @@ impl Permissions {
 
     /// The namespace that a caller's sessions count against.
     pub(super) fn home(&self, actor: Actor) -> Option<String> {
-        let user = &self.token(actor).filter(|_| !self.is_administrator(actor))?.user;
+        let user = &self.token(actor)?.user;
+        if self.is_administrator(actor) {
+            return None;
+        }
         let prefix = |namespace: &String| format!("{namespace}/");
         let own = self.namespaces.iter().find(|namespace| user.starts_with(&prefix(namespace)));
         let is_granted = |namespace: &&String| {
@@ -135,11 +140,11 @@ impl Permissions {
     pub(super) fn follow(&mut self, op: &Op, now: LogTime, view: &View) -> bool {
         match op {
             Op::InitAuth(request) => {
-                self.admit_administrator(request.secret.as_ref(), (now, DAY * 90), view);
+                self.admit_administrator(request.secret.as_ref(), now, DAY * 90, view);
                 self.mode = Some(request.mode().max(Mode::Off));
             }
             Op::RecoverAdmin(request) => {
-                self.admit_administrator(request.secret.as_ref(), (now, DAY), view)
+                self.admit_administrator(request.secret.as_ref(), now, DAY, view)
             }
             Op::SetAuthMode(request) => self.mode = Some(request.mode()),
             Op::CreateUser(request) => {
@@ -156,7 +161,7 @@ impl Permissions {
             }
             Op::CreateToken(request) => {
                 let ttl = request.ttl.and_then(|ttl| ttl.try_into().ok()).unwrap_or(DAY * 90);
-                self.issue(&request.user, request.secret.as_ref(), (now, ttl), view);
+                self.issue(&request.user, request.secret.as_ref(), now, ttl, view);
             }
             Op::RevokeToken(request) => {
                 self.tokens.retain(|token| token.actor.credential_id != request.token_id);
@@ -198,7 +203,8 @@ impl Permissions {
     fn admit_administrator(
         &mut self,
         secret: Option<&Secret>,
-        terms: (LogTime, Duration),
+        now: LogTime,
+        ttl: Duration,
         view: &View,
     ) {
         self.mode.get_or_insert(Mode::Off);
@@ -215,14 +221,15 @@ impl Permissions {
             let oldest = own[0].actor;
             self.tokens.retain(|token| token.actor != oldest);
         }
-        self.issue(&user, secret, terms, view);
+        self.issue(&user, secret, now, ttl, view);
     }
 
     fn issue(
         &mut self,
         user: &str,
         secret: Option<&Secret>,
-        (now, ttl): (LogTime, Duration),
+        now: LogTime,
+        ttl: Duration,
         view: &View,
     ) {
         self.tokens.retain(|token| token.user != user || now < token.expires);

@@ -82,9 +82,11 @@ pub(super) fn holder(objects: &Objects, view: &View, lock: &str, token: u64) -> 
 
 /// Why a command must be denied; `None` if it must not. `view` is the state before it.
 pub(super) fn denial(
-    (permissions, objects): (&Permissions, &Objects),
+    permissions: &Permissions,
+    objects: &Objects,
     view: &View,
-    (actor, op): (Actor, &Op),
+    actor: Actor,
+    op: &Op,
     now: LogTime,
 ) -> Option<Reason> {
     if matches!(op, Op::RecoverAdmin(_)) {

@@ -13,9 +13,11 @@ use quorate_state_machine::{Applied, View, policy};
 
 /// Checks a command that had its entry to itself, given the usage before that entry.
 pub(super) fn check(
-    (op, done): (&Op, Option<&Done>),
+    op: &Op,
+    done: Option<&Done>,
     applied: &Applied,
-    (before, view): (&BTreeMap<String, Usage>, &View),
+    before: &BTreeMap<String, Usage>,
+    view: &View,
 ) -> Result<(), Broken> {
     let broken =
         |fault: String| Err(Broken::new("events-leave-reserve", format!("{op:?} {fault}")));

@@ -214,7 +214,7 @@ impl Tenants {
                 self.check_sessions(case, done)?;
                 self.check_transaction(case, done)?;
                 if case.is_alone {
-                    reserve::check((&case.op, done), &applied, (&self.usage, &self.view()))?;
+                    reserve::check(&case.op, done, &applied, &self.usage, &self.view())?;
                 }
                 lines.extend(describe(case, done));
             }
@@ -264,14 +264,13 @@ impl Tenants {
         };
         let Some(actor) = actor else { return Ok(Some(case)) };
         assert_eq!(validate(&case.op), Ok(()), "tenants send valid commands");
-        let used = view.trace(&self.config, entry, (&case.origin, &case.op)).expect(READABLE);
+        let used = view.trace(&self.config, entry, &case.origin, &case.op).expect(READABLE);
         let uncovered = rows::uncovered(&case.op, used, &view);
         case.require(uncovered.is_none(), "needs-cover-rows", || {
             format!("does not declare that it uses {uncovered:?}")
         })?;
         case.shared = self.shared_lease(&case, &view);
-        let model = (&self.permissions, &self.objects);
-        case.denial = policy::denial(model, &view, (actor, &case.op), now);
+        case.denial = policy::denial(&self.permissions, &self.objects, &view, actor, &case.op, now);
         let owner = match &case.op {
             Op::CloseSession(close) => {
                 let session = self.lease(&case).unwrap_or(close.session_id);
@@ -343,7 +342,10 @@ impl Tenants {
     /// The lease without an owner that a command names, if its caller has none with that id, belongs to
     /// no namespace, and may write all its keys.
     fn shared_lease(&self, case: &Case, view: &View) -> Option<u64> {
-        let actor = self.restricted(case).filter(|_| self.lease(case).is_none())?;
+        let actor = self.restricted(case)?;
+        if self.lease(case).is_some() {
+            return None;
+        }
         let session = self.objects.lease(policy::lease_id(&case.op), 0, true)?;
         let mut keys = view.lease_keys(SessionId::new(session), b"").expect(READABLE);
         let may_write = keys.all(|key| {
@@ -430,7 +432,8 @@ impl Tenants {
         if let (Op::RecoverAdmin(request), Some(_), None) = (&case.op, done, reason(done)) {
             self.permissions.recoveries.insert(request.secret.clone().map(|secret| secret.sha256));
         }
-        let Some(done) = done.filter(|_| reason(done).is_none() && !case.is_retry) else {
+        let effect = if reason(done).is_none() && !case.is_retry { done } else { None };
+        let Some(done) = effect else {
             // A command that no call waits for has no outcome.
             let holds = audited.is_empty() || case.origin.sequence == 0;
             return case.require(holds, "audit-once", || format!("had no effect, but {audited:?}"));

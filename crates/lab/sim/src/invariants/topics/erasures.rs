@@ -51,7 +51,7 @@ pub(crate) struct Erasures {
     running: BTreeMap<u64, Running>,
     /// The last entry with each secret that any node has appended, committed or not.
     mentions: BTreeMap<Vec<u8>, LogIndex>,
-    /// Those whose disks are still to be searched.
+    /// The erasures whose disks are still to be searched.
     pub(crate) done: Vec<Erased>,
 }
 

@@ -11,7 +11,7 @@ const RULE: &str = "topic-id";
 /// The ids that commands about topics have left.
 #[derive(Debug, Default)]
 pub(super) struct TopicIds {
-    /// Those of the topics that are stored. A mere stream changes its id when it is deleted.
+    /// The ids of the topics that are stored. A mere stream changes its id when it is deleted.
     stored: BTreeMap<String, [u8; 16]>,
     used: BTreeSet<[u8; 16]>,
 }
@@ -23,7 +23,10 @@ impl TopicIds {
     }
 
     pub(super) fn follow(&mut self, step: &Step<'_>) -> Result<(), Broken> {
-        let Some((op, _)) = step.call.filter(|_| step.refusal().is_none()) else { return Ok(()) };
+        let Some((op, _)) = step.call else { return Ok(()) };
+        if step.refusal().is_some() {
+            return Ok(());
+        }
         let name = match op {
             Op::CreateTopic(request) => &request.name,
             Op::AlterTopic(request) => &request.name,

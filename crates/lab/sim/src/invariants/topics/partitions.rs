@@ -26,7 +26,7 @@ pub(super) struct Partitions {
     /// Their settings, and the cluster's `message.max.bytes`.
     configs: BTreeMap<String, BTreeMap<String, String>>,
     batch_bytes_max: Option<u32>,
-    /// Those that began with one partition, which has kept its stream.
+    /// The topics that began with one partition, which has kept its stream.
     grown: BTreeSet<String>,
     /// By stream, base and id.
     producers: BTreeMap<(String, u64, u64), Producer>,
@@ -231,21 +231,7 @@ impl Partitions {
         }
         let mut expected = ProduceResponse { base_offset: end, start_offset, ..Default::default() };
         if let Some(batch) = request.sequence {
-            // It may continue after its last batch in a deleted topic, with any number of partitions.
-            let follows = |name: &str, base: u64| {
-                let range = (name.to_owned(), 0, 0)..(name.to_owned(), base, 0);
-                let mut rows = self.producers.range(range);
-                let last = rows.rfind(|(key, row)| {
-                    let (_, _, id) = key;
-                    *id == batch.producer_id && !row.batches.is_empty()
-                });
-                let next = last.map(|(_, row)| (row.epoch, row.next_sequence));
-                next == Some((batch.epoch, batch.first_sequence))
-            };
-            let other =
-                if name == request.topic { format!("{name}:0") } else { request.topic.clone() };
-            let continues =
-                follows(&name, base) || (request.partition == 0 && follows(&other, u64::MAX));
+            let continues = self.continues_deleted_topic(request, &name, base);
             let known = self.producers.entry((name.clone(), base, batch.producer_id)).or_default();
             let is_current = batch.epoch == known.epoch;
             let next = if is_current { known.next_sequence } else { 0 };
@@ -263,7 +249,9 @@ impl Partitions {
                 step.counts.count("batches out of sequence");
                 return step.expect("producer-order", Some(Reason::OutOfSequence)).map(drop);
             } else {
-                known.batches.retain(|_| is_current);
+                if !is_current {
+                    known.batches.clear();
+                }
                 known.batches.push((batch.first_sequence, end));
                 known.epoch = batch.epoch;
                 known.next_sequence = batch.first_sequence + request.events.len() as u32;
@@ -288,6 +276,24 @@ impl Partitions {
             if ProduceResponse { append_time_ms: None, ..*done } == expected
                 && done.append_time_ms.is_some() == has_time);
         step.require(holds, rule, || format!("the model answers {expected:?}"))
+    }
+
+    /// Whether a batch follows its producer's last batch in a deleted topic of the same name, which may
+    /// have had any number of partitions.
+    fn continues_deleted_topic(&self, request: &ProduceRequest, name: &str, base: u64) -> bool {
+        let Some(batch) = request.sequence else { return false };
+        let follows = |name: &str, base: u64| {
+            let range = (name.to_owned(), 0, 0)..(name.to_owned(), base, 0);
+            let mut rows = self.producers.range(range);
+            let last = rows.rfind(|(key, row)| {
+                let (_, _, id) = key;
+                *id == batch.producer_id && !row.batches.is_empty()
+            });
+            let next = last.map(|(_, row)| (row.epoch, row.next_sequence));
+            next == Some((batch.epoch, batch.first_sequence))
+        };
+        let other = if name == request.topic { format!("{name}:0") } else { request.topic.clone() };
+        follows(name, base) || (request.partition == 0 && follows(&other, u64::MAX))
     }
 }
 

@@ -28,7 +28,7 @@ const TOMBSTONE_LIFE: Duration = Duration::from_millis(COMPACTION_LAG_MS + TOMBS
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     all: BTreeMap<String, Stream>,
-    /// Those that the current entry may have changed.
+    /// The streams that the current entry may have changed.
     touched: BTreeSet<String>,
     /// The stream, the version, and whether it was a redaction.
     notices: Vec<(String, u64, bool)>,
@@ -44,7 +44,7 @@ pub(super) struct Stream {
     pub(super) trimmed: u64,
     pub(super) exists: bool,
     pub(super) compacts: bool,
-    /// The same before the current entry, whose timers precede its command.
+    /// The value of `compacts` before the current entry, whose timers precede its command.
     did_compact: bool,
     /// Whether an erasure is removing its name.
     pub(super) is_name_erased: bool,
@@ -100,7 +100,7 @@ impl Streams {
             let is_tombstone = event.data.is_none();
             let event = event.clone();
             let stream = self.touch(name);
-            stream.version = stream.version + 1;
+            stream.version += 1;
             stream.exists = true;
             let kept = Kept { event, time, position: 0, is_tombstone, is_redacted: false };
             stream.events.insert(stream.version, kept);

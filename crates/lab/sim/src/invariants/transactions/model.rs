@@ -43,7 +43,7 @@ pub(crate) enum Stage {
 
 #[derive(Clone, Debug)]
 struct Decision {
-    /// It holds from this entry on, at the latest.
+    /// The decision holds from this entry on, at the latest.
     index: LogIndex,
     /// The branches of a commit; `None` for an abort.
     listed: Option<Vec<Xid>>,

@@ -48,7 +48,7 @@ pub(in crate::world) struct Promises {
 enum Led {
     /// The arrival of its last renewal.
     Renewed(Instant),
-    /// It has proposed the expiry of the session: later renewals are too late.
+    /// The leader has proposed the expiry of the session: later renewals are too late.
     Expiring,
 }
 
@@ -167,7 +167,8 @@ impl Promises {
     pub(in crate::world) fn led(
         &mut self,
         now: Instant,
-        (node, term): (usize, Term),
+        node: usize,
+        term: Term,
         renewed: &[u64],
         appends: &[&Append],
     ) -> Result<(), Broken> {

@@ -77,7 +77,7 @@ pub(in crate::world) enum LiveEnd {
     Unknown,
     /// This call of the node queries it.
     Asked(u64),
-    /// It is reached when this entry is applied.
+    /// The end is reached when this entry is applied.
     At(LogIndex),
 }
 

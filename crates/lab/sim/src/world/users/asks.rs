@@ -18,7 +18,7 @@ impl World {
         self.propose_as(node, None, op)
     }
 
-    /// The same for a user. It skips the node's own check, as if the node's state were old.
+    /// Proposes for a user. It skips the node's own check, as if the node's state were old.
     pub(in crate::world) fn propose_as(
         &mut self,
         node: usize,

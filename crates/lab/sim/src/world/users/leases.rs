@@ -36,10 +36,10 @@ const DEPTH_MAX: u64 = 3;
 
 impl World {
     pub(in crate::world) fn leases_due(&mut self, mut calls: Box<LeaseCalls>) {
-        let Some(model) = self.checks.leases.as_ref().filter(|_| self.phase == Phase::Faults)
-        else {
+        if self.phase != Phase::Faults {
             return;
-        };
+        }
+        let Some(model) = self.checks.leases.as_ref() else { return };
         let LeaseCalls { rng, sent } = &mut *calls;
         let op = match rng.below(12) {
             0 if !sent.is_empty() => one_of(&sent[sent.len().saturating_sub(12)..], rng),
@@ -221,7 +221,7 @@ impl Draw<'_> {
                 _ => Request::Range(self.read()),
             });
         }
-        // It often comes after a write, which its comparisons must not see.
+        // A nested transaction often comes after a write, which its comparisons must not see.
         if depth < DEPTH_MAX && self.one_in(1 + depth) {
             let place = requests.len() - usize::from(self.one_in(4));
             requests.insert(place, Request::Txn(self.txn(depth + 1)));

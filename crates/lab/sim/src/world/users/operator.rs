@@ -119,7 +119,9 @@ impl World {
                 let old = broken.unwrap_or(member);
                 let new_node_id = spare?.value();
                 dismissed.insert(old);
-                invited.extend(spare.filter(|_| roster.successor(old).is_none()));
+                if roster.successor(old).is_none() {
+                    invited.extend(spare);
+                }
                 let node_id = old.value();
                 let peer_address = address(new_node_id);
                 Some(Op::ReplaceMember(ReplaceMemberRequest {

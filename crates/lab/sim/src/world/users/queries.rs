@@ -75,7 +75,10 @@ impl World {
     /// The state of a node that runs and is not paused.
     fn view_of(&self, node: usize) -> Option<View> {
         let me = &self.nodes[node];
-        let process = me.process.as_deref().filter(|_| me.paused_until.is_none())?;
+        if me.paused_until.is_some() {
+            return None;
+        }
+        let process = me.process.as_deref()?;
         Some(View::new(process.store.readable()))
     }
 
@@ -190,7 +193,7 @@ impl World {
         let owns =
             self.nodes[node].process.as_ref().is_some_and(|of| !of.owners.running.is_empty());
         if analyst.kills_left > 0 && events > analyst.events_at_kill + 10 && owns {
-            analyst.kills_left = analyst.kills_left - 1;
+            analyst.kills_left -= 1;
             analyst.events_at_kill = events;
             let ran = self.crash(node);
             self.start_again(node, analyst.rng.below(6_000), ran, "is killed as a query's owner");

@@ -178,7 +178,10 @@ impl World {
     /// Passes a request to a node.
     pub(in crate::world) fn fleet_calls(&mut self, Call { request, caller }: Call) {
         let nodes = self.led_nodes();
-        let Some(fleet) = self.fleet.as_mut().filter(|_| !nodes.is_empty()) else { return };
+        if nodes.is_empty() {
+            return;
+        }
+        let Some(fleet) = self.fleet.as_mut() else { return };
         let node = fleet.environment.one_of(&nodes);
         let sequence = match request {
             Request::Command(op) => self.propose(node, *op),

@@ -52,16 +52,16 @@ macro_rules! with {
     }};
 }
 
-// They come after the macro, which they use.
+// These modules come after the macro, which they use.
 mod keys;
 mod transactions;
 
 impl World {
     pub(in crate::world) fn tenants_due(&mut self, mut calls: Box<TenantCalls>) {
-        let Some(model) = self.checks.tenants.as_ref().filter(|_| self.phase == Phase::Faults)
-        else {
+        if self.phase != Phase::Faults {
             return;
-        };
+        }
+        let Some(model) = self.checks.tenants.as_ref() else { return };
         let TenantCalls { rng, sent } = &mut *calls;
         let number = sent.len() as u64 + 1;
         let mut draw = Draw { model, rng, number, actor: Actor::default(), home: "a" };
@@ -180,7 +180,10 @@ impl Draw<'_> {
         let model = self.model;
         let user = |id: &u64| model.objects.sessions.get(id).map(|session| session.user);
         let own = model.opened.iter().rfind(|id| user(id) == Some(self.actor.user_id)).copied();
-        own.filter(|_| self.one_in(2)).or_else(|| self.recent(&model.opened, 4)).unwrap_or(0)
+        match own {
+            Some(own) if self.one_in(2) => own,
+            _ => self.recent(&model.opened, 4).unwrap_or(0),
+        }
     }
 
     fn some_session(&mut self) -> u64 {
@@ -370,7 +373,7 @@ impl Draw<'_> {
     fn coordination(&mut self) -> Op {
         let name = self.name();
         let session_id = self.some_session();
-        let ttl = span(3_000).filter(|_| session_id == 0);
+        let ttl = if session_id == 0 { span(3_000) } else { None };
         let service = self.prefix() + "x";
         let instance_id = "i".to_owned();
         let before = self.pick(&["", "election/"]);

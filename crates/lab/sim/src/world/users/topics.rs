@@ -104,7 +104,10 @@ impl World {
     /// Passes a command to a node.
     pub(in crate::world) fn cast_calls(&mut self, Call { op, purpose }: Call) {
         let nodes = self.led_nodes();
-        let Some(cast) = self.cast.as_mut().filter(|_| !nodes.is_empty()) else { return };
+        if nodes.is_empty() {
+            return;
+        }
+        let Some(cast) = self.cast.as_mut() else { return };
         let node = cast.outbox.pick(&nodes);
         let boot = self.nodes[node].boots;
         let sequence = self.propose(node, op);
@@ -122,15 +125,20 @@ impl World {
     ) {
         let (Some(cast), Some(done)) = (self.cast.as_deref_mut(), done) else { return };
         let purpose = cast.pending.remove(&(node, self.nodes[node].boots, sequence));
-        match (purpose.filter(|_| !cast.outbox.fails(20)), done) {
-            (Some(Purpose::Init { producer }), Done::InitProducer(init)) => {
+        let Some(purpose) = purpose else { return };
+        let is_lost = cast.outbox.fails(20);
+        if is_lost {
+            return;
+        }
+        match (purpose, done) {
+            (Purpose::Init { producer }, Done::InitProducer(init)) => {
                 cast.producers[producer].got_id(init.producer_id);
             }
-            (Some(Purpose::Batch { producer, sequence, is_oldest }), _) => {
+            (Purpose::Batch { producer, sequence, is_oldest }, _) => {
                 cast.producers[producer].answered(sequence, is_oldest, done);
             }
-            (Some(Purpose::Save { number }), _) => cast.consumers.saved(number, done),
-            (Some(Purpose::Commit { member, generation }), _) => {
+            (Purpose::Save { number }, _) => cast.consumers.saved(number, done),
+            (Purpose::Commit { member, generation }, _) => {
                 cast.consumers.committed(member, generation, done);
             }
             _ => {}

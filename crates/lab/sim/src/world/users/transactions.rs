@@ -70,7 +70,7 @@ impl World {
             Due::Arrives(caller, request) => application.serve(caller, request, world.ledger()),
             Due::Returns(caller, reply) => application.deliver(caller, reply, world.ledger()),
             Due::Serves { node, index, pending } => {
-                world.serve_query(application, (node, index), pending)
+                world.serve_query(application, node, index, pending)
             }
             Due::Tick => world.tick(application).map(|is_over| has_ended = is_over),
         });
@@ -162,7 +162,8 @@ impl World {
     fn serve_query(
         &mut self,
         application: &mut Application,
-        (node, index): (usize, LogIndex),
+        node: usize,
+        index: LogIndex,
         pending: Pending,
     ) -> Result<(), Broken> {
         let Some(mut process) = self.nodes[node].process.as_deref() else { return Ok(()) };

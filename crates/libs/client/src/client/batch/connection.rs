@@ -84,7 +84,7 @@ impl Connect for Batching {
 
 struct BatchingConnection {
     inner: Arc<dyn Connection>,
-    /// The runtime that drives the connection. That of a caller may end earlier.
+    /// The runtime that drives the connection. A caller's runtime may end earlier.
     runtime: Handle,
     period: Mutex<Period>,
 }

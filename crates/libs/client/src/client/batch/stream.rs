@@ -57,7 +57,7 @@ const ABANDONED_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How a call has ended.
 pub(super) enum Outcome {
-    /// Its message, and headers with the status OK.
+    /// The response's message, and headers with the status OK.
     Response(Bytes, Arc<HeaderMap>),
     /// The status that the node has sent for it.
     Status(Status),
@@ -79,13 +79,19 @@ pub(super) struct BatchStream {
 
 #[derive(Default)]
 struct State {
-    /// The calls that have not left, with their deadlines.
-    unsent: VecDeque<(Call, Option<Instant>, Waiter)>,
+    unsent: VecDeque<Unsent>,
     sent: BTreeMap<u64, Waiter>,
     last_id: u64,
     bytes: usize,
     is_closed: bool,
     sender: Option<Waker>,
+}
+
+/// A call that waits for the next request of the stream.
+struct Unsent {
+    call: Call,
+    deadline: Option<Instant>,
+    waiter: Waiter,
 }
 
 struct Waiter {
@@ -95,7 +101,7 @@ struct Waiter {
     response_bytes_max: usize,
 }
 
-/// The place of a call. If it is dropped before the call has left, the call is not sent.
+/// A caller's handle to its call. If it is dropped before the call has left, the call is not sent.
 pub(super) struct Ticket {
     stream: Arc<BatchStream>,
     outcome: oneshot::Receiver<Outcome>,
@@ -171,10 +177,12 @@ impl BatchStream {
         state.last_id += 1;
         call.id = state.last_id;
         let waiter = Waiter { outcome: sender, parts: Vec::new(), response_bytes_max };
-        state.unsent.push_back((call, deadline, waiter));
+        state.unsent.push_back(Unsent { call, deadline, waiter });
         let sender = state.sender.take();
         drop(state);
-        sender.into_iter().for_each(Waker::wake);
+        if let Some(sender) = sender {
+            sender.wake();
+        }
         Some(Ticket { stream: self, outcome })
     }
 
@@ -186,7 +194,9 @@ impl BatchStream {
             state.is_closed = true;
             state.sender.take()
         };
-        sender.into_iter().for_each(Waker::wake);
+        if let Some(sender) = sender {
+            sender.wake();
+        }
         loop {
             sleep(ABANDONED_INTERVAL).await;
             if self.callers.load(Relaxed) == 0 {
@@ -266,15 +276,17 @@ impl BatchStream {
         let _ = waiter.outcome.send(outcome);
     }
 
-    /// Ends all calls. Those that have left have an unknown outcome if there is an error.
+    /// Ends all calls. With an error, the outcome of the calls that were sent is unknown.
     fn end(&self, error: Option<Status>) {
         let closed = State { is_closed: true, ..State::default() };
         let State { unsent, sent, sender, .. } = std::mem::replace(&mut *lock(&self.state), closed);
-        sender.into_iter().for_each(Waker::wake);
+        if let Some(sender) = sender {
+            sender.wake();
+        }
         for waiter in sent.into_values() {
             let _ = waiter.outcome.send(error.clone().map_or(Outcome::NotBegun, Outcome::Unknown));
         }
-        for (.., waiter) in unsent {
+        for Unsent { waiter, .. } in unsent {
             let _ = waiter.outcome.send(Outcome::NotBegun);
         }
     }
@@ -291,16 +303,20 @@ impl Drop for Driver {
 
 /// The headers of a successful response with this metadata.
 fn success(entries: BTreeMap<String, String>) -> HeaderMap {
-    let entry = |(key, value): (String, String)| {
-        HeaderName::try_from(key).ok().zip(HeaderValue::try_from(value).ok())
-    };
-    let mut headers = HeaderMap::from_iter(entries.into_iter().filter_map(entry));
+    let mut headers = HeaderMap::new();
+    for (key, value) in entries {
+        if let Ok(name) = HeaderName::try_from(key)
+            && let Ok(value) = HeaderValue::try_from(value)
+        {
+            headers.append(name, value);
+        }
+    }
     headers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
     headers
 }
 
-/// The error of the calls of a stream that has ended with this status. That of a connection stays as
-/// it is: its source marks it.
+/// The error of the calls of a stream that has ended with this status. A connection's error is
+/// passed on unchanged, because its source already marks it as a transport failure.
 fn unknown(status: Status) -> Status {
     if std::error::Error::source(&status).is_some() {
         return status;
@@ -341,7 +357,7 @@ impl HttpBody for Requests {
         // outcomes are ready too, and probably call again.
         let has_ready_callers = stream.callers.load(Relaxed) > waiting + state.sent.len();
         if has_ready_callers && waiting > *seen && waiting < CALLS_MAX && *turns < TURNS_MAX {
-            *turns = *turns + 1;
+            *turns += 1;
             *seen = waiting;
             context.waker().wake_by_ref();
             return Poll::Pending;
@@ -356,11 +372,13 @@ impl State {
     /// Encodes the first calls that still have a caller, after gRPC's prefix.
     fn next_request(&mut self) -> Bytes {
         let now = Instant::now();
-        let sizes = self.unsent.iter().take(CALLS_MAX).map(|(call, ..)| call.request.len() + 96);
+        let sizes = self.unsent.iter().take(CALLS_MAX).map(|unsent| unsent.call.request.len() + 96);
         let mut data = Vec::with_capacity(sizes.sum::<usize>().min(REQUEST_BYTES));
         data.put_bytes(0, PREFIX_BYTES);
         for _ in 0..CALLS_MAX {
-            let Some((mut call, deadline, waiter)) = self.unsent.pop_front() else { break };
+            let Some(Unsent { mut call, deadline, waiter }) = self.unsent.pop_front() else {
+                break;
+            };
             if waiter.outcome.is_closed() {
                 continue;
             }

@@ -100,7 +100,9 @@ async fn an_unknown_type_stops_a_process_however_often_it_is_started() {
         assert!(
             matches!(&error, ProcessError::UnknownType(unknown) if unknown.position == position)
         );
-        assert!(old.status().check().is_err_and(|reason| reason.contains("FeeCharged")));
+        assert!(
+            old.status().check().is_err_and(|reason| reason.to_string().contains("FeeCharged"))
+        );
     };
     stops().await;
     // As after its last attempt.
@@ -122,7 +124,7 @@ async fn a_panic_stops_a_process_and_an_operator_can_park_its_event() {
     let (manager, _) = manager(&site, accounts());
     let error = in_time(manager.run()).await;
     assert!(matches!(error, ProcessError::Event { position: at, .. } if at == position), "{error}");
-    assert!(manager.status().check().is_err_and(|reason| reason.contains("planted")));
+    assert!(manager.status().check().is_err_and(|reason| reason.to_string().contains("planted")));
 
     manager.park(position, "ticket 7").await.expect("it exists");
     copies(&site, &manager, 5).await;
@@ -228,8 +230,9 @@ async fn an_event_that_keeps_failing_fails_the_status() {
     site.delete("account-copy").await;
     site.deposit("a", &[5]).await;
     let (manager, _) = manager(&site, accounts().allow_gaps());
-    let is_reported =
-        async || manager.status().check().is_err_and(|reason| reason.contains("keeps failing"));
+    let is_reported = async || {
+        manager.status().check().is_err_and(|reason| reason.to_string().contains("keeps failing"))
+    };
     tokio::select! {
         error = manager.run() => panic!("{error}"),
         () = until(is_reported) => {}

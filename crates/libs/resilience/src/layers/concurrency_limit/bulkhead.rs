@@ -43,7 +43,9 @@ use quorate_runtime::Clock;
 ///     let request = http::Request::post(path).body(Body::empty())?;
 ///     Ok::<_, Box<dyn std::error::Error>>(service.ready().await?.call(request))
 /// };
-/// let (a, again, b) = (call("/a").await?, call("/a").await?, call("/b").await?);
+/// let a = call("/a").await?;
+/// let again = call("/a").await?;
+/// let b = call("/b").await?;
 /// let (a, again, b) = tokio::join!(a, again, b);
 /// assert_eq!(a?.headers()["grpc-status"], "0");
 /// assert_eq!(again?.headers()["grpc-status"], "8", "the limit of this key is reached");

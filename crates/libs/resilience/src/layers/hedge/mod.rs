@@ -236,7 +236,7 @@ where
         race.failed(now, failure.pushback);
         if race.is_over() {
             fed.iter().for_each(|budget| budget.failed());
-            return doubtful.filter(|_| failure.claims_not_done).unwrap_or(answered);
+            return if failure.claims_not_done { doubtful.unwrap_or(answered) } else { answered };
         }
         if !failure.claims_not_done {
             doubtful.get_or_insert(answered);

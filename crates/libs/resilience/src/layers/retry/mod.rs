@@ -266,12 +266,18 @@ where
             match layer.decide(&failed, now) {
                 Decision::GiveUp(why) => {
                     layer.counters.gave_up(why, &self.origin, &failure, now);
-                    let reported = doubtful.filter(|_| failure.claims_not_done).unwrap_or(answered);
+                    let reported = if failure.claims_not_done {
+                        doubtful.unwrap_or(answered)
+                    } else {
+                        answered
+                    };
                     return reported.map(|response| counted(response, attempts));
                 }
                 Decision::After(at) => {
                     layer.counters.retries.fetch_add(1, Relaxed);
-                    if let (None, Some(budget)) = (&self.fed, &layer.budget) {
+                    if self.fed.is_none()
+                        && let Some(budget) = &layer.budget
+                    {
                         // Outer layers do not see this failure.
                         budget.failed();
                     }

@@ -301,6 +301,13 @@ fn parameters_and_the_values_of_a_get_give_the_stored_key() {
     let columns = [("s", "STRING"), ("k", "INT")].map(|(name, ty)| (name.into(), ty.into()));
     let view = StoredView { id: 7, columns: columns.to_vec(), key: vec!["k".into(), "s".into()] };
     assert_eq!(view.key_prefix(&values), Ok(prefix));
-    assert!(view.key_prefix(&values[1..]).unwrap_err().starts_with("the key's column `k`"));
-    assert!(view.key_prefix(&vec![Argument::Null; 3]).unwrap_err().contains("the key is (k, s)"));
+    assert!(
+        view.key_prefix(&values[1..]).unwrap_err().to_string().starts_with("the key's column `k`")
+    );
+    assert!(
+        view.key_prefix(&vec![Argument::Null; 3])
+            .unwrap_err()
+            .to_string()
+            .contains("the key is (k, s)")
+    );
 }

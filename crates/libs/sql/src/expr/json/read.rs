@@ -184,8 +184,8 @@ fn normalise(json: &RawValue, out: &mut String, level: usize, row: &Input<'_>) -
 pub(in crate::expr) fn unquote(a: &[&Value]) -> Outcome {
     let text = a[0].str();
     let is_quoted = text.starts_with('"') && text.ends_with('"');
-    serde_json::from_str::<String>(text)
-        .ok()
-        .filter(|_| is_quoted)
-        .map_or_else(|| string(text), string)
+    if is_quoted && let Ok(unquoted) = serde_json::from_str::<String>(text) {
+        return string(unquoted);
+    }
+    string(text)
 }

@@ -67,7 +67,8 @@ impl Writer<'_> {
             (Value::Int(_) | Value::Decimal(_), Type::Timestamp | Type::TimestampOf(_))
                 if self.is_function =>
             {
-                self.scalar(&format_places(value.instant(), 0).replace(' ', "T"));
+                let (time, nanos) = value.instant();
+                self.scalar(&format_places(time, nanos, 0).replace(' ', "T"));
             }
             (
                 Value::Int(_) | Value::Decimal(_),
@@ -186,7 +187,7 @@ pub(in crate::expr) fn json_object(a: &[Expr], row: &Input<'_>) -> Outcome {
     object(members)
 }
 
-/// The same without names.
+/// Like `json_object`, but without names.
 pub(in crate::expr) fn json_array(a: &[Expr], row: &Input<'_>) -> Outcome {
     let mut items = Vec::new();
     let mut bytes = 0;

@@ -127,8 +127,10 @@ pub(in crate::expr) fn decode(a: &[&Value]) -> Outcome {
             let order = if is_big_endian { u16::from_be_bytes } else { u16::from_le_bytes };
             let (pairs, rest) = data.as_chunks();
             let text = char::decode_utf16(pairs.iter().copied().map(order));
-            let text = text.collect::<Result<String, _>>().ok().filter(|_| rest.is_empty());
-            string(text.ok_or_else(|| failure("the bytes are not UTF-16"))?)
+            match text.collect::<Result<String, _>>() {
+                Ok(text) if rest.is_empty() => string(text),
+                _ => Err(failure("the bytes are not UTF-16")),
+            }
         }
     }
 }

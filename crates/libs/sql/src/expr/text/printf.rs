@@ -122,17 +122,24 @@ impl<'a> Conversion<'a> {
     /// Adds the sign, separators and leading zeros that the flags ask for.
     fn number(&self, is_negative: bool, whole: &str, rest: &str) -> String {
         let has = |flag| self.flags.contains(flag);
-        let (sign, end) = match is_negative {
-            true if has('(') => ("(", ")"),
-            true => ("-", ""),
-            false if has('+') => ("+", ""),
-            false => (if has(' ') { " " } else { "" }, ""),
+        let sign = if is_negative {
+            if has('(') { "(" } else { "-" }
+        } else if has('+') {
+            "+"
+        } else if has(' ') {
+            " "
+        } else {
+            ""
         };
+        let end = if sign == "(" { ")" } else { "" };
         let mut digits = String::new();
         let is_grouped = has(',');
         for (at, digit) in whole.char_indices() {
             let starts_group = is_grouped && at > 0 && (whole.len() - at).is_multiple_of(3);
-            digits.extend(starts_group.then_some(',').into_iter().chain([digit]));
+            if starts_group {
+                digits.push(',');
+            }
+            digits.push(digit);
         }
         let length = sign.len() + digits.len() + rest.len() + end.len();
         let zeros = if has('0') { self.width.saturating_sub(length) } else { 0 };

@@ -18,7 +18,8 @@ pub(in crate::expr) fn decode(a: &[&Value]) -> Outcome {
     let text = a[0].str().replace('+', " ");
     let is_complete = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let is_valid = text.split('%').skip(1).all(is_complete);
-    string_or_null(percent_decode_str(&text).decode_utf8().ok().filter(|_| is_valid))
+    let decoded = if is_valid { percent_decode_str(&text).decode_utf8().ok() } else { None };
+    string_or_null(decoded)
 }
 
 pub(in crate::expr) fn parse(a: &[&Value]) -> Outcome {

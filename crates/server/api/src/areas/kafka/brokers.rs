@@ -58,12 +58,12 @@ impl Kafka<'_> {
     /// # Errors
     /// If the state cannot be read.
     pub async fn brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
-        self.api.node.read_intact(None, || self.read_brokers(own_address)).await
+        self.api.node.read(None, |view| self.read_brokers(view, own_address)).await
     }
 
-    pub(super) fn read_brokers(self, own_address: &str) -> Result<Brokers, Refusal> {
-        // The view comes first, so that no former leader is named with its successor's epoch.
-        let view = self.api.node.view();
+    pub(super) fn read_brokers(self, view: &View, own_address: &str) -> Result<Brokers, Refusal> {
+        // The leader is read after the view was taken, so that no former leader is named with its
+        // successor's epoch.
         let own = self.node_id();
         let raft_leader = self.api.node.leader().map(|id| id.value());
         let roster = self.api.node.directory().roster();
@@ -102,12 +102,11 @@ impl Kafka<'_> {
     /// # Errors
     /// If the state cannot be read; `NO_QUORUM` while a restored cluster starts.
     pub async fn epochs(self, seen: i32, call: &Call) -> Result<Epochs, Refusal> {
-        let read = || read_epochs(&self.api.node.view());
-        let epochs = self.api.node.read_intact(call.deadline, read).await?;
+        let epochs = self.api.node.read(call.deadline, read_epochs).await?;
         if seen <= epochs.current().max(0) || self.try_catch_up(call).await.is_err() {
             return Ok(epochs);
         }
-        self.api.node.read_intact(call.deadline, read).await
+        self.api.node.read(call.deadline, read_epochs).await
     }
 
     /// The first leader epoch after the last restore; 0 if there was none. Later generations of groups
@@ -116,8 +115,7 @@ impl Kafka<'_> {
     /// # Errors
     /// As [`Kafka::epochs`].
     pub async fn restore_epoch(self) -> Result<u32, Refusal> {
-        let read = || read_epochs(&self.api.node.view());
-        Ok(self.api.node.read_intact(None, read).await?.of_restore().cast_unsigned())
+        Ok(self.api.node.read(None, read_epochs).await?.of_restore().cast_unsigned())
     }
 
     /// The memory for the members of all groups, in bytes.

@@ -27,8 +27,8 @@ impl Kafka<'_> {
         let known = api.topic_names.recall(&ids, &prefix);
         if ids.iter().all(|id| known.contains_key(id)) {
             let found = if ids.len() <= SHORT_PARTITIONS_MAX {
-                let view = || api.authorized_view(api.node.view(), call, &Permission::Credential);
-                api.node.read_intact(call.deadline, || confirm(&view()?, &ids, &known)).await?
+                let read = |view: &View| confirm(view, &ids, &known);
+                api.read_as(call, &Permission::Credential, read).await?
             } else {
                 let ids = ids.clone();
                 let known = known.clone();

@@ -106,7 +106,7 @@ impl Kafka<'_> {
                 Ok((found, epochs))
             })
         };
-        let (found, epochs) = self.api.run_each_intact(call, attempt).await?;
+        let (found, epochs) = self.api.read_each(call, attempt).await?;
         Ok((self.report_denial(found, call), epochs))
     }
 

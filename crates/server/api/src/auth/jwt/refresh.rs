@@ -71,14 +71,14 @@ struct State {
 #[derive(Debug)]
 struct Schedule {
     begun: u64,
-    /// The last one that has fetched keys, which the state then had.
+    /// The last refresh that has fetched keys, which the state then had.
     finished: u64,
     /// The issuer's revision with that result. A call may still have an older view.
     finished_revision: u64,
     is_running: bool,
-    /// When the last one ended.
+    /// When the last refresh ended.
     ended: Option<Instant>,
-    /// The issuer's revision when the last one began.
+    /// The issuer's revision when the last refresh began.
     revision: u64,
     is_demanded: bool,
     demands: RateLimiter,
@@ -102,8 +102,10 @@ impl Default for Schedule {
 impl Schedule {
     /// The pause before the next retry, if the last refreshes have failed and retries are left.
     fn retry_pause(&self) -> Option<Duration> {
-        let failures =
-            u32::try_from(self.begun - self.finished).ok().filter(|_| !self.is_running)?;
+        if self.is_running {
+            return None;
+        }
+        let failures = u32::try_from(self.begun - self.finished).ok()?;
         (1..=RETRIES_MAX)
             .contains(&failures)
             .then(|| backoff::doubled(RETRY_PAUSE_MIN, failures - 1, REPEAT_PAUSE))
@@ -211,7 +213,7 @@ impl Refreshes {
             if begins {
                 schedule.is_running = true;
                 schedule.is_demanded = false;
-                schedule.begun = schedule.begun + 1;
+                schedule.begun += 1;
                 schedule.revision = row.revision;
                 due.push(row.created);
             }

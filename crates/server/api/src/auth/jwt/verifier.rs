@@ -68,7 +68,8 @@ impl Verifier {
     /// The rights of a token on a view. `resolve` finds those of an identity.
     pub(crate) fn rights(
         &self,
-        (node, view): (&Handle, &View),
+        node: &Handle,
+        view: &View,
         bearer: &Bearer,
         resolve: impl Fn(Verified) -> Result<Arc<Rights>, Refusal>,
     ) -> Result<Arc<Rights>, Refusal> {

@@ -159,7 +159,7 @@ impl<S> Multiplexer<S> {
         self.watches.is_empty()
     }
 
-    /// What a watch keeps.
+    /// The source of the watch with this id.
     pub(super) fn source(&self, id: i64) -> Option<&S> {
         self.watches.get(&id).map(|watch| &watch.source)
     }
@@ -413,8 +413,9 @@ impl<S> Multiplexer<S> {
         let must_wait = self
             .max_sendable_revision()
             .is_some_and(|ceiling| header_revision(&response) > ceiling);
-        let Some(round) = self.round.as_mut().filter(|_| must_wait) else {
-            return self.send(response);
+        let round = match &mut self.round {
+            Some(round) if must_wait => round,
+            _ => return self.send(response),
         };
         round.held_bytes += size_of::<WatchResponse>() + bytes_of(&response.events);
         round.held.push(response);

@@ -431,8 +431,7 @@ impl Coordinator {
     }
 
     fn joined(&self, member_id: String) -> Joined {
-        let members = self.members.values().filter(|_| member_id == self.head.leader);
-        let members = members.map(|Member { stored, .. }| {
+        let members = self.members.values().map(|Member { stored, .. }| {
             let member_id = stored.member_id.clone();
             let instance_id = stored.instance_id.clone();
             (Identity { member_id, instance_id }, stored.metadata.clone())
@@ -442,7 +441,7 @@ impl Coordinator {
             protocol: self.head.protocol.clone(),
             leader: self.head.leader.clone(),
             skips_assignment: false,
-            members: members.collect(),
+            members: if member_id == self.head.leader { members.collect() } else { Vec::new() },
             member_id,
         }
     }

@@ -6,7 +6,7 @@ use super::interface::Join;
 use quorate_proto::kafka::v1 as pb;
 use quorate_types::{Duration, Instant};
 
-/// What a member, an assignor and an unused member id count for, beside their text.
+/// The bytes charged for a member, an assignor or an unused member id, beside their text.
 pub(super) const ENTRY_BYTES: usize = 256;
 
 #[derive(Debug)]

@@ -38,7 +38,9 @@ fn nodes_that_were_restored_from_different_files_do_not_found_a_cluster_together
     };
     let asks = |directory: &Directory, cluster: &str, from: &str| {
         let restored_from = from.to_owned();
-        directory.check(Some(&Identity { restored_from, ..identity(3, 13, cluster) }))
+        directory
+            .check(Some(&Identity { restored_from, ..identity(3, 13, cluster) }))
+            .map_err(String::from)
     };
     assert!(asks(&restored(None, "aa"), "", "aa").is_ok());
     let message = asks(&restored(None, "aa"), "", "bb").expect_err("another file");
@@ -70,7 +72,9 @@ fn nodes_that_were_founded_with_different_lists_refuse_each_other() {
     };
     let asks = |directory: &Directory, cluster: &str, voters: &[u64]| {
         let voters = voters.to_vec();
-        directory.check(Some(&Identity { voters, ..identity(3, 13, cluster) }))
+        directory
+            .check(Some(&Identity { voters, ..identity(3, 13, cluster) }))
+            .map_err(String::from)
     };
     assert!(asks(&founded(None), "", &[1, 2, 3]).is_ok());
     assert!(asks(&founded(Some(7)), "", &[1, 2, 3]).is_ok(), "a founder that comes late");
@@ -86,7 +90,8 @@ fn nodes_that_were_founded_with_different_lists_refuse_each_other() {
 fn rule_20_a_wiped_disk_is_not_taken_for_the_one_before_it() {
     let directory = directory(Some(7));
     assert!(directory.check(Some(&identity(2, 12, ""))).is_ok());
-    let message = directory.check(Some(&identity(2, 99, ""))).expect_err("another disk");
+    let message =
+        directory.check(Some(&identity(2, 99, ""))).expect_err("another disk").to_string();
     assert!(message.contains("wiped or replaced"), "{message}");
     assert!(directory.check(Some(&identity(3, 99, ""))).is_ok(), "not registered yet");
 }

@@ -42,7 +42,7 @@ impl<K: Ord> RightsCache<K> {
     {
         let is_current = self.version == version;
         plant!(RevokedRightsKept => let is_current = true);
-        self.rights.get(key).filter(|_| is_current).cloned()
+        if is_current { self.rights.get(key).cloned() } else { None }
     }
 
     /// Keeps rights, unless the cache has a newer version.

@@ -124,7 +124,7 @@ impl Rights {
         self.subject.as_ref().map(|subject| &subject.verified)
     }
 
-    /// The same as its commands carry it.
+    /// The part of the verified JWT that the caller's commands carry.
     #[must_use]
     pub fn carried_jwt(&self) -> Option<&JwtIdentity> {
         self.subject.as_ref().map(|subject| &subject.carried)

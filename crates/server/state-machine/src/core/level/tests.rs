@@ -53,7 +53,10 @@ fn commands_fields_values_and_limits_each_have_their_level() {
     assert_eq!(needs(&encode(put("k", "1234"))), (10, "value"));
     assert_eq!(needs(&append(3)), (11, "events"));
     assert_eq!([needs(&encode(put("k", "123"))).0, needs(&append(2)).0], [FIRST_LEVEL; 2]);
-    assert_eq!(required_level(&set_state).unwrap_err(), "value 99 of discovery.v1.InstanceState");
+    assert_eq!(
+        required_level(&set_state).unwrap_err().to_string(),
+        "value 99 of discovery.v1.InstanceState"
+    );
 }
 
 #[test]

@@ -47,3 +47,42 @@ pub struct Applied {
     /// Whether the record of an archive was written or deleted.
     pub archives_changed: bool,
 }
+
+/// The lengths of the lists in [`Applied`] to which a rollback returns.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EffectCounts {
+    outcomes: usize,
+    parked: usize,
+    pub(super) changes: usize,
+    events: usize,
+    sessions: usize,
+    deletions: usize,
+}
+
+impl Applied {
+    pub(super) fn effect_counts(&self) -> EffectCounts {
+        EffectCounts {
+            outcomes: self.outcomes.len(),
+            parked: self.parked.len(),
+            changes: self.changes.len(),
+            events: self.events.len(),
+            sessions: self.sessions.len(),
+            deletions: self.deletions.len(),
+        }
+    }
+
+    /// Removes the effects that were added since `counts` was taken.
+    pub(super) fn truncate_effects(&mut self, counts: EffectCounts) {
+        truncate(&mut self.outcomes, counts.outcomes);
+        truncate(&mut self.parked, counts.parked);
+        truncate(&mut self.changes, counts.changes);
+        truncate(&mut self.events, counts.events);
+        truncate(&mut self.sessions, counts.sessions);
+        truncate(&mut self.deletions, counts.deletions);
+    }
+}
+
+fn truncate<T>(effects: &mut Vec<T>, count: usize) {
+    assert!(count <= effects.len(), "earlier effects are never removed");
+    effects.truncate(count);
+}

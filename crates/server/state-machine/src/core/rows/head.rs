@@ -396,6 +396,13 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
     }
     let row = HeadRow::decode(row)
         .map_err(|error| StoreError::Corrupt(format!("the head row is malformed: {error}")))?;
+    check_format(&row)?;
+    let counters = counters_of(&row);
+    Ok((head_of(row), counters))
+}
+
+/// Refuses a state whose feature level or draft this program does not apply.
+fn check_format(row: &HeadRow) -> Result<(), StoreError> {
     if row.format > FEATURE_LEVEL && row.format != TEST_LEVEL {
         return Err(StoreError::TooNew(too_old(row.format, FEATURE_LEVEL)));
     }
@@ -410,8 +417,12 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
             row.draft, row.format
         )));
     }
+    Ok(())
+}
+
+fn head_of(row: HeadRow) -> Head {
     let nodes = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
-    let head = Head {
+    Head {
         auth: AuthHead { version: row.auth_version, mode: row.auth_mode() },
         index: LogIndex::new(row.index),
         term: Term::new(row.term),
@@ -431,8 +442,11 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
             learners: nodes(row.learners),
         },
         time_offset: Duration::from_millis(row.time_offset_ms),
-    };
-    let counters = Counters {
+    }
+}
+
+fn counters_of(row: &HeadRow) -> Counters {
+    Counters {
         format: row.format,
         swept: Swept { revision: row.swept_revision, changes: row.swept_changes },
         kv_swept: Swept { revision: row.kv_swept_revision, changes: row.kv_swept_changes },
@@ -467,8 +481,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         last_expired_window: row.last_expired_window,
         counts: row.counts,
         decisions: row.decisions.unwrap_or_default(),
-    };
-    Ok((head, counters))
+    }
 }
 
 /// Encodes the row's value.

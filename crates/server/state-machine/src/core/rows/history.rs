@@ -213,17 +213,17 @@ pub(crate) fn changes(
     }
     let incomplete = incomplete(reader, head, filter, after)?;
     let newest = incomplete.map_or(head.revision_of(filter.keyspace), Revision::previous);
-    let mut gatherer = ChangeCollector::new(bytes_max);
-    for row in keyspace::changes(reader, filter.keyspace, (from, after.changes), newest) {
+    let mut collector = ChangeCollector::new(bytes_max);
+    for row in keyspace::changes(reader, filter.keyspace, from, after.changes, newest) {
         let row = row?;
         let ChangeRow { id, keyspace, kind, replaced, .. } = row;
         let kv = row.kv()?;
-        if gatherer.is_spent(id.revision) {
-            return Ok(gatherer.cut(id.revision, id.sub));
+        if collector.is_spent(id.revision) {
+            return Ok(collector.cut(id.revision, id.sub));
         }
         if !filter.matches(keyspace, &kv.key) {
             // A skipped change still counts, so that no call scans history without a bound.
-            gatherer.walked += row.bytes();
+            collector.walked += row.bytes();
             continue;
         }
         let prev = if filter.with_prev && !replaced.revision.is_zero() && id.revision > compact {
@@ -233,11 +233,11 @@ pub(crate) fn changes(
         };
         let sub = id.sub;
         let change = Change { keyspace, kind, kv, sub, replaced: replaced.revision, prev };
-        if !gatherer.take(change) {
-            return Ok(gatherer.cut(id.revision, sub));
+        if !collector.take(change) {
+            return Ok(collector.cut(id.revision, sub));
         }
     }
-    Ok(gatherer.finish(after, newest))
+    Ok(collector.finish(after, newest))
 }
 
 /// Rows in the order of their keys.

@@ -12,6 +12,7 @@ use prost::Message as _;
 use crate::core::access::names::namespace_of;
 use crate::core::rows::{
     effect::{Change, ChangeKind, Keyspace},
+    pending::VersionOrigin,
     sizes::{Overhead, Size},
     tables::{Declaration, Fields, Key, Owner, Quota, Table, miscounted},
     write_buffer::{WriteBuffer, decode},
@@ -42,7 +43,7 @@ pub(crate) const fn deletion_bytes(key: &[u8]) -> u64 {
     deletions_bytes(1, key.len() as u64)
 }
 
-/// The same for so many keys with this total length.
+/// Like [`deletion_bytes`], for a number of keys with this total length.
 pub(crate) const fn deletions_bytes(keys: u64, bytes: u64) -> u64 {
     DELETION_KEY_COPIES * bytes + DELETION_ROWS_BYTES * keys
 }
@@ -164,8 +165,8 @@ impl Current {
     }
 
     /// What a [pending](super::pending) deletion needs to know of the version.
-    pub(crate) const fn origin(&self) -> (Revision, SessionId) {
-        (self.id.revision, self.session)
+    pub(crate) const fn origin(&self) -> VersionOrigin {
+        VersionOrigin { revision: self.id.revision, session: self.session }
     }
 
     pub(crate) const fn binding(&self) -> Binding {
@@ -217,8 +218,7 @@ pub(crate) struct ChangeRow {
 
 impl ChangeRow {
     /// Decodes the header of a row in a table of changes.
-    pub(crate) fn decode((key, stored): (impl AsRef<[u8]>, Bytes)) -> Result<Self, StoreError> {
-        let key = key.as_ref();
+    pub(crate) fn decode(key: &[u8], stored: Bytes) -> Result<Self, StoreError> {
         let in_kv_table = key.first() == Some(&(Table::KvChange as u8));
         let id = ChangeId { in_kv_table, ..ChangeId::decode(&mut Fields::of_key(key))? };
         let mut fields = Fields::of_value(&stored);
@@ -232,7 +232,7 @@ impl ChangeRow {
     /// A change that may have been swept.
     fn find(reader: &dyn Reader, id: ChangeId) -> Result<Option<Self>, StoreError> {
         let key = id.key();
-        reader.get(&key)?.map(|row| Self::decode((key, row))).transpose()
+        reader.get(&key)?.map(|row| Self::decode(&key, row)).transpose()
     }
 
     /// A change that must exist.
@@ -262,7 +262,8 @@ impl ChangeRow {
 pub(crate) fn changes<'a>(
     reader: &'a dyn Reader,
     keyspace: Keyspace,
-    (revision, sub): (Revision, u32),
+    revision: Revision,
+    sub: u32,
     through: Revision,
 ) -> impl Iterator<Item = Result<ChangeRow, StoreError>> + use<'a> {
     let in_kv_table = keyspace == Keyspace::User;
@@ -270,7 +271,10 @@ pub(crate) fn changes<'a>(
         let end = ChangeId { revision: through.next(), sub: 0, in_kv_table };
         reader.scan(&ChangeId { revision, sub, in_kv_table }.key(), Some(&end.key()))
     });
-    rows.into_iter().flatten().map(|row| ChangeRow::decode(row?))
+    rows.into_iter().flatten().map(|row| {
+        let (key, stored) = row?;
+        ChangeRow::decode(&key, stored)
+    })
 }
 
 /// What is known of a row's newest version; `None` if the row does not exist. Like the functions
@@ -468,18 +472,21 @@ impl WriteBuffer<'_> {
         let Declaration { owner: Owner::Raw(kind), quota, .. } = keyspace.declaration() else {
             return Ok(());
         };
+        // The bytes of the table and of the keyspace precede the key.
+        let key = &row_key[2..];
         if let Some(replaced) = before {
-            self.account_history(kind, &row_key[2..], replaced.bytes, after.is_some());
+            self.account_history(kind, key, replaced.bytes, after.is_some());
         }
         if quota != Quota::Bytes(Size::Indexed) {
             return Ok(());
         }
-        let overhead = [before, after]
-            .map(|row| row.map_or(Overhead::NONE, |row| row.overhead(&row_key[2..])));
-        self.account_overhead(namespace_of(kind, &row_key[2..]), row_key, overhead)?;
-        let [before, after] = [before, after].map(|row| row.map(|row| row.bytes.into()));
+        let old_overhead = before.map_or(Overhead::NONE, |row| row.overhead(key));
+        let new_overhead = after.map_or(Overhead::NONE, |row| row.overhead(key));
+        self.account_overhead(namespace_of(kind, key), row_key, old_overhead, new_overhead)?;
+        let before = before.map(|row| u64::from(row.bytes));
+        let after = after.map(|row| u64::from(row.bytes));
         plant!(ReplacedValueCounted if after.is_some() => let before = before.and(Some(0)));
-        self.account((kind, &row_key[2..]), row_key, before, after)
+        self.account(kind, key, row_key, before, after)
     }
 
     fn take_change_id(&mut self, keyspace: Keyspace, key: &[u8]) -> ChangeId {

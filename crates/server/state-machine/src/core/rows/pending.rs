@@ -19,7 +19,16 @@ use quorate_types::{KeyRange, Revision, SessionId, plant};
 /// The most pending deletions, besides the shares of namespaces. One transaction has no more operations.
 const PENDING_MAX: usize = 1_024;
 
-/// The rest of a deletion.
+/// The facts about a version of a key that decide whether a deletion hides it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VersionOrigin {
+    /// The revision that wrote the version.
+    pub(crate) revision: Revision,
+    /// The session that the version is bound to; zero is none.
+    pub(crate) session: SessionId,
+}
+
+/// The part of a deletion that is not carried out yet.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Deletion {
     #[prost(uint64, tag = "1")]
@@ -54,10 +63,10 @@ impl Deletion {
         self.start <= key && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 
-    /// Whether it deletes the version of a key that was written at this revision for this session.
-    pub(crate) fn hides(&self, key: &[u8], (written, session): (Revision, SessionId)) -> bool {
-        written.value() < self.revision
-            && (self.session == 0 || self.session == session.value())
+    /// Whether the deletion covers this version of a key.
+    pub(crate) fn hides(&self, key: &[u8], version: VersionOrigin) -> bool {
+        version.revision.value() < self.revision
+            && (self.session == 0 || self.session == version.session.value())
             && self.contains(key)
     }
 }
@@ -91,7 +100,7 @@ impl Pending {
     }
 
     /// The deletion that has deleted this version of a key.
-    pub(crate) fn hiding(&self, key: &[u8], version: (Revision, SessionId)) -> Option<&Deletion> {
+    pub(crate) fn hiding(&self, key: &[u8], version: VersionOrigin) -> Option<&Deletion> {
         self.0.iter().find(|deletion| deletion.hides(key, version))
     }
 
@@ -132,7 +141,7 @@ pub(crate) struct Hidden {
 }
 
 impl Hidden {
-    pub(crate) fn hides(&mut self, key: &[u8], (written, session): (Revision, SessionId)) -> bool {
+    pub(crate) fn hides(&mut self, key: &[u8], version: VersionOrigin) -> bool {
         if self.until.as_ref().is_some_and(|until| until <= key) {
             let around = self.ranges.iter().filter(|deletion| deletion.contains(key));
             self.before = around.map(|deletion| deletion.revision).max().unwrap_or(0);
@@ -140,6 +149,6 @@ impl Hidden {
                 self.ranges.iter().flat_map(|one| [&one.start].into_iter().chain(&one.end));
             self.until = bounds.filter(|bound| &bound[..] > key).min().cloned();
         }
-        written.value() < self.before || self.leases.contains(&session.value())
+        version.revision.value() < self.before || self.leases.contains(&version.session.value())
     }
 }

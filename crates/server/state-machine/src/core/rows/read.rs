@@ -151,7 +151,9 @@ pub(crate) fn scan(
     check_revision(head, Keyspace::User, at)?;
     let range = KeyRange::from_wire(&request.key, &request.range_end);
     if range.is_empty() {
-    } else if request.range_end.is_empty() && at == newest {
+        return Ok(());
+    }
+    if request.range_end.is_empty() && at == newest {
         if let Some(current) = existing(reader, head, &request.key)? {
             let _ = page.add(reader, FoundKey::Newest(request.key.clone(), current))?;
         }
@@ -195,8 +197,9 @@ fn add_keys_at(
     let mut marked = first_marked(keyspace::waypoints(&range.start))?;
     let before = *page.budget();
     while let Some(key) = existing.iter().map(|(key, _)| key).chain(&marked).min().cloned() {
-        let (rows, bytes) = page.budget().spent_since(&before);
-        if (rows > PAST_ROWS_MAX || bytes > PAST_BYTES_MAX) && page.ends_before(&key) {
+        let spent = page.budget().spent_since(&before);
+        let has_read_enough = spent.keys > PAST_ROWS_MAX || spent.bytes > PAST_BYTES_MAX;
+        if has_read_enough && page.ends_before(&key) {
             break;
         }
         let current = existing.take_if(|(of, _)| *of == key).map(|(_, current)| current);

@@ -43,7 +43,7 @@ pub enum Owner {
     Escaped(Kind),
     /// The key is a part of the keyspace and a key in it. The part's declaration is more precise.
     Part,
-    /// The same, after a session.
+    /// The key is a session, followed by the fields of [`Owner::Part`].
     BoundPart,
     /// The row is a change of the keyspace.
     Change,
@@ -63,9 +63,9 @@ pub enum Quota {
     /// The bytes of the namespace with which its key starts. Code that changes it calls `account`
     /// for its data. Its overhead counts too.
     Bytes(Size),
-    /// The same bytes, but all as overhead. The write buffer counts it (`auth/overhead.rs`).
+    /// Like `Bytes`, but all as overhead. The write buffer counts it (`auth/overhead.rs`).
     Overhead(Size),
-    /// The same for a key that starts with an id, whose namespace is in [`Table::Payer`].
+    /// Like `Overhead`, for a key that starts with an id, whose namespace is in [`Table::Payer`].
     ById(Size),
     /// The sessions of the namespace of its user.
     Sessions,
@@ -73,7 +73,7 @@ pub enum Quota {
     History,
     /// A limit of the cluster, of which one namespace can use only a part.
     Share,
-    /// It adds nothing itself, because it serves rows of this table.
+    /// The row adds nothing itself, because it serves rows of this table.
     With(Table),
     /// None: it is the cluster's own bookkeeping.
     Exempt,
@@ -185,7 +185,8 @@ declare! {
     Waypoint = 0x15: Escaped(Key), With(Table::KvChange), Free, Released, [];
     /// `revision, number of its first change` -> a deletion that is not carried out yet (`pending.rs`).
     Deletion = 0x16: Internal, Exempt, Free, Released, [];
-    /// The same and a `key` that was written again before the deletion reached it -> the deleted version.
+    /// `key of a deletion, key` -> the deleted version, if the key was written again before the deletion
+    /// reached it.
     DeletedKey = 0x17: Internal, With(Table::KvChange), Free, Released, [];
     /// Sessions (`session/`).
     Session = 0x20: Session, Sessions, Free, Changed, [];
@@ -256,7 +257,8 @@ declare! {
     Removals = 0x4c: Internal, Share, Free, Kept, [];
     /// `deadline, kind, key` of timers.
     Timer = 0x50: Internal, Exempt, Name("prefix"), Changed, [];
-    /// The same for timers of age that were due while a restore held them (`machine/restore/holds.rs`).
+    /// Like [`Table::Timer`], for timers of age that were due while a restore held them
+    /// (`machine/restore/holds.rs`).
     HeldTimer = 0x51: Internal, Exempt, Name("prefix"), Kept, [];
     /// `number` -> a request with a UUID and its outcome, in each window's eviction order.
     Request = 0x60: Internal, Share, Name("group"), Kept, [];
@@ -331,7 +333,8 @@ declare! {
     View = 0xa8: Internal, With(Table::Definition), Both("query"), Kept, [];
     /// `view, encoded key` -> a row as JSON.
     ViewData = 0xa9: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
-    /// The same for a commit of several parts, until it is folded; an empty row is a deletion.
+    /// Like [`Table::ViewData`], for a commit of several parts until it is folded. An empty row is a
+    /// deletion.
     ViewOverlay = 0xaa: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];
     /// `view, number of the last change` -> a chunk of its changelog (`sql/view_log.rs`).
     ViewLog = 0xab: Internal, ById(Size::Rows(1)), Both("query"), Kept, [];

@@ -149,7 +149,8 @@ impl View {
     /// As [`View::scan_visible`], for the newest versions in a part of the keyspace.
     pub(crate) fn visible_currents(
         &self,
-        (kind, keyspace): (Kind, Keyspace),
+        kind: Kind,
+        keyspace: Keyspace,
         range: &KeyRange,
     ) -> impl Iterator<Item = Result<(Bytes, Current), StoreError>> + use<'_> {
         let table = Key::of(Table::Current).u8(keyspace.byte());
@@ -291,7 +292,7 @@ impl View {
             page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
             request.key = page.next_key;
         }
-        for row in keyspace::changes(reader, Keyspace::User, (base.next(), 0), upto) {
+        for row in keyspace::changes(reader, Keyspace::User, base.next(), 0, upto) {
             let row = row?;
             update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
         }

@@ -25,7 +25,7 @@ use crate::core::{
     budget::{Budget, ReleaseBudget},
     request_id::{RequestKey, Requester, Requests},
     rows::{
-        applied::Applied,
+        applied::{Applied, EffectCounts},
         block::StoredEvent,
         effect::End,
         head::{self, Counters, Head, KvHead},
@@ -108,6 +108,22 @@ pub(crate) struct WriteBuffer<'a> {
     unit: Unit,
 }
 
+/// The state from which a run starts, besides the rows.
+#[derive(Default)]
+pub(crate) struct RunStart {
+    pub(crate) head: Head,
+    pub(crate) counters: Counters,
+    pub(crate) requests: Requests,
+}
+
+impl RunStart {
+    /// Loads the start of a run that is never stored. It omits the index of remembered requests.
+    pub(crate) fn without_requests(reader: &dyn Reader) -> Result<Self, StoreError> {
+        let (head, counters) = head::load(reader)?;
+        Ok(Self { head, counters, requests: Requests::default() })
+    }
+}
+
 /// The result of a run.
 pub(crate) struct Finished {
     /// The batch to commit.
@@ -135,7 +151,7 @@ struct Unit {
     notices: u64,
     time_offset: quorate_types::Duration,
     counters: Counters,
-    effects: [usize; 6],
+    effects: EffectCounts,
     /// The rows that changed in the newest revision of each counter; none before the first change.
     touched: [Touched; 2],
 }
@@ -152,9 +168,9 @@ impl<'a> WriteBuffer<'a> {
         store: &'a dyn Reader,
         config: &'a MachineConfig,
         observer: &'static dyn Observer,
-        (head, counters): (Head, Counters),
-        requests: Requests,
+        start: RunStart,
     ) -> Self {
+        let RunStart { head, counters, requests } = start;
         Self {
             requests,
             budget: Budget::new(config.limits),
@@ -221,7 +237,7 @@ impl<'a> WriteBuffer<'a> {
         self.pending = None;
         self.has_freed = false;
         self.overlay.mark();
-        self.unit.effects = self.effects();
+        self.unit.effects = self.applied.effect_counts();
         let unit = &mut self.unit;
         let head = &self.head;
         unit.requests.clear();
@@ -239,8 +255,7 @@ impl<'a> WriteBuffer<'a> {
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
     pub(crate) fn rollback(&mut self) {
-        let mut effects = self.unit.effects.into_iter().zip(self.effects());
-        assert!(effects.all(|(before, now)| before <= now), "earlier effects are never removed");
+        self.applied.truncate_effects(self.unit.effects);
         self.overlay.undo();
         self.pending = None;
         for (key, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
@@ -254,13 +269,6 @@ impl<'a> WriteBuffer<'a> {
         self.head.position = self.unit.position;
         self.head.notices = self.unit.notices;
         self.counters = self.unit.counters;
-        let [outcomes, parked, changes, events, sessions, deletions] = self.unit.effects;
-        self.applied.outcomes.truncate(outcomes);
-        self.applied.parked.truncate(parked);
-        self.applied.changes.truncate(changes);
-        self.applied.events.truncate(events);
-        self.applied.sessions.truncate(sessions);
-        self.applied.deletions.truncate(deletions);
         self.unit.touched = Default::default();
         self.timers_from = self.unit.timers_from;
         self.requests.oldest.clear();
@@ -297,7 +305,7 @@ impl<'a> WriteBuffer<'a> {
         if command_bytes <= SHARED_COMMAND_BYTES_MAX {
             return;
         }
-        let changes = &mut self.applied.changes[self.unit.effects[2]..];
+        let changes = &mut self.applied.changes[self.unit.effects.changes..];
         let parts: Vec<&mut Bytes> =
             changes.iter_mut().map(|change| &mut change.kv.value).collect();
         if parts.iter().map(|part| part.len()).sum::<usize>() < command_bytes / 2 {
@@ -305,18 +313,6 @@ impl<'a> WriteBuffer<'a> {
                 *part = Bytes::copy_from_slice(part);
             }
         }
-    }
-
-    fn effects(&self) -> [usize; 6] {
-        let applied = &self.applied;
-        [
-            applied.outcomes.len(),
-            applied.parked.len(),
-            applied.changes.len(),
-            applied.events.len(),
-            applied.sessions.len(),
-            applied.deletions.len(),
-        ]
     }
 
     /// Ends the run.

@@ -28,18 +28,25 @@ const COUNTED_SHARES_MAX: u64 = 3;
 pub(crate) enum Use {
     /// Audited commands are refused, unless they delete or end something.
     Full = 1,
-    /// So is whatever adds data, and what can end something again and again without that.
+    /// Commands that add data are refused too, as are those that can end something repeatedly.
     Overdrawn = 2,
 }
 
-/// The share and its used part, in bytes; `None` if the namespace has no quota of bytes.
-fn balance(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<(u64, u64)> {
+/// A namespace's share of the audit log and its used part, in bytes.
+struct Balance {
+    share: u64,
+    used: u64,
+}
+
+/// The balance at the entry's time; `None` if the namespace has no quota of bytes.
+fn balance(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<Balance> {
     let share =
         Some(row.share_bytes()).filter(|quota| *quota > 0)?.max(buffer.config.shares.audit_bytes);
     let elapsed_ms = buffer.now.as_millis().saturating_sub(row.audited_ms);
     let refilled = u128::from(share) * u128::from(elapsed_ms) / REFILL_MS;
     let counted = row.audit_bytes.min(share.saturating_mul(COUNTED_SHARES_MAX));
-    Some((share, counted.saturating_sub(refilled.try_into().unwrap_or(u64::MAX))))
+    let used = counted.saturating_sub(refilled.try_into().unwrap_or(u64::MAX));
+    Some(Balance { share, used })
 }
 
 /// The refusal for a namespace that has used this much.
@@ -52,7 +59,7 @@ pub(crate) fn refusal_at(
     if row.audit_bytes == 0 {
         return None;
     }
-    let (share, used) = balance(buffer, row)?;
+    let Balance { share, used } = balance(buffer, row)?;
     let excess = used.checked_sub(share.saturating_mul(limit as u64))?;
     let minutes = u128::from(excess) * REFILL_MS / u128::from(share) / 60_000 + 1;
     let name = String::from_utf8_lossy(name);
@@ -72,8 +79,11 @@ fn charged<'a>(
     home: &'a str,
     object: &'a str,
 ) -> Result<Option<(&'a [u8], NamespaceRow)>, StoreError> {
+    if home.is_empty() {
+        return Ok(None);
+    }
     let names = namespace_of(Kind::Lock, object.as_bytes()).into_iter().chain([home.as_bytes()]);
-    for name in names.filter(|_| !home.is_empty()) {
+    for name in names {
         if let Some(row) = NamespaceRow::load(buffer, name)? {
             return Ok(Some((name, row)));
         }
@@ -99,11 +109,12 @@ pub(crate) fn check_pace(buffer: &WriteBuffer<'_>) -> Result<(), Error> {
 /// Counts an event of a user of `home`.
 pub(crate) fn charge(
     buffer: &mut WriteBuffer<'_>,
-    (home, object): (&str, &str),
+    home: &str,
+    object: &str,
     bytes: u64,
 ) -> Result<(), StoreError> {
     if let Some((name, mut row)) = charged(buffer, home, object)?
-        && let Some((_, used)) = balance(buffer, &row)
+        && let Some(Balance { used, .. }) = balance(buffer, &row)
     {
         row.audit_bytes = used + bytes;
         row.audited_ms = buffer.now.as_millis();

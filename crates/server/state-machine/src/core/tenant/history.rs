@@ -36,7 +36,8 @@ pub(crate) fn exceeded(
 /// Adds replaced bytes in a part of the keyspace.
 pub(crate) fn add(
     buffer: &mut WriteBuffer<'_>,
-    (name, row): (&[u8], &mut NamespaceRow),
+    name: &[u8],
+    row: &mut NamespaceRow,
     keyspace: Keyspace,
     bytes: u64,
 ) {
@@ -56,7 +57,7 @@ pub(crate) fn add(
     }
 }
 
-/// Handles the timer.
+/// Handles the timer that [`add`] has set: compacts the versions that were replaced until then.
 pub(crate) fn compact(
     buffer: &mut WriteBuffer<'_>,
     key: &[u8],
@@ -71,7 +72,7 @@ pub(crate) fn compact(
     if core::mem::take(&mut history.is_due) {
         let through = Revision::new(history.older_through).min(buffer.head.revision_of(keyspace));
         buffer.head.compact(keyspace, through.max(buffer.head.compact_revision_of(keyspace)));
-        add(buffer, (name, &mut row), keyspace, 0);
+        add(buffer, name, &mut row, keyspace, 0);
         buffer.save(namespace_key(name), &row);
     }
     Ok(())

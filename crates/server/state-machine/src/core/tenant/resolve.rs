@@ -156,7 +156,7 @@ impl View {
         Ok(UserRow::named(self.reader().as_ref(), user)?.and_then(password))
     }
 
-    /// The same for the user with this id.
+    /// Like [`View::password_by_name`], for the user with this id.
     pub fn password_by_id(&self, user: u64) -> Result<Option<(Actor, PasswordHash)>, StoreError> {
         Ok(UserRow::load(self.reader().as_ref(), user)?.and_then(password))
     }

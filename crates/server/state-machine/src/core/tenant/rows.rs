@@ -22,7 +22,7 @@ pub(crate) const ADMIN: &str = "admin";
 /// The quota of bytes while none is set, and its part for all but events (decision 70).
 const BYTES_DEFAULTS: (u64, u64) = (1 << 40, 1 << 30);
 
-/// The same for the writes per second.
+/// The quota of writes per second while none is set, and its part for all but events.
 const WRITES_DEFAULTS: (u64, u64) = (100_000, 2_000);
 
 /// A user with its credentials.
@@ -118,10 +118,10 @@ pub(crate) struct NamespaceRow {
     /// The smallest number from 1 that no other namespace had at its creation.
     #[prost(uint32, tag = "1")]
     pub(crate) number: u32,
-    /// Its bytes and writes are absent until they are set. [`Self::quotas`] has them all.
+    /// The quotas as they were set. [`Self::quotas`] adds the defaults of bytes and writes.
     #[prost(message, required, tag = "2")]
     pub(crate) chosen: Quotas,
-    /// Its bytes are only those of data.
+    /// The usage without overhead. [`Self::total`] adds that.
     #[prost(message, required, tag = "3")]
     pub(crate) usage: Usage,
     /// While older data is counted: `usage` has only the rows before this key.
@@ -141,7 +141,7 @@ pub(crate) struct NamespaceRow {
     /// Paused queries resume once this many bytes are free; 0 if none waits (`sql/quota.rs`).
     #[prost(uint64, tag = "22")]
     pub(crate) awaited_bytes: u64,
-    /// The same for the quota of all but events.
+    /// Like `awaited_bytes`, for the quota of all but events.
     #[prost(uint64, tag = "23")]
     pub(crate) awaited_non_event_bytes: u64,
 }
@@ -255,11 +255,11 @@ impl NamespaceRow {
 /// One of the two quotas of bytes of a namespace, with its usage.
 #[derive(Clone, Copy, Debug)]
 pub struct ByteQuota {
-    /// Its field in [`Quotas`].
+    /// The name of the quota's field in [`Quotas`].
     pub name: &'static str,
     /// The bytes that count against it.
     pub used: u64,
-    /// Its bytes; 0 is unlimited.
+    /// The quota in bytes; 0 is unlimited.
     pub limit: u64,
 }
 

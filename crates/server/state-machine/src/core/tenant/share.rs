@@ -40,7 +40,7 @@ pub(crate) enum Shared {
     Removals = 4,
     /// The number of erasures that are not done.
     RunningErasures = 5,
-    /// When it may cause the next purge.
+    /// When the namespace may cause the next purge.
     Purges = 6,
     /// A queue of the numbers of older notices.
     Notices = 7,
@@ -162,7 +162,7 @@ pub(crate) fn existing_namespace<'a>(
     Ok(NamespaceRow::containing(reader, name)?.map(|(namespace, _)| namespace))
 }
 
-/// The namespace that a name other than a lock's is in if that exists.
+/// The part of a name before its first slash, whether or not that namespace exists. Not for locks.
 pub(crate) fn prefix_namespace(name: &str) -> Option<&str> {
     namespace_of(Kind::Cluster, name.as_bytes()).map(|namespace| &name[..namespace.len()])
 }
@@ -197,7 +197,8 @@ pub(crate) fn admits_deletion(
 pub(crate) fn check_share<'a>(
     buffer: &WriteBuffer<'_>,
     name: &str,
-    (what, limit): (&str, usize),
+    what: &str,
+    limit: usize,
     sizes: impl Iterator<Item = (&'a str, usize)>,
 ) -> Result<(), Error> {
     let Some(namespace) = existing_namespace(buffer, name)? else { return Ok(()) };
@@ -230,18 +231,20 @@ pub(crate) fn check_share<'a>(
     Err(quota_exceeded(namespace, what, limit as u64, message).into())
 }
 
-/// The same for a limit of one object, such as a topic, that other namespaces were granted too. It does
-/// not apply to the object's own namespace.
+/// Like [`check_share`], for a limit of one object, such as a service, that other namespaces were
+/// granted too. The check does not apply to the object's own namespace.
 pub(crate) fn check_share_of<'a>(
     buffer: &WriteBuffer<'_>,
-    (object, name): (&str, &str),
-    limit: (&str, usize),
+    object: &str,
+    name: &str,
+    what: &str,
+    limit: usize,
     names: impl Iterator<Item = &'a str>,
 ) -> Result<(), Error> {
     if prefix_namespace(object) == prefix_namespace(name) {
         return Ok(());
     }
-    check_share(buffer, name, limit, names.map(|name| (name, 1)))
+    check_share(buffer, name, what, limit, names.map(|name| (name, 1)))
 }
 
 /// Compares each queue with its rows, and each count with the namespaces of the rows in `counted`.

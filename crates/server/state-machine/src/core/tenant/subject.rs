@@ -37,7 +37,7 @@ pub struct IssuerRow {
     /// Enters the user ids of its subjects, so that no tenant can search for a subject with another's id.
     #[prost(fixed64, tag = "2")]
     pub salt: u64,
-    /// Its creation.
+    /// The number of the entry that created the issuer.
     #[prost(uint64, tag = "3")]
     pub created: u64,
     /// The last change after which its tokens had to be verified again.
@@ -67,7 +67,7 @@ impl IssuerRow {
         Issuer { keys_time: (self.keys_ms != 0).then(|| changed.to_timestamp()), ..self.issuer }
     }
 
-    /// Whether it still accepts what a node has verified.
+    /// Whether the issuer still accepts what a node has verified.
     fn accepts(&self, jwt: &JwtIdentity) -> bool {
         if jwt.outlives_token {
             return jwt.issuer_epoch >= self.created;
@@ -101,7 +101,8 @@ pub(crate) fn is_whole_prefix(prefix: &str) -> bool {
 pub(crate) fn rights_of_caller(
     reader: &dyn Reader,
     head: &Head,
-    (actor, jwt): (Actor, Option<&JwtIdentity>),
+    actor: Actor,
+    jwt: Option<&JwtIdentity>,
 ) -> Result<Rights, StoreError> {
     match jwt {
         Some(jwt) => rights_of_jwt(reader, head, Arc::new(jwt.clone())),
@@ -208,9 +209,10 @@ impl View {
     /// The rights of the caller of a command or of a persistent query.
     pub fn rights_of_caller(
         &self,
-        caller: (Actor, Option<&JwtIdentity>),
+        actor: Actor,
+        jwt: Option<&JwtIdentity>,
     ) -> Result<Rights, StoreError> {
-        rights_of_caller(self.reader().as_ref(), &self.head()?, caller)
+        rights_of_caller(self.reader().as_ref(), &self.head()?, actor, jwt)
     }
 
     /// The rights of a JWT that a node has verified.

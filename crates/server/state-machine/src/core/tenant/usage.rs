@@ -9,8 +9,7 @@ use crate::core::{
     error::Error,
     rows::{
         effect::Keyspace,
-        head::HISTORIES,
-        sizes::{Growth, Overhead, REPLACED_BYTES},
+        sizes::{Growth, HistoryGrowth, Overhead, REPLACED_BYTES},
         tables::miscounted,
         write_buffer::{WriteBuffer, text},
     },
@@ -35,7 +34,8 @@ impl WriteBuffer<'_> {
     /// Reports that a counted row has changed its size; `None` is a missing row.
     pub(crate) fn account(
         &mut self,
-        (kind, name): (Kind, &[u8]),
+        kind: Kind,
+        name: &[u8],
         row: &[u8],
         before: Option<u64>,
         after: Option<u64>,
@@ -49,8 +49,7 @@ impl WriteBuffer<'_> {
         }
         let growth = self.growth.entry(namespace.to_vec()).or_default();
         growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
-        growth.has_version[usize::from(kind == Kind::Key)] |=
-            before.is_none() && kind != Kind::Stream;
+        growth.history(kind).has_new_version |= before.is_none() && kind != Kind::Stream;
         if kind == Kind::Key {
             growth.keys += i64::from(after.is_some()) - i64::from(before.is_some());
         }
@@ -62,7 +61,8 @@ impl WriteBuffer<'_> {
         &mut self,
         namespace: Option<&[u8]>,
         row: &[u8],
-        [before, after]: [Overhead; 2],
+        before: Overhead,
+        after: Overhead,
     ) -> Result<(), StoreError> {
         let Some(namespace) = namespace else { return Ok(()) };
         if before == after || !self.counts_overhead() || self.awaits_count(namespace, row)? {
@@ -97,8 +97,8 @@ impl WriteBuffer<'_> {
         {
             let bytes = u64::from(bytes) + REPLACED_BYTES;
             let growth = self.growth.entry(namespace.to_vec()).or_default();
-            growth.replaced[usize::from(kind == Kind::Key)] += bytes;
-            growth.has_version[usize::from(kind == Kind::Key)] |= is_put;
+            growth.history(kind).replaced_bytes += bytes;
+            growth.history(kind).has_new_version |= is_put;
         }
     }
 
@@ -108,7 +108,8 @@ impl WriteBuffer<'_> {
         if let Some(namespace) = namespace
             && self.counts_overhead()
         {
-            self.growth.entry(namespace.to_vec()).or_default().has_version[0] = true;
+            let growth = self.growth.entry(namespace.to_vec()).or_default();
+            growth.coordination_history.has_new_version = true;
         }
     }
 
@@ -133,44 +134,62 @@ pub(crate) fn settle_command(
     adds_events: bool,
 ) -> Result<Option<Refusal>, StoreError> {
     plant!(EventsTakeWholeQuota => let adds_events = false);
-    buffer.counting_error.take().map_or(Ok(()), Err)?;
+    if let Some(error) = buffer.counting_error.take() {
+        return Err(error);
+    }
     let mut exceeded = None;
     while let Some((name, growth)) = buffer.growth.pop_first() {
-        let Growth { bytes, keys, sessions, replaced, has_version, added, removed } = growth;
-        buffer.has_freed |= bytes < 0 || Overhead { events: 0, ..removed } != Overhead::NONE;
+        buffer.has_freed |=
+            growth.bytes < 0 || Overhead { events: 0, ..growth.removed } != Overhead::NONE;
         let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
         let before = row.total();
-        let usage = &mut row.usage;
-        for (what, used, growth) in [
-            ("bytes", &mut usage.bytes, bytes),
-            ("keys", &mut usage.keys, keys),
-            ("sessions", &mut usage.sessions, sessions),
-        ] {
-            *used = used.checked_add_signed(growth).ok_or_else(|| miscounted(what))?;
-        }
-        if added != removed {
-            row.overhead = Some(row.overhead.unwrap_or_default().plus(added).minus(removed));
-        }
+        add_growth(&mut row, &growth)?;
         if exceeded.is_none() && adds_events {
-            exceeded = check_reserve((&name, &row), before)?;
+            exceeded = check_reserve(&name, &row, before)?;
         }
         if exceeded.is_none() {
-            exceeded = check_growth(buffer, (&name, &row), before)?;
+            exceeded = check_growth(buffer, &name, &row, before)?;
         }
-        for (at, keyspace) in HISTORIES.into_iter().enumerate() {
-            let limit = history::exceeded(buffer, &mut row, keyspace);
-            if has_version[at]
-                && let Some(limit) = limit
-            {
-                exceeded.get_or_insert(history_exceeded(&text(&name)?, limit));
-            }
-            if replaced[at] > 0 {
-                history::add(buffer, (&name, &mut row), keyspace, replaced[at]);
-            }
-        }
+        let coordination_refusal =
+            settle_history(buffer, &name, &mut row, Keyspace::Locks, growth.coordination_history)?;
+        let kv_refusal =
+            settle_history(buffer, &name, &mut row, Keyspace::User, growth.kv_history)?;
+        exceeded = exceeded.or(coordination_refusal).or(kv_refusal);
         save_namespace(buffer, &name, &mut row);
     }
     Ok(exceeded)
+}
+
+/// Adds the changes of data, keys, sessions and overhead to a namespace's usage.
+fn add_growth(row: &mut NamespaceRow, growth: &Growth) -> Result<(), StoreError> {
+    let Growth { bytes, keys, sessions, added, removed, .. } = *growth;
+    let usage = &mut row.usage;
+    usage.bytes = usage.bytes.checked_add_signed(bytes).ok_or_else(|| miscounted("bytes"))?;
+    usage.keys = usage.keys.checked_add_signed(keys).ok_or_else(|| miscounted("keys"))?;
+    usage.sessions =
+        usage.sessions.checked_add_signed(sessions).ok_or_else(|| miscounted("sessions"))?;
+    if added != removed {
+        row.overhead = Some(row.overhead.unwrap_or_default().plus(added).minus(removed));
+    }
+    Ok(())
+}
+
+/// Adds replaced versions to a history. Returns the refusal of a new version if it was full before.
+fn settle_history(
+    buffer: &mut WriteBuffer<'_>,
+    name: &[u8],
+    row: &mut NamespaceRow,
+    keyspace: Keyspace,
+    growth: HistoryGrowth,
+) -> Result<Option<Refusal>, StoreError> {
+    let refusal = match history::exceeded(buffer, row, keyspace) {
+        Some(limit) if growth.has_new_version => Some(history_exceeded(&text(name)?, limit)),
+        _ => None,
+    };
+    if growth.replaced_bytes > 0 {
+        history::add(buffer, name, row, keyspace, growth.replaced_bytes);
+    }
+    Ok(refusal)
 }
 
 /// Refuses a tenant's change of state that replaces instances or the locks of shards, while the
@@ -196,7 +215,8 @@ fn history_exceeded(name: &str, limit: u64) -> Refusal {
 
 /// The refusal for events that have grown into the reserved part of a quota.
 fn check_reserve(
-    (name, row): (&[u8], &NamespaceRow),
+    name: &[u8],
+    row: &NamespaceRow,
     before: Usage,
 ) -> Result<Option<Refusal>, StoreError> {
     let mut both = row.byte_quotas().into_iter().zip(ByteQuota::both(row.quotas(), before));
@@ -221,7 +241,7 @@ fn check_reserve(
     Ok(Some(refusal.with("needed", used - old.used).with("reserved", reserved)))
 }
 
-/// What the quota with this name counts.
+/// The unit of the quota with this name, for messages.
 pub(crate) fn unit(quota: &str) -> &str {
     if quota == "non_event_bytes" { "bytes other than events" } else { quota }
 }
@@ -247,7 +267,8 @@ fn describe_overhead(usage: Usage, used: u64) -> String {
 /// The refusal for the first usage that has grown and is beyond its quota.
 fn check_growth(
     buffer: &WriteBuffer<'_>,
-    (name, row): (&[u8], &NamespaceRow),
+    name: &[u8],
+    row: &NamespaceRow,
     before: Usage,
 ) -> Result<Option<Refusal>, StoreError> {
     let after = row.total();
@@ -259,10 +280,10 @@ fn check_growth(
     ]);
     let found = all.find(|&(_, old, used, quota)| quota > 0 && used > old.max(quota));
     let Some((what, old, used, quota)) = found else {
-        let has_grown = after.bytes > before.bytes;
-        return Ok(
-            audit::refusal_at(audit::Use::Overdrawn, buffer, name, row).filter(|_| has_grown)
-        );
+        if after.bytes <= before.bytes {
+            return Ok(None);
+        }
+        return Ok(audit::refusal_at(audit::Use::Overdrawn, buffer, name, row));
     };
     let name = text(name)?;
     let is_detailed = what.ends_with("bytes");

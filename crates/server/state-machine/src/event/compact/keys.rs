@@ -96,7 +96,7 @@ fn latest(buffer: &WriteBuffer<'_>, key: &Key) -> Result<Option<u64>, StoreError
 }
 
 /// Processes the next event, which was appended at this log time.
-pub(super) fn pass(
+pub(super) fn mark_event(
     buffer: &mut WriteBuffer<'_>,
     row: &mut StreamRow,
     event: &StoredEvent,

@@ -51,16 +51,16 @@ fn advance(
     row: &mut StreamRow,
     limits: LimitsRow,
 ) -> Result<bool, StoreError> {
-    if !row.is_removing && !pass(buffer, row, limits)? && row.superseded_count < MARKS_MAX {
+    if !row.is_removing && !mark_events(buffer, row, limits)? && row.superseded_count < MARKS_MAX {
         return Ok(false);
     }
     row.is_removing = true;
     let mut report = RemovalReport::default();
     let stored = row.events_stored;
     // A tombstone must outlast the events that it supersedes, or their key would come back.
-    let is_done = remove(buffer, (name, row), &mut report, Mark::Superseded, limits)?
+    let is_done = remove(buffer, name, row, &mut report, Mark::Superseded, limits)?
         && (row.first_superseded > 0
-            || remove(buffer, (name, row), &mut report, Mark::Tombstone, limits)?);
+            || remove(buffer, name, row, &mut report, Mark::Tombstone, limits)?);
     report.finish(buffer)?;
     if row.events_stored < stored {
         removals::note(buffer, name, 0)?;
@@ -70,7 +70,7 @@ fn advance(
 }
 
 /// Processes events that are older than the lag. Returns whether none are left.
-fn pass(
+fn mark_events(
     buffer: &mut WriteBuffer<'_>,
     row: &mut StreamRow,
     limits: LimitsRow,
@@ -88,7 +88,7 @@ fn pass(
         let block = span.block(buffer)?;
         spend(buffer, block.stored_bytes());
         for event in block.events().filter(|event| event.version >= from) {
-            keys::pass(buffer, row, &event, span.time())?;
+            keys::mark_event(buffer, row, &event, span.time())?;
             spend(buffer, 0);
         }
         row.compacted = span.last;
@@ -99,7 +99,8 @@ fn pass(
 /// Removes the events whose marks are due, a block at a time. Returns whether none are left.
 fn remove(
     buffer: &mut WriteBuffer<'_>,
-    (name, row): (&str, &mut StreamRow),
+    name: &str,
+    row: &mut StreamRow,
     report: &mut RemovalReport,
     mark: Mark,
     limits: LimitsRow,

@@ -33,7 +33,7 @@ fn model(all: &[KeyValue], request: &RangeRequest) -> (Vec<KeyValue>, bool) {
 /// Reads the pages of a listing, and checks the size that it has announced.
 fn listed(view: &View, later: &View, request: &RangeRequest) -> RangeResponse {
     let listing =
-        view.list((request, None), |kv, value| kv.key.len() + value, &mut |_| Ok(())).unwrap();
+        view.list(request, None, |kv, value| kv.key.len() + value, &mut |_| Ok(())).unwrap();
     let pages = (0..listing.pages()).flat_map(|number| listing.page(later, number).unwrap());
     let kvs = Vec::from_iter(pages);
     let bytes = kvs.iter().map(|kv| (kv.key.len() + kv.value.len()) as u64).sum::<u64>();

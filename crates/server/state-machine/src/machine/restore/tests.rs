@@ -275,8 +275,7 @@ fn every_node_restores_the_same_rows_and_history_is_swept() {
         new.apply(put("k", &turn.to_string()));
     }
     let newest = old.machine.head().revision.max(old.machine.head().kv.revision);
-    let left_of =
-        |part| keyspace::changes(&*new.store, part, (Revision::new(1), 0), newest).count();
+    let left_of = |part| keyspace::changes(&*new.store, part, Revision::new(1), 0, newest).count();
     let left: usize = HISTORIES.map(left_of).iter().sum();
     let of_old = |row: &Row| Current::decode(&row.1).unwrap().id.revision <= newest;
     let range = Key::of(Table::Current).prefix();

@@ -83,7 +83,7 @@ pub fn summarize(
             summary.suffixes.push(last.slice(shared..));
             summary.hashes.push(hash);
             before = last;
-            read = read + weight;
+            read += weight;
         }
     }
     Ok(summary)

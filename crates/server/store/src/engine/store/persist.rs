@@ -104,7 +104,7 @@ impl Engine {
         self.save_retaining(manifest, tables, manifest.retained.clone(), releases)
     }
 
-    /// The same, with other retained checkpoints.
+    /// As [`Self::save`], with other retained checkpoints.
     pub(super) fn save_retaining(
         &self,
         manifest: &mut Manifest,
@@ -128,8 +128,11 @@ impl Engine {
 
     /// Rewrites the segments whose flaws hide no rows, while there is space. Returns whether it did.
     fn rewrite_flawed(&self, manifest: &mut Manifest, tables: &mut Tables) -> Result<bool> {
+        if !self.context.has_flaws() {
+            return Ok(false);
+        }
         let mut count = 0_u64;
-        for id in Vec::from_iter(tables.keys().copied().filter(|_| self.context.has_flaws())) {
+        for id in Vec::from_iter(tables.keys().copied()) {
             while self.space_for_merges(tables)? >= self.context.options.segment as u64
                 && tables.entry(id).or_default().rewrite(&self.context)?
             {
@@ -183,7 +186,7 @@ impl Engine {
                     let merged = tables.entry(id).or_default().merge(context, upper, budget);
                     let Some((work, gone)) = unless_damaged(merged)? else { break };
                     left = if gone { 0 } else { left.saturating_sub(work) };
-                    unsaved = unsaved + work;
+                    unsaved += work;
                     changed = true;
                     // Any persist may finish a merge of small new runs. That is no reason for another.
                     self.is_reclaiming.fetch_or(reclaims && (upper == 1 || !gone), Relaxed);

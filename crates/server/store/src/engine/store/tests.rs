@@ -18,8 +18,7 @@ pub(super) fn open(files: &MemoryFiles, options: EngineOptions) -> Engine {
 
 /// An engine with tiny options, in which the random keys of events are compressed.
 pub(super) fn tiny(files: &MemoryFiles) -> Engine {
-    let engine = open(files, EngineOptions::tiny());
-    engine
+    open(files, EngineOptions::tiny())
 }
 
 pub(super) fn key(table: u8, number: u64) -> Bytes {

@@ -51,9 +51,9 @@ pub(in crate::world) enum Answer {
 pub(in crate::world) enum Defects {
     /// None, and the members report nothing.
     Unreported,
-    /// Those of some processes, until the faults stop.
+    /// The loads of some processes, until the faults stop.
     Mended,
-    /// Those of some processes.
+    /// The loads of some processes.
     Lasting,
     /// Also those of this shard, in each process.
     Poisoned(u32),

@@ -136,7 +136,7 @@ impl Fleet {
     fn define(&mut self, if_not_exists: bool) -> Op {
         let environment = &mut self.environment;
         let second = Duration::from_secs(1).try_into().ok();
-        let of_loads = second.filter(|_| environment.defects != Defects::Unreported);
+        let of_loads = if environment.defects == Defects::Unreported { None } else { second };
         let mut span = |millis: &[u64]| Duration::from_millis(environment.one_of(millis));
         let set = ShardSet {
             name: SHARD_SET.to_owned(),

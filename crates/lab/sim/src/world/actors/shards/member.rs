@@ -338,7 +338,10 @@ impl Member {
     fn report(&mut self, environment: &mut Environment, model: &ShardModel) -> Result<(), Broken> {
         let loads = || self.reports_loads.then(|| self.machine.report_loads())?;
         let due = self.machine.report().or_else(loads);
-        let Some(report) = due.filter(|_| self.report_at <= environment.now) else { return Ok(()) };
+        let Some(report) = due else { return Ok(()) };
+        if environment.now < self.report_at {
+            return Ok(());
+        }
         let failed = report.failed.iter().map(|grant| FailedLoad {
             shard: grant.shard,
             fencing_token: grant.fencing_token,

@@ -177,9 +177,10 @@ impl Consumers {
 impl Host {
     /// Steps the coordinator until it has to save the group.
     fn work(&mut self, outbox: &mut Outbox, delivered: &mut Vec<(u64, GroupResponse)>) {
-        let Some(coordinator) = self.coordinator.as_mut().filter(|_| self.saving.is_none()) else {
+        if self.saving.is_some() {
             return;
-        };
+        }
+        let Some(coordinator) = self.coordinator.as_mut() else { return };
         if coordinator.deadline().is_some_and(|due| due <= outbox.now) {
             self.inbox.push_back((0, Input::Tick));
         }
@@ -203,7 +204,7 @@ impl Member {
         self.ticket = outbox.number();
         self.due = outbox.now.after(limit(outbox, 2_000));
         if outbox.fails(60) {
-            // It restarts, with or without leaving.
+            // The consumer restarts, with or without leaving.
             let former = self.identity.clone();
             self.identity.member_id = String::new();
             self.stage = Stage::Joining;

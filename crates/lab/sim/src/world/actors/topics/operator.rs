@@ -122,7 +122,8 @@ fn on_topics(outbox: &mut Outbox, model: &Topics) -> Op {
             Op::CreatePartitions(CreatePartitionsRequest { name, partitions, ..Default::default() })
         }
         4..28 => {
-            let limits = limits(outbox).filter(|_| name == TOPICS[1]);
+            let drawn = limits(outbox);
+            let limits = if name == TOPICS[1] { drawn } else { None };
             Op::CreateTopic(CreateTopicRequest {
                 name,
                 partitions,

@@ -42,10 +42,13 @@ impl Producer {
             (0..self.open.len()).for_each(|index| self.send(index, outbox));
         }
         if outbox.fails(600) {
-            // It restarts, and its open batches may or may not be appended.
+            // The producer restarts, and its open batches may or may not be appended.
             *self = Self::new(self.number);
         }
-        let Some(mut next) = self.next.filter(|_| outbox.fails(24)) else { return };
+        let Some(mut next) = self.next else { return };
+        if !outbox.fails(24) {
+            return;
+        }
         if next.first_sequence == 0 {
             self.target = outbox.partition();
         }

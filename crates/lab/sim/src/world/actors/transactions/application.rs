@@ -21,7 +21,7 @@ pub(in crate::world) const CALL_LIMIT: Duration = Duration::from_secs(3);
 const STATEMENT_LIMIT: Duration = Duration::from_millis(800);
 /// A program freezes before one in this many steps.
 const STEPS_PER_FREEZE: u64 = 25;
-/// It crashes before one in this many.
+/// A program crashes before one in this many steps.
 const STEPS_PER_CRASH: u64 = 40;
 /// One in this many messages is lost.
 const MESSAGES_PER_LOSS: u64 = 80;

@@ -160,7 +160,9 @@ impl Client {
         open.close(environment);
         let id = open.id;
         self.open = None;
-        self.session = self.session.filter(|_| !retire_session);
+        if retire_session {
+            self.session = None;
+        }
         ledger.client_ended(id, &outcome)?;
         if finished.is_empty() {
             return Ok(Next::Pause(environment.up_to(400)));

@@ -14,7 +14,7 @@ pub(in crate::world) struct Database {
     pub(super) resource: Resource,
     pub(in crate::world) is_mariadb: bool,
     pub(super) down_until: Instant,
-    /// Those that are open or prepared.
+    /// The branches that are open or prepared.
     pub(super) branches: BTreeMap<Xid, Branch>,
 }
 

@@ -19,7 +19,10 @@ impl Draw<'_> {
         let session = SessionId::new(self.session());
         let number = self.rng.below(3);
         let cluster = self.model.view().cluster_id().expect("memory is readable");
-        let Some(cluster) = cluster.filter(|_| session.value() > 0) else { return self.write() };
+        let Some(cluster) = cluster else { return self.write() };
+        if session.value() == 0 {
+            return self.write();
+        }
         let transaction_id = TransactionId { cluster, session, number }.to_string();
         let branches =
             vec![transaction::BranchId { transaction_id: transaction_id.clone(), number: 0 }];

@@ -6,11 +6,9 @@ use proptest::prelude::*;
 use crate::{
     Keyspace, MachineConfig,
     core::{
-        request_id::Requests,
         rows::{
-            head::{Counters, Head},
             tables::{Key, Table},
-            write_buffer::{WriteBuffer, timers::first_timer},
+            write_buffer::{RunStart, WriteBuffer, timers::first_timer},
         },
         timers::TimerKind,
     },
@@ -41,7 +39,7 @@ proptest! {
         };
         store.commit(batch(&below)).unwrap();
         let config = MachineConfig::default();
-        let mut buffer = WriteBuffer::new(&store, &config, &Areas, (Head::default(), Counters::default()), Requests::default());
+        let mut buffer = WriteBuffer::new(&store, &config, &Areas, RunStart::default());
         let write = |buffer: &mut WriteBuffer<'_>, rows: &Rows| {
             for (k, v) in rows {
                 match v {
@@ -83,13 +81,7 @@ proptest! {
 fn a_unit_shares_a_revision_and_a_key_that_changes_twice_takes_another() {
     let store = MapStore::default();
     let config = MachineConfig::default();
-    let mut buffer = WriteBuffer::new(
-        &store,
-        &config,
-        &Areas,
-        (Head::default(), Counters::default()),
-        Requests::default(),
-    );
+    let mut buffer = WriteBuffer::new(&store, &config, &Areas, RunStart::default());
     let keyspace = Keyspace::Locks;
     buffer.begin();
     assert_eq!(buffer.next_revision(keyspace), Revision::new(1));
@@ -123,13 +115,7 @@ fn a_row_is_listed_under_the_session_that_it_is_bound_to_now() {
         };
     let store = MapStore::default();
     let config = MachineConfig::default();
-    let mut buffer = WriteBuffer::new(
-        &store,
-        &config,
-        &Areas,
-        (Head::default(), Counters::default()),
-        Requests::default(),
-    );
+    let mut buffer = WriteBuffer::new(&store, &config, &Areas, RunStart::default());
     let (one, two) = (SessionId::new(1), SessionId::new(2));
     buffer.begin();
     for (key, session) in [("a", one), ("b", one), ("c", one), ("d", two)] {
@@ -154,13 +140,7 @@ fn a_row_is_listed_under_the_session_that_it_is_bound_to_now() {
 fn timers_fire_in_the_order_of_their_deadlines() {
     let store = MapStore::default();
     let config = MachineConfig::default();
-    let mut buffer = WriteBuffer::new(
-        &store,
-        &config,
-        &Areas,
-        (Head::default(), Counters::default()),
-        Requests::default(),
-    );
+    let mut buffer = WriteBuffer::new(&store, &config, &Areas, RunStart::default());
     let at = LogTime::from_millis;
     buffer.set_timer(at(20), TimerKind::LockWait, b"b");
     buffer.set_timer(at(10), TimerKind::EventAge, b"a");
@@ -180,8 +160,7 @@ fn timers_fire_in_the_order_of_their_deadlines() {
 #[test]
 fn a_single_row_reads_as_if_it_were_searched_each_time() {
     let (store, config) = (MapStore::default(), MachineConfig::default());
-    let state = (Head::default(), Counters::default());
-    let mut buffer = WriteBuffer::new(&store, &config, &Areas, state, Requests::default());
+    let mut buffer = WriteBuffer::new(&store, &config, &Areas, RunStart::default());
     let mut rng = Rng::new(1);
     buffer.begin();
     for step in 0..5_000_u64 {

@@ -1,0 +1,369 @@
+//! The state of a running SELECT, and the steps that feed its engine and encode its rows.
+//!
+//! Nothing here awaits. `interactive.rs` runs the steps on the pool, and sends their output.
+
+use std::collections::VecDeque;
+
+use prost::Message as _;
+use tokio::time::{Duration, Instant};
+
+use crate::{
+    sql::{resume::Delivery, show::response, views::PinnedRows},
+    sql_pool::Lease,
+};
+use quorate_persistent_query::{Batch, Item};
+use quorate_proto::{
+    command::v1::{Reason, Refusal, ViewChange},
+    event::v1::RecordedEvent,
+    refusal,
+    sql::v1::{self as pb, ExecuteResponse, execute_response::Part},
+};
+use quorate_sql::{
+    Change, ChangeKind, Column, Engine, Inspector, Limits, Pushed, Query, Row, RunError, write_row,
+};
+use quorate_types::LogTime;
+
+/// The approximate size of the rows in a response, in bytes; one row may exceed it.
+const RESPONSE_BYTES: usize = 64 << 10;
+
+/// The maximum size of a row as JSON, so that a response fits gRPC's usual limit of 4 MiB.
+const ROW_BYTES_MAX: usize = 3 << 20;
+
+/// A job yields its thread after this time.
+const TIME_SLICE: Duration = Duration::from_millis(10);
+
+/// The parts of a [`QueryState`] that the planner provides.
+#[derive(Debug)]
+pub(super) struct StateOptions {
+    /// The position of the last event so far.
+    pub(super) last: u64,
+    pub(super) include_late: bool,
+    pub(super) inspector: Inspector,
+    /// Set if the query is continuous.
+    pub(super) delivery: Option<Delivery>,
+    /// Set if the query ends, and reads materialized views.
+    pub(super) pinned: Option<PinnedRows>,
+}
+
+/// The part of a query that jobs work on.
+#[derive(Debug)]
+pub(super) struct QueryState {
+    pub(super) engine: Engine,
+    inspector: Inspector,
+    pub(super) delivery: Option<Delivery>,
+    columns: Vec<Column>,
+    /// As [`Query::keyless_join`].
+    keyless_join: Option<String>,
+    pub(super) lease: Lease,
+    pub(super) include_late: bool,
+    /// The last position that a query without EMIT CHANGES reads.
+    pub(super) end: Option<u64>,
+    /// The rest of the batch.
+    pub(super) batch: Batch,
+    /// The rows of materialized views, which a query that ends reads before its events.
+    pub(super) pinned: Option<PinnedRows>,
+    /// The rest of their page.
+    rows: VecDeque<(u64, ViewChange)>,
+    reads_events: bool,
+    reads_views: bool,
+    /// If it reads materialized views: the log time of its result, in milliseconds since 1970.
+    result_time: Option<u64>,
+    log_time: Option<i64>,
+    /// The end of the batch.
+    through: Option<u64>,
+    pub(super) caught_up: bool,
+    pub(super) position: u64,
+    finished: bool,
+    last_skipped: String,
+}
+
+/// The output of a job.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) rows: Vec<pb::Row>,
+    pub(super) late: Vec<RecordedEvent>,
+    bytes: usize,
+}
+
+/// What a query needs after a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JobResult {
+    Job,
+    Input,
+    End,
+}
+
+impl QueryState {
+    /// The state of a query that reads the events after `position`.
+    pub(super) fn new(
+        query: &Query,
+        lease: Lease,
+        memory_bytes: usize,
+        position: u64,
+        options: StateOptions,
+    ) -> Self {
+        let StateOptions { last, include_late, inspector, delivery, pinned } = options;
+        // Events count only as far as the views include them.
+        let last = pinned.as_ref().map_or(last, |pinned| pinned.position);
+        let reads_events = pinned.is_none() || !query.selections().is_empty();
+        Self {
+            engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
+                .paced(lease.pace()),
+            inspector,
+            delivery,
+            columns: query.columns().to_vec(),
+            keyless_join: query.keyless_join(),
+            lease,
+            include_late,
+            end: (!query.is_continuous()).then_some(last),
+            batch: Batch::default(),
+            result_time: pinned.as_ref().map(|pinned| pinned.log_time_ms),
+            pinned,
+            rows: VecDeque::new(),
+            reads_events,
+            reads_views: !query.views().is_empty(),
+            log_time: Some(i64::MIN),
+            through: None,
+            caught_up: false,
+            position: if reads_events { position } else { last },
+            finished: false,
+            last_skipped: String::new(),
+        }
+    }
+
+    pub(super) fn accept(&mut self, mut batch: Batch) -> Result<(), Refusal> {
+        if let Some(now) = batch.time_max
+            && self.end.is_none()
+        {
+            self.engine.limit_time(now);
+        }
+        if self.engine.is_future(self.engine.log_time()) {
+            let message = "log time was repaired, and the query has already followed it into the \
+                           future: start the query again";
+            return Err(refusal(Reason::QueryFailed, message));
+        }
+        let end = self.end.unwrap_or(u64::MAX);
+        batch.events.retain(|event| event.position <= end);
+        self.log_time = if self.end.is_none() { batch.log_time } else { None };
+        if let Some(time) = self.log_time
+            && self.reads_views
+        {
+            self.result_time = u64::try_from(time).ok();
+        }
+        self.through = Some(batch.position.min(end));
+        self.caught_up = batch.caught_up || batch.position >= end;
+        self.batch = batch;
+        Ok(())
+    }
+
+    /// Works until a response is full, the time is up, or the input is used up.
+    pub(super) fn step(&mut self, output: &mut Output) -> Result<JobResult, Refusal> {
+        let began = Instant::now();
+        while output.bytes < RESPONSE_BYTES {
+            if let Some(change) = self.engine.pop() {
+                let row = encode(&self.columns, &change)?;
+                output.bytes += size_of::<pb::Row>() + row.json.len();
+                if self.delivery.as_mut().map_or(Ok(true), |delivery| delivery.is_new(&row))? {
+                    output.rows.push(row);
+                }
+            } else if self.finished || (self.end.is_none() && self.engine.is_done()) {
+                self.delivery.as_ref().map_or(Ok(()), Delivery::has_caught_up)?;
+                return Ok(JobResult::End);
+            } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
+                self.engine.finish().map_err(failure)?;
+                self.finished = true;
+                self.pinned = None;
+            } else if self.push_next(output)? {
+                if began.elapsed() >= TIME_SLICE {
+                    break;
+                }
+            } else if let Some(through) = self.through.take() {
+                self.position = through;
+                self.has_read(through)?;
+            } else if let Some(time) = self.log_time {
+                if !self.engine.slide(time).map_err(failure)? {
+                    self.log_time = None;
+                    self.engine.advance(time).map_err(failure)?;
+                } else if began.elapsed() >= TIME_SLICE {
+                    break;
+                }
+            } else {
+                if self.caught_up
+                    && let Some(delivery) = &self.delivery
+                {
+                    delivery.has_caught_up()?;
+                }
+                return Ok(JobResult::Input);
+            }
+        }
+        Ok(JobResult::Job)
+    }
+
+    /// Passes the next input to the engine, or reads more rows. Returns false if the input is used up.
+    fn push_next(&mut self, output: &mut Output) -> Result<bool, Refusal> {
+        if let Some((view_id, row)) = self.rows.pop_front() {
+            self.push_change(view_id, &row)?;
+        } else if let Some(pinned) = &mut self.pinned {
+            match pinned.next_page()? {
+                Some(rows) => self.rows = rows,
+                None => {
+                    self.pinned = None;
+                    self.caught_up = !self.reads_events;
+                }
+            }
+        } else if !self.slide()? {
+            match self.batch.pop() {
+                Some(Item::Event(event)) => self.push(event, output)?,
+                Some(Item::Change(update)) => {
+                    self.push_change(update.view_id, &update.change)?;
+                    if let Some(delivery) = &mut self.delivery {
+                        delivery.has_pushed(update, self.engine.counts());
+                    }
+                }
+                None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Does a part of what log time causes before the next event. Returns false if nothing is left.
+    fn slide(&mut self) -> Result<bool, Refusal> {
+        if !self.engine.follows_log_time() {
+            return Ok(false);
+        }
+        let next = self.batch.events.front();
+        let Some(next) = next.map(|event| quorate_persistent_query::event(event, &[])) else {
+            return Ok(false);
+        };
+        let position = next.position;
+        let time = next.record_time;
+        self.has_read(position - 1)?;
+        self.engine.slide(time).map_err(failure)
+    }
+
+    fn push_change(&mut self, view_id: u64, change: &ViewChange) -> Result<(), Refusal> {
+        let ViewChange { position, before, after, .. } = change;
+        self.engine.push_view(view_id, *position, before, after).map_err(failure)
+    }
+
+    fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
+        let headers = quorate_persistent_query::headers(&event);
+        let seen = quorate_persistent_query::event(&event, &headers);
+        self.has_read(event.position - 1)?;
+        let delivery = self.delivery.as_ref();
+        if !delivery.is_some_and(|delivery| delivery.was_read(event.position)) {
+            self.inspector.inspect(&seen);
+        }
+        let sends_late = self.include_late
+            && delivery.is_none_or(|delivery| delivery.is_new_late(event.position));
+        let pushed =
+            self.engine.push(&seen).map_err(|error| match self.inspector.advice(seen.stream) {
+                Some(advice) if matches!(error, RunError::InvalidEvent { .. }) => {
+                    Refusal { message: format!("{error}; {advice}"), ..failure(error) }
+                }
+                _ => failure(error),
+            })?;
+        self.position = event.position;
+        match pushed {
+            Pushed::Late if sends_late => {
+                output.bytes += size_of::<RecordedEvent>() + event.encoded_len();
+                output.late.push(event);
+            }
+            Pushed::Skipped(reason) => {
+                self.last_skipped = format!("position {}: {reason:.500}", event.position);
+            }
+            Pushed::Ignored | Pushed::Accepted | Pushed::Late => {}
+        }
+        Ok(())
+    }
+
+    fn has_read(&mut self, position: u64) -> Result<(), Refusal> {
+        let events = self.engine.counts().events;
+        self.delivery.as_mut().map_or(Ok(()), |delivery| delivery.has_read(position, events))
+    }
+
+    /// The response with the next part. Its token covers all rows so far, so those rows must be
+    /// sent first.
+    pub(super) fn respond(&mut self, part: Part) -> ExecuteResponse {
+        let last_late = match &part {
+            Part::Late(late) => late.events.last().map(|event| event.position),
+            _ => None,
+        };
+        let resume_token =
+            self.delivery.as_mut().map(|delivery| delivery.token(last_late)).unwrap_or_default();
+        ExecuteResponse { resume_token: resume_token.into(), ..response(part) }
+    }
+
+    /// The progress, with the new notes.
+    pub(super) fn report(&mut self, has_read_all: bool) -> ExecuteResponse {
+        let notes = self.inspector.take_notes(has_read_all);
+        ExecuteResponse { notes, ..self.respond(Part::Progress(self.progress())) }
+    }
+
+    /// Names the likely cause of a lack of memory, or of too much work.
+    pub(super) fn with_cause(&self, mut refusal: Refusal) -> Refusal {
+        if let Some(join) = self.keyless_join.as_ref()
+            && refusal.reason() == Reason::QueryLimit
+        {
+            refusal.message += &format!("; {join}");
+        }
+        refusal
+    }
+
+    pub(super) fn count_memory(&mut self) -> Result<(), Refusal> {
+        let Batch { events, changes, .. } = &self.batch;
+        let rows = self.rows.iter().map(|(_, row)| row);
+        let rows = rows.chain(changes.iter().map(|update| &update.change));
+        let input = events.iter().map(RecordedEvent::encoded_len).sum::<usize>()
+            + events.capacity() * size_of::<RecordedEvent>()
+            + rows.map(|row| size_of::<ViewChange>() + row.encoded_len()).sum::<usize>();
+        self.lease.set_memory(self.engine.memory_bytes() + self.engine.plan_bytes() + input)
+    }
+
+    pub(super) fn progress(&self) -> pb::Progress {
+        let mut progress =
+            quorate_persistent_query::progress(&self.engine, self.position, self.caught_up);
+        self.delivery.iter().for_each(|delivery| delivery.complete(&mut progress));
+        let log_time = self.result_time.map(|time| LogTime::from_millis(time).to_timestamp());
+        pb::Progress { last_skipped: self.last_skipped.clone(), log_time, ..progress }
+    }
+}
+
+fn encode(columns: &[Column], change: &Change<Row>) -> Result<pb::Row, Refusal> {
+    let mut json = Vec::new();
+    write_row(columns, &change.row, &mut json, ROW_BYTES_MAX);
+    if json.len() > ROW_BYTES_MAX {
+        let message = "a row of the result has more than 3 MiB: select fewer or shorter columns";
+        return Err(refusal(Reason::QueryLimit, message).with("limit", ROW_BYTES_MAX));
+    }
+    let kind = match change.kind {
+        ChangeKind::Insert => pb::ChangeKind::Insert,
+        ChangeKind::UpdateBefore => pb::ChangeKind::UpdateBefore,
+        ChangeKind::UpdateAfter => pb::ChangeKind::UpdateAfter,
+        ChangeKind::Delete => pb::ChangeKind::Delete,
+    };
+    Ok(pb::Row { kind: kind.into(), json: String::from_utf8(json).expect("JSON is UTF-8") })
+}
+
+fn failure(error: RunError) -> Refusal {
+    let message = error.to_string();
+    match error {
+        RunError::StateLimit { limit } | RunError::MemoryLimit { limit } => {
+            let message = format!(
+                "the query needs more than {limit} bytes of memory: use a window or a filter, or \
+                 raise --sql-query-memory"
+            );
+            refusal(Reason::QueryLimit, message).with("limit", limit)
+        }
+        RunError::WorkLimit { limit } => refusal(Reason::QueryLimit, message).with("limit", limit),
+        RunError::InvalidEvent { position, .. } => {
+            let message =
+                format!("{message}; a source WITH ('on-error' = 'skip') skips such events");
+            refusal(Reason::QueryFailed, message).with("position", position)
+        }
+        RunError::Evaluation { position, .. } => {
+            refusal(Reason::QueryFailed, message).with("position", position)
+        }
+        RunError::Interrupted | RunError::Checkpoint(_) => refusal(Reason::QueryFailed, message),
+    }
+}
