@@ -85,6 +85,10 @@ fn every_command_and_timer_takes_effect_in_the_logs_of_each_level() {
         let features = recording(level).features().expect("the logs can be applied");
         let mut missing = missing(level, &features[&level]);
         missing.retain(|name| !RARE_TIMERS.contains(name));
+        if level == FIRST_LEVEL {
+            // No cluster is raised to the level at which it begins.
+            missing.retain(|name| *name != "raise_state_format");
+        }
         assert_eq!(missing, [""; 0], "{}", advice(level));
     }
 }
