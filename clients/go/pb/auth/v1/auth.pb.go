@@ -709,21 +709,19 @@ func (x *ScramVerifier) GetServerKey_512() []byte {
 // The limits of a namespace; 0 is unlimited. They never refuse a deletion or a renewal.
 type Quotas struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB,
-	// or 1 GiB at feature level 1.
+	// The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB.
 	Bytes *uint64 `protobuf:"varint,1,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
 	// The number of its keys. Default: 100,000.
 	Keys *uint64 `protobuf:"varint,2,opt,name=keys,proto3,oneof" json:"keys,omitempty"`
 	// The number of sessions of its users. Default: 1,000.
 	Sessions *uint64 `protobuf:"varint,3,opt,name=sessions,proto3,oneof" json:"sessions,omitempty"`
-	// The puts, events and other writes that each node accepts per second. Default: 100,000, or
-	// 2,000 at feature level 1.
+	// The puts, events and other writes that each node accepts per second. Default: 100,000.
 	WritesPerSecond *uint64 `protobuf:"varint,4,opt,name=writes_per_second,json=writesPerSecond,proto3,oneof" json:"writes_per_second,omitempty"`
 	// The part of `bytes` that all but events may take. Default: 1 GiB until `bytes` is set, and then no
-	// limit of its own. From feature level 2 on.
+	// limit of its own.
 	NonEventBytes *uint64 `protobuf:"varint,5,opt,name=non_event_bytes,json=nonEventBytes,proto3,oneof" json:"non_event_bytes,omitempty"`
 	// The part of `writes_per_second` that all but events may take. Default: 2,000 until
-	// `writes_per_second` is set, and then no limit of its own. From feature level 2 on.
+	// `writes_per_second` is set, and then no limit of its own.
 	NonEventWritesPerSecond *uint64 `protobuf:"varint,6,opt,name=non_event_writes_per_second,json=nonEventWritesPerSecond,proto3,oneof" json:"non_event_writes_per_second,omitempty"`
 	unknownFields           protoimpl.UnknownFields
 	sizeCache               protoimpl.SizeCache
@@ -811,9 +809,9 @@ type Usage struct {
 	// Sessions.
 	Sessions uint64 `protobuf:"varint,3,opt,name=sessions,proto3" json:"sessions,omitempty"`
 	// The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
-	// consumer groups, checkpoints, the names of deleted streams and more. 0 below feature level 2.
+	// consumer groups, checkpoints, the names of deleted streams and more.
 	OverheadBytes uint64 `protobuf:"varint,4,opt,name=overhead_bytes,json=overheadBytes,proto3" json:"overhead_bytes,omitempty"`
-	// The part of `bytes` that events take. The rest counts against `non_event_bytes`. 0 below feature level 2.
+	// The part of `bytes` that events take. The rest counts against `non_event_bytes`.
 	EventBytes    uint64 `protobuf:"varint,5,opt,name=event_bytes,json=eventBytes,proto3" json:"event_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1589,7 +1589,7 @@ type Member struct {
 	Priority uint32 `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`
 	// The member whose vote it takes; 0 if none.
 	Replaces uint64 `protobuf:"varint,8,opt,name=replaces,proto3" json:"replaces,omitempty"`
-	// The URL at which it last served etcd's API; empty if it does not, or below feature level 2.
+	// The URL at which it last served etcd's API; empty if it does not.
 	EtcdUrl       string `protobuf:"bytes,9,opt,name=etcd_url,json=etcdUrl,proto3" json:"etcd_url,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3398,7 +3398,7 @@ func (x *SnapshotEnd) GetBytes() uint64 {
 	return 0
 }
 
-// The contents of a snapshot file, as reported by `quorate cluster snapshot save` and `verify`.
+// The contents of a snapshot file, as reported by `quorate backup save` and `verify`.
 type SnapshotSummary struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The state in the snapshot.
@@ -3539,7 +3539,7 @@ type RestoreReport struct {
 	Position uint64 `protobuf:"varint,4,opt,name=position,proto3" json:"position,omitempty"`
 	// When the new cluster applied its first command; unset before that.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
-	// Whether the restore has raised the backup from feature level 1.
+	// Whether the restore has raised the backup from feature level 1. Only release 0.2 did that.
 	RaisedLevel bool `protobuf:"varint,6,opt,name=raised_level,json=raisedLevel,proto3" json:"raised_level,omitempty"`
 	// The longest TTL among the backup's holders of locks, leaderships and shards; zero without any.
 	LongestTtl *durationpb.Duration `protobuf:"bytes,7,opt,name=longest_ttl,json=longestTtl,proto3" json:"longest_ttl,omitempty"`
@@ -3948,7 +3948,7 @@ func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
 // The response to a GetRestoreRequest.
 type GetRestoreResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unset if the cluster was founded empty, or restored at feature level 1.
+	// Unset if the cluster was founded empty.
 	Restore       *RestoreReport `protobuf:"bytes,1,opt,name=restore,proto3" json:"restore,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

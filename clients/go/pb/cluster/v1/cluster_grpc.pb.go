@@ -107,7 +107,7 @@ type ClusterServiceClient interface {
 	// Describes the restore that has founded this cluster, and what it still holds back.
 	GetRestore(ctx context.Context, in *GetRestoreRequest, opts ...grpc.CallOption) (*GetRestoreResponse, error)
 	// Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
-	// a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+	// a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
 	ReleaseRestore(ctx context.Context, in *ReleaseRestoreRequest, opts ...grpc.CallOption) (*ReleaseRestoreResponse, error)
 	// Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
 	// were wrong. Afterwards reported times are correct again and timeouts run at full speed. The
@@ -407,7 +407,7 @@ type ClusterServiceServer interface {
 	// Describes the restore that has founded this cluster, and what it still holds back.
 	GetRestore(context.Context, *GetRestoreRequest) (*GetRestoreResponse, error)
 	// Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
-	// a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+	// a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
 	ReleaseRestore(context.Context, *ReleaseRestoreRequest) (*ReleaseRestoreResponse, error)
 	// Repairs log time that is ahead of the nodes' clocks, which happens if the clocks of a majority
 	// were wrong. Afterwards reported times are correct again and timeouts run at full speed. The

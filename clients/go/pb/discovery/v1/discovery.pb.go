@@ -1033,7 +1033,7 @@ type DeregisterRequest struct {
 	// Acts only on this registration; 0 acts on any.
 	RegistrationId uint64 `protobuf:"varint,4,opt,name=registration_id,json=registrationId,proto3" json:"registration_id,omitempty"`
 	// Removes no instance, but the record that the service has lost its last one, which ends that problem.
-	// `instance_id` must be empty. Succeeds also without such a record. From feature level 2 on.
+	// `instance_id` must be empty. Succeeds also without such a record.
 	ForgetService bool `protobuf:"varint,5,opt,name=forget_service,json=forgetService,proto3" json:"forget_service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -729,7 +729,7 @@ type AppendRequest struct {
 	// Appends only while this lock is held with this token; otherwise FAILED_PRECONDITION.
 	RequireLock *v1.HeldLock `protobuf:"bytes,8,opt,name=require_lock,json=requireLock,proto3" json:"require_lock,omitempty"`
 	// For copies of the records of Kafka's clients: an event's data, key, headers, metadata and tags may have
-	// 3 MiB together, and the first three have no limits of their own. Needs feature level 2.
+	// 3 MiB together, and the first three have no limits of their own.
 	RecordLimits  bool `protobuf:"varint,9,opt,name=record_limits,json=recordLimits,proto3" json:"record_limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1043,14 +1043,14 @@ type ReadRequest struct {
 	// at the events that were recorded with the wrong clocks.
 	FromTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=from_time,json=fromTime,proto3" json:"from_time,omitempty"`
 	// Returns only events with this key. Keys have no index, so the node reads all events that `filters`
-	// select. A node of release 0.1 ignores this field: compare the keys too.
+	// select.
 	Key []byte `protobuf:"bytes,8,opt,name=key,proto3,oneof" json:"key,omitempty"`
 	// Sets `through` in each response, and also responds while no event matches. A reader can then end
-	// a long search, and continue it later. A node of release 0.1 ignores this field.
+	// a long search, and continue it later.
 	ReportProgress bool `protobuf:"varint,9,opt,name=report_progress,json=reportProgress,proto3" json:"report_progress,omitempty"`
 	// To resume one stream: the position of the last event received, whose version is next to `from`.
 	// If the stream was erased since, its versions belong to other events, and the read fails with
-	// STREAM_NOT_FOUND. 0 is not checked. A node of release 0.1 ignores this field.
+	// STREAM_NOT_FOUND. 0 is not checked.
 	LastPosition  uint64 `protobuf:"varint,10,opt,name=last_position,json=lastPosition,proto3" json:"last_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1775,7 +1775,7 @@ type StreamLimits struct {
 	MaxBytes *uint64 `protobuf:"varint,3,opt,name=max_bytes,json=maxBytes,proto3,oneof" json:"max_bytes,omitempty"`
 	// Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
 	// key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
-	// last event, stay. It excludes `max_count`, and below feature level 2 also `max_bytes`. In
+	// last event, stay. It excludes `max_count`. In
 	// SetStreamLimits, unset keeps it.
 	Compact *bool `protobuf:"varint,4,opt,name=compact,proto3,oneof" json:"compact,omitempty"`
 	// How old the later event must be, in log time; default 10 minutes. In SetStreamLimits as `max_age`.
@@ -1869,7 +1869,7 @@ type ListStreamsResponse struct {
 	LastPosition uint64 `protobuf:"varint,3,opt,name=last_position,json=lastPosition,proto3" json:"last_position,omitempty"`
 	// When streams with the request's prefix last lost events. It can include more streams: all that share
 	// the prefix up to its last `/`, or up to the first `-` after that. Absent if the prefix has neither,
-	// if the caller may not read all those streams, and below feature level 2.
+	// or if the caller may not read all those streams.
 	Removals      *Removals `protobuf:"bytes,4,opt,name=removals,proto3" json:"removals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3403,7 +3403,7 @@ type Erasure struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// When it was done.
 	EndTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
-	// The log index at which it was done; 0 before that, and below feature level 2.
+	// The log index at which it was done; 0 before that, or if it was done below feature level 2.
 	EndIndex uint64 `protobuf:"varint,9,opt,name=end_index,json=endIndex,proto3" json:"end_index,omitempty"`
 	// The archives that still have the data. An erasure neither changes them nor waits for them.
 	Archives      []*ArchivedCopy `protobuf:"bytes,10,rep,name=archives,proto3" json:"archives,omitempty"`

@@ -499,7 +499,7 @@ type DescribeResponse struct {
 	Progress *Progress `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`
 	// The consumers that hold events, or received one at most an hour before the group's last
 	// delivery; ordered by name. A group remembers its last 1,000 consumers since its creation or its
-	// last seek. Empty below feature level 2.
+	// last seek.
 	Consumers     []*Consumer `protobuf:"bytes,2,rep,name=consumers,proto3" json:"consumers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -203,8 +203,7 @@ func (KvEvent_Kind) EnumDescriptor() ([]byte, []int) {
 // A version of a key.
 type KeyValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB. At feature
-	// level 1, a key has at most 8 KiB.
+	// The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB.
 	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// The value; at most 1.5 MiB.
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
@@ -1513,8 +1512,7 @@ type RequestOp_DeleteRange struct {
 type RequestOp_Txn struct {
 	// Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
 	// are shorter than 128 by the longest list of each transaction around it. All levels together
-	// have about 250,000 comparisons and operations by default (--buffer-memory). At feature level 1,
-	// a transaction that writes has at most 16 levels and 1,024 of them.
+	// have about 250,000 comparisons and operations by default (--buffer-memory).
 	Txn *TxnRequest `protobuf:"bytes,4,opt,name=txn,proto3,oneof"`
 }
 
@@ -2421,7 +2419,6 @@ func (x *GetRetentionResponse) GetCompactRevision() uint64 {
 }
 
 // How much one deletion or transaction may count, compare, write or delete, and one lease may hold.
-// At feature level 1 that is 10,000 deleted or leased keys, 20,000 other keys, and 4 MiB.
 type WriteLimits struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of keys, from 1,024 to 16,777,216. A new cluster has 1,048,576.

@@ -61,7 +61,7 @@ type KvServiceClient interface {
 	PutStream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PutStreamRequest, PutStreamResponse], error)
 	// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
 	// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
-	// The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
+	// The response may have up to 4 GiB, as that to a whole range.
 	DeleteRange(ctx context.Context, in *DeleteRangeRequest, opts ...grpc.CallOption) (*DeleteRangeResponse, error)
 	// Evaluates comparisons and executes one of two lists of operations, atomically and in one
 	// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
@@ -78,7 +78,7 @@ type KvServiceClient interface {
 	SetRetention(ctx context.Context, in *SetRetentionRequest, opts ...grpc.CallOption) (*SetRetentionResponse, error)
 	// Returns that setting, and how much history there is.
 	GetRetention(ctx context.Context, in *GetRetentionRequest, opts ...grpc.CallOption) (*GetRetentionResponse, error)
-	// Sets how much one deletion, transaction or lease may cover. It needs feature level 2.
+	// Sets how much one deletion, transaction or lease may cover.
 	SetWriteLimits(ctx context.Context, in *SetWriteLimitsRequest, opts ...grpc.CallOption) (*SetWriteLimitsResponse, error)
 	// Returns that setting.
 	GetWriteLimits(ctx context.Context, in *GetWriteLimitsRequest, opts ...grpc.CallOption) (*GetWriteLimitsResponse, error)
@@ -253,7 +253,7 @@ type KvServiceServer interface {
 	PutStream(grpc.BidiStreamingServer[PutStreamRequest, PutStreamResponse]) error
 	// Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
 	// INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
-	// The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
+	// The response may have up to 4 GiB, as that to a whole range.
 	DeleteRange(context.Context, *DeleteRangeRequest) (*DeleteRangeResponse, error)
 	// Evaluates comparisons and executes one of two lists of operations, atomically and in one
 	// revision. INVALID_ARGUMENT if it writes a key twice or has more than 128 operations.
@@ -270,7 +270,7 @@ type KvServiceServer interface {
 	SetRetention(context.Context, *SetRetentionRequest) (*SetRetentionResponse, error)
 	// Returns that setting, and how much history there is.
 	GetRetention(context.Context, *GetRetentionRequest) (*GetRetentionResponse, error)
-	// Sets how much one deletion, transaction or lease may cover. It needs feature level 2.
+	// Sets how much one deletion, transaction or lease may cover.
 	SetWriteLimits(context.Context, *SetWriteLimitsRequest) (*SetWriteLimitsResponse, error)
 	// Returns that setting.
 	GetWriteLimits(context.Context, *GetWriteLimitsRequest) (*GetWriteLimitsResponse, error)

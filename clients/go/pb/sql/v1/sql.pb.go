@@ -1461,7 +1461,7 @@ type Definition struct {
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	// For a persistent query: the CREATE statements of the temporary sources and views that it reads.
 	Temporaries []string `protobuf:"bytes,8,rep,name=temporaries,proto3" json:"temporaries,omitempty"`
-	// For a persistent query or materialized view: the version of SQL's semantics that it keeps. 0 means 1.
+	// For a persistent query or materialized view: the version of SQL's semantics that created it. 0 means 1.
 	Semantics uint32 `protobuf:"varint,9,opt,name=semantics,proto3" json:"semantics,omitempty"`
 	// For a materialized view: the columns of its key, in order. With none, it has at most one row.
 	Key           []string `protobuf:"bytes,10,rep,name=key,proto3" json:"key,omitempty"`

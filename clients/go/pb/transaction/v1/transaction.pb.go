@@ -155,7 +155,7 @@ func (Verdict) EnumDescriptor() ([]byte, []int) {
 type ResolverState int32
 
 const (
-	// Not determined, as by a node of release 0.1.
+	// Not determined.
 	ResolverState_RESOLVER_STATE_UNSPECIFIED ResolverState = 0
 	// A resolver has reported within the last 60 seconds. Each reports at least every 30 seconds.
 	ResolverState_RESOLVER_STATE_ACTIVE ResolverState = 1

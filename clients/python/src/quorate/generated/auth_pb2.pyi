@@ -370,24 +370,20 @@ class Quotas(google.protobuf.message.Message):
     NON_EVENT_BYTES_FIELD_NUMBER: builtins.int
     NON_EVENT_WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
     bytes: builtins.int
-    """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB,
-    or 1 GiB at feature level 1.
-    """
+    """The bytes of all that it stores, such as keys, events, consumer groups and checkpoints. Default: 1 TiB."""
     keys: builtins.int
     """The number of its keys. Default: 100,000."""
     sessions: builtins.int
     """The number of sessions of its users. Default: 1,000."""
     writes_per_second: builtins.int
-    """The puts, events and other writes that each node accepts per second. Default: 100,000, or
-    2,000 at feature level 1.
-    """
+    """The puts, events and other writes that each node accepts per second. Default: 100,000."""
     non_event_bytes: builtins.int
     """The part of `bytes` that all but events may take. Default: 1 GiB until `bytes` is set, and then no
-    limit of its own. From feature level 2 on.
+    limit of its own.
     """
     non_event_writes_per_second: builtins.int
     """The part of `writes_per_second` that all but events may take. Default: 2,000 until
-    `writes_per_second` is set, and then no limit of its own. From feature level 2 on.
+    `writes_per_second` is set, and then no limit of its own.
     """
     def __init__(
         self,
@@ -435,10 +431,10 @@ class Usage(google.protobuf.message.Message):
     """Sessions."""
     overhead_bytes: builtins.int
     """The part of `bytes` that is not the data of keys, events, documents, locks and instances: indexes,
-    consumer groups, checkpoints, the names of deleted streams and more. 0 below feature level 2.
+    consumer groups, checkpoints, the names of deleted streams and more.
     """
     event_bytes: builtins.int
-    """The part of `bytes` that events take. The rest counts against `non_event_bytes`. 0 below feature level 2."""
+    """The part of `bytes` that events take. The rest counts against `non_event_bytes`."""
     def __init__(
         self,
         *,

@@ -901,7 +901,7 @@ class Member(google.protobuf.message.Message):
     replaces: builtins.int
     """The member whose vote it takes; 0 if none."""
     etcd_url: builtins.str
-    """The URL at which it last served etcd's API; empty if it does not, or below feature level 2."""
+    """The URL at which it last served etcd's API; empty if it does not."""
     def __init__(
         self,
         *,
@@ -1640,7 +1640,7 @@ global___SnapshotEnd = SnapshotEnd
 
 @typing.final
 class SnapshotSummary(google.protobuf.message.Message):
-    """The contents of a snapshot file, as reported by `quorate cluster snapshot save` and `verify`."""
+    """The contents of a snapshot file, as reported by `quorate backup save` and `verify`."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -1725,7 +1725,7 @@ class RestoreReport(google.protobuf.message.Message):
     position: builtins.int
     """The position of the backup's last event. Later positions are used again."""
     raised_level: builtins.bool
-    """Whether the restore has raised the backup from feature level 1."""
+    """Whether the restore has raised the backup from feature level 1. Only release 0.2 did that."""
     user_count: builtins.int
     """The number of these users."""
     token_count: builtins.int
@@ -1899,7 +1899,7 @@ class GetRestoreResponse(google.protobuf.message.Message):
     RESTORE_FIELD_NUMBER: builtins.int
     @property
     def restore(self) -> global___RestoreReport:
-        """Unset if the cluster was founded empty, or restored at feature level 1."""
+        """Unset if the cluster was founded empty."""
 
     def __init__(
         self,

@@ -290,7 +290,7 @@ class ClusterServiceServicer(object):
 
     def ReleaseRestore(self, request, context):
         """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
-        a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+        a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -169,7 +169,7 @@ class ClusterServiceStub:
         quorate.generated.cluster_pb2.ReleaseRestoreResponse,
     ]
     """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
-    a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+    a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
     """
 
     RepairTime: grpc.UnaryUnaryMultiCallable[
@@ -334,7 +334,7 @@ class ClusterServiceAsyncStub:
         quorate.generated.cluster_pb2.ReleaseRestoreResponse,
     ]
     """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
-    a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+    a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
     """
 
     RepairTime: grpc.aio.UnaryUnaryMultiCallable[
@@ -537,7 +537,7 @@ class ClusterServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.cluster_pb2.ReleaseRestoreResponse, collections.abc.Awaitable[quorate.generated.cluster_pb2.ReleaseRestoreResponse]]:
         """Ends or changes what a restore holds back. Releasing what is not held changes nothing. It works on
-        a full disk, and needs feature level 2. INVALID_ARGUMENT for a new wait after the wait has ended.
+        a full disk. INVALID_ARGUMENT for a new wait after the wait has ended.
         """
 
     @abc.abstractmethod

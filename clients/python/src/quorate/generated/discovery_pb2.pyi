@@ -563,7 +563,7 @@ class DeregisterRequest(google.protobuf.message.Message):
     """Acts only on this registration; 0 acts on any."""
     forget_service: builtins.bool
     """Removes no instance, but the record that the service has lost its last one, which ends that problem.
-    `instance_id` must be empty. Succeeds also without such a record. From feature level 2 on.
+    `instance_id` must be empty. Succeeds also without such a record.
     """
     def __init__(
         self,

@@ -406,7 +406,7 @@ class AppendRequest(google.protobuf.message.Message):
     """Makes retries safe, even without event ids: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`."""
     record_limits: builtins.bool
     """For copies of the records of Kafka's clients: an event's data, key, headers, metadata and tags may have
-    3 MiB together, and the first three have no limits of their own. Needs feature level 2.
+    3 MiB together, and the first three have no limits of their own.
     """
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Event]:
@@ -539,16 +539,16 @@ class ReadRequest(google.protobuf.message.Message):
     """Reads from `from` down to the first retained event; with `from` 0, from the last one."""
     key: builtins.bytes
     """Returns only events with this key. Keys have no index, so the node reads all events that `filters`
-    select. A node of release 0.1 ignores this field: compare the keys too.
+    select.
     """
     report_progress: builtins.bool
     """Sets `through` in each response, and also responds while no event matches. A reader can then end
-    a long search, and continue it later. A node of release 0.1 ignores this field.
+    a long search, and continue it later.
     """
     last_position: builtins.int
     """To resume one stream: the position of the last event received, whose version is next to `from`.
     If the stream was erased since, its versions belong to other events, and the read fails with
-    STREAM_NOT_FOUND. 0 is not checked. A node of release 0.1 ignores this field.
+    STREAM_NOT_FOUND. 0 is not checked.
     """
     @property
     def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
@@ -891,7 +891,7 @@ class StreamLimits(google.protobuf.message.Message):
     compact: builtins.bool
     """Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
     key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
-    last event, stay. It excludes `max_count`, and below feature level 2 also `max_bytes`. In
+    last event, stay. It excludes `max_count`. In
     SetStreamLimits, unset keeps it.
     """
     @property
@@ -951,7 +951,7 @@ class ListStreamsResponse(google.protobuf.message.Message):
     def removals(self) -> global___Removals:
         """When streams with the request's prefix last lost events. It can include more streams: all that share
         the prefix up to its last `/`, or up to the first `-` after that. Absent if the prefix has neither,
-        if the caller may not read all those streams, and below feature level 2.
+        or if the caller may not read all those streams.
         """
 
     def __init__(
@@ -1604,7 +1604,7 @@ class Erasure(google.protobuf.message.Message):
     erases_name: builtins.bool
     """Whether it removes the stream's name too."""
     end_index: builtins.int
-    """The log index at which it was done; 0 before that, and below feature level 2."""
+    """The log index at which it was done; 0 before that, or if it was done below feature level 2."""
     @property
     def waiting_node_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
         """The members that have not purged their files yet."""

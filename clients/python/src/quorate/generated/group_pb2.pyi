@@ -269,7 +269,7 @@ class DescribeResponse(google.protobuf.message.Message):
     def consumers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Consumer]:
         """The consumers that hold events, or received one at most an hour before the group's last
         delivery; ordered by name. A group remembers its last 1,000 consumers since its creation or its
-        last seek. Empty below feature level 2.
+        last seek.
         """
 
     def __init__(

@@ -130,7 +130,7 @@ class CreateTopicRequest(google.protobuf.message.Message):
     name: builtins.str
     """Its name."""
     partitions: builtins.int
-    """The number of partitions; 1 to 1,024, or to 256 at feature level 1."""
+    """The number of partitions; 1 to 1,024."""
     request_id: builtins.str
     """Makes retries safe."""
     as_writer: builtins.bool

@@ -34,9 +34,7 @@ class KeyValue(google.protobuf.message.Message):
     SESSION_ID_FIELD_NUMBER: builtins.int
     LEASE_ID_FIELD_NUMBER: builtins.int
     key: builtins.bytes
-    """The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB. At feature
-    level 1, a key has at most 8 KiB.
-    """
+    """The key, which is not empty. Key and value together have at most 1.5 MiB and 8 KiB."""
     value: builtins.bytes
     """The value; at most 1.5 MiB."""
     create_revision: builtins.int
@@ -648,8 +646,7 @@ class RequestOp(google.protobuf.message.Message):
     def txn(self) -> global___TxnRequest:
         """Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
         are shorter than 128 by the longest list of each transaction around it. All levels together
-        have about 250,000 comparisons and operations by default (--buffer-memory). At feature level 1,
-        a transaction that writes has at most 16 levels and 1,024 of them.
+        have about 250,000 comparisons and operations by default (--buffer-memory).
         """
 
     def __init__(
@@ -1067,9 +1064,7 @@ global___GetRetentionResponse = GetRetentionResponse
 
 @typing.final
 class WriteLimits(google.protobuf.message.Message):
-    """How much one deletion or transaction may count, compare, write or delete, and one lease may hold.
-    At feature level 1 that is 10,000 deleted or leased keys, 20,000 other keys, and 4 MiB.
-    """
+    """How much one deletion or transaction may count, compare, write or delete, and one lease may hold."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 

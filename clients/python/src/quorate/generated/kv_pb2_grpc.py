@@ -139,7 +139,7 @@ class KvServiceServicer(object):
     def DeleteRange(self, request, context):
         """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
         INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
-        The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
+        The response may have up to 4 GiB, as that to a whole range.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -186,7 +186,7 @@ class KvServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetWriteLimits(self, request, context):
-        """Sets how much one deletion, transaction or lease may cover. It needs feature level 2.
+        """Sets how much one deletion, transaction or lease may cover.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

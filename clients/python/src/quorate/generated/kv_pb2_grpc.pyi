@@ -60,7 +60,7 @@ class KvServiceStub:
     ]
     """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
     INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
-    The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
+    The response may have up to 4 GiB, as that to a whole range.
     """
 
     Txn: grpc.UnaryUnaryMultiCallable[
@@ -105,7 +105,7 @@ class KvServiceStub:
         quorate.generated.kv_pb2.SetWriteLimitsRequest,
         quorate.generated.kv_pb2.SetWriteLimitsResponse,
     ]
-    """Sets how much one deletion, transaction or lease may cover. It needs feature level 2."""
+    """Sets how much one deletion, transaction or lease may cover."""
 
     GetWriteLimits: grpc.UnaryUnaryMultiCallable[
         quorate.generated.kv_pb2.GetWriteLimitsRequest,
@@ -163,7 +163,7 @@ class KvServiceAsyncStub:
     ]
     """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
     INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
-    The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
+    The response may have up to 4 GiB, as that to a whole range.
     """
 
     Txn: grpc.aio.UnaryUnaryMultiCallable[
@@ -208,7 +208,7 @@ class KvServiceAsyncStub:
         quorate.generated.kv_pb2.SetWriteLimitsRequest,
         quorate.generated.kv_pb2.SetWriteLimitsResponse,
     ]
-    """Sets how much one deletion, transaction or lease may cover. It needs feature level 2."""
+    """Sets how much one deletion, transaction or lease may cover."""
 
     GetWriteLimits: grpc.aio.UnaryUnaryMultiCallable[
         quorate.generated.kv_pb2.GetWriteLimitsRequest,
@@ -274,7 +274,7 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[quorate.generated.kv_pb2.DeleteRangeResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.DeleteRangeResponse]]:
         """Deletes one key or a range, in one revision. Deleting nothing succeeds and gets no revision.
         INVALID_ARGUMENT (TOO_LARGE) if the range exceeds the WriteLimits; nothing is deleted then.
-        The response may have up to 4 GiB, as that to a whole range; at feature level 1 only 2 MiB.
+        The response may have up to 4 GiB, as that to a whole range.
         """
 
     @abc.abstractmethod
@@ -331,7 +331,7 @@ class KvServiceServicer(metaclass=abc.ABCMeta):
         request: quorate.generated.kv_pb2.SetWriteLimitsRequest,
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.kv_pb2.SetWriteLimitsResponse, collections.abc.Awaitable[quorate.generated.kv_pb2.SetWriteLimitsResponse]]:
-        """Sets how much one deletion, transaction or lease may cover. It needs feature level 2."""
+        """Sets how much one deletion, transaction or lease may cover."""
 
     @abc.abstractmethod
     def GetWriteLimits(

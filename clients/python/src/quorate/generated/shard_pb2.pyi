@@ -24,7 +24,7 @@ DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
 @typing.final
 class ShardSet(google.protobuf.message.Message):
     """A set of shards and its settings. Responses have the defaults filled in, except for the two
-    settings of loads, which need feature level 2.
+    settings of loads.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -571,9 +571,7 @@ global___FailedLoad = FailedLoad
 
 @typing.final
 class ReportRequest(google.protobuf.message.Message):
-    """Reports steps of moves and results of loads; at most 256 in one request. Results need feature
-    level 2, so send them apart from steps, and drop them after FEATURE_LEVEL_TOO_LOW.
-    """
+    """Reports steps of moves and results of loads; at most 256 in one request."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -797,7 +795,7 @@ class ListResponse(google.protobuf.message.Message):
 
     @property
     def statuses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SetStatus]:
-        """The status of each of `sets`, in the same order. Release 0.1 sends none."""
+        """The status of each of `sets`, in the same order."""
 
     def __init__(
         self,

@@ -41,7 +41,7 @@ class ShardServiceStub(object):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
-    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    A member reports the result of each load. After a failure it keeps the
     grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
@@ -111,7 +111,7 @@ class ShardServiceServicer(object):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
-    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    A member reports the result of each load. After a failure it keeps the
     grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
@@ -247,7 +247,7 @@ class ShardService(object):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
-    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    A member reports the result of each load. After a failure it keeps the
     grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.

@@ -33,7 +33,7 @@ class ShardServiceStub:
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
-    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    A member reports the result of each load. After a failure it keeps the
     grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
@@ -116,7 +116,7 @@ class ShardServiceAsyncStub:
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
-    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    A member reports the result of each load. After a failure it keeps the
     grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.
@@ -198,7 +198,7 @@ class ShardServiceServicer(metaclass=abc.ABCMeta):
     next owner, with a larger token. Each of the two waits ends after `hand_over_timeout`; the second
     by breaking the lock.
 
-    From feature level 2 on, a member reports the result of each load. After a failure it keeps the
+    A member reports the result of each load. After a failure it keeps the
     grant and tries again, until the load succeeds or the shard is RELEASING for another member.
 
     All calls but Define and List fail with NOT_FOUND (SHARD_SET_NOT_FOUND) for an unknown set.

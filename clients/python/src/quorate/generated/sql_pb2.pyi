@@ -660,7 +660,7 @@ class Definition(google.protobuf.message.Message):
     id: builtins.int
     """Distinguishes it from earlier objects with this name."""
     semantics: builtins.int
-    """For a persistent query or materialized view: the version of SQL's semantics that it keeps. 0 means 1."""
+    """For a persistent query or materialized view: the version of SQL's semantics that created it. 0 means 1."""
     @property
     def columns(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Column]:
         """Its columns, in order."""

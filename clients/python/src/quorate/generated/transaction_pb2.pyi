@@ -97,7 +97,7 @@ class _ResolverState:
 class _ResolverStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ResolverState.ValueType], builtins.type):
     DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
     RESOLVER_STATE_UNSPECIFIED: _ResolverState.ValueType  # 0
-    """Not determined, as by a node of release 0.1."""
+    """Not determined."""
     RESOLVER_STATE_ACTIVE: _ResolverState.ValueType  # 1
     """A resolver has reported within the last 60 seconds. Each reports at least every 30 seconds."""
     RESOLVER_STATE_NEVER: _ResolverState.ValueType  # 2
@@ -111,7 +111,7 @@ class ResolverState(_ResolverState, metaclass=_ResolverStateEnumTypeWrapper):
     """
 
 RESOLVER_STATE_UNSPECIFIED: ResolverState.ValueType  # 0
-"""Not determined, as by a node of release 0.1."""
+"""Not determined."""
 RESOLVER_STATE_ACTIVE: ResolverState.ValueType  # 1
 """A resolver has reported within the last 60 seconds. Each reports at least every 30 seconds."""
 RESOLVER_STATE_NEVER: ResolverState.ValueType  # 2
