@@ -20,6 +20,20 @@ pub struct SqlError {
     pub message: String,
     /// The source or view that the catalog lacks, if that is the error.
     pub missing: Option<Box<str>>,
+    /// The kind of mistake, for callers that add advice of their own.
+    pub kind: SqlErrorKind,
+}
+
+/// The mistakes in a statement that callers distinguish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SqlErrorKind {
+    /// The input has no column of that name.
+    UnknownColumn,
+    /// An operator needs a time attribute, and was given none.
+    NeedsTimeAttribute,
+    /// Any other mistake.
+    Other,
 }
 
 impl SqlError {
@@ -29,13 +43,18 @@ impl SqlError {
             column: span.start.column as u32,
             message: message.into(),
             missing: None,
+            kind: SqlErrorKind::Other,
         }
+    }
+
+    pub(crate) fn needs_time_attribute(span: Span, message: impl Into<String>) -> Self {
+        Self { kind: SqlErrorKind::NeedsTimeAttribute, ..Self::at(span, message) }
     }
 
     /// Supplies the position if there is none: `sqlparser` has no span for some nodes.
     pub(crate) fn or_at(self, span: Span) -> Self {
         if self.line == 0 {
-            Self { missing: self.missing, ..Self::at(span, self.message) }
+            Self { missing: self.missing, kind: self.kind, ..Self::at(span, self.message) }
         } else {
             self
         }

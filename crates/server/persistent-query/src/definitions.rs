@@ -17,8 +17,8 @@ use quorate_proto::{
     sql::v1::{Definition, ListDefinitionsRequest, ObjectKind, Parameter},
 };
 use quorate_sql::{
-    Argument, Catalog, Column, Object, Pace, Query, SEMANTICS, SqlError, Statement, StoredView,
-    defined_by,
+    Argument, Catalog, Column, Object, Pace, Query, SEMANTICS, SqlError, SqlErrorKind, Statement,
+    StoredView, defined_by,
 };
 use quorate_state_machine::{MEMBERS_MAX, SQL_BYTES_MAX, View, catch_refusal, kind_name, validate};
 use quorate_store::StoreError;
@@ -414,7 +414,7 @@ pub fn stored_view(definition: &Definition) -> StoredView {
 /// An error that concerns the whole statement.
 #[must_use]
 pub const fn at_start(message: String) -> SqlError {
-    SqlError { line: 1, column: 1, message, missing: None }
+    SqlError { line: 1, column: 1, message, missing: None, kind: SqlErrorKind::Other }
 }
 
 /// The kind of an object in the protocol.

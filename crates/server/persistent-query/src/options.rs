@@ -1,7 +1,7 @@
 //! The options in `WITH (..)` of CREATE QUERY and RESUME QUERY.
 
 use quorate_proto::sql::v1::QueryOptions;
-use quorate_sql::{Limits, SqlError};
+use quorate_sql::{Limits, SqlError, SqlErrorKind};
 use quorate_types::parse_bytes;
 
 /// The highest 'max-state', in bytes: a full checkpoint passes through the log.
@@ -60,7 +60,8 @@ pub(crate) fn parse(
 pub(crate) fn error_at(sql: &str, key: &str, message: String) -> SqlError {
     let before = &sql[..sql.find(&format!("'{key}'")).unwrap_or(0)];
     let column = before.chars().rev().take_while(|&c| c != '\n').count() as u32 + 1;
-    SqlError { line: before.split('\n').count() as u32, column, message, missing: None }
+    let line = before.split('\n').count() as u32;
+    SqlError { line, column, message, missing: None, kind: SqlErrorKind::Other }
 }
 
 /// The limits of a query. Unless it is set, that of the memory grows with that of the state.

@@ -12,7 +12,7 @@ use super::relation::{Budget, Name, Relation, unknown};
 use super::scope::{Outer, Subplan};
 use super::select::{Nesting, Selected, limited, select};
 use super::{correlation, from, now, source};
-use crate::error::{Result, SqlError, fail};
+use crate::error::{Result, SqlError, SqlErrorKind, fail};
 use crate::expr::{Expr, position};
 use crate::lookup::StoredView;
 use crate::pace::Pace;
@@ -115,7 +115,7 @@ impl<'a> Binder<'a> {
         if continuous && plan.operators().any(|operator| is_unlimited(&operator.step)) {
             let message = "in a continuous query, ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in \
                 the WHERE of the next query, unless its order begins with a time attribute, ascending";
-            return fail(self.rank.unwrap_or(query.span), message);
+            return Err(SqlError::needs_time_attribute(self.rank.unwrap_or(query.span), message));
         }
         let definitions: Vec<_> =
             self.used.iter().filter_map(|(name, _)| self.definitions.get(name).cloned()).collect();
@@ -200,8 +200,9 @@ impl<'a> Binder<'a> {
             }
         });
         // Positions in the text of a definition mean nothing in this statement.
-        let relation = relation.map_err(|SqlError { message, missing, .. }| SqlError {
+        let relation = relation.map_err(|SqlError { message, missing, kind, .. }| SqlError {
             missing,
+            kind,
             ..SqlError::at(name.span, format!("in `{}`: {message}", name.value))
         })?;
         self.rank = self.rank.map(|_| name.span).or(rank);
@@ -403,6 +404,7 @@ fn out_of_reach(mut error: SqlError, outer: Option<&Outer<'_>>) -> SqlError {
     if let Some(name) =
         name.filter(|name| around.any(|level| level.input.knows(&[name.clone(), name.clone()])))
     {
+        error.kind = SqlErrorKind::Other;
         error.message = format!(
             "`{name}` of the enclosing query is not supported in FROM, WITH or a set operation of a \
             subquery; use it in the subquery's WHERE, or write a join"

@@ -6,7 +6,7 @@ use sqlparser::tokenizer::Span;
 use super::calls::is_proctime;
 use super::relation::{Budget, Name, Relation, check_time, check_width, constant, windowed};
 use super::scope::{INNER, Level, Scope};
-use crate::error::{Result, fail};
+use crate::error::{Result, SqlError, fail};
 use crate::expr::{Expr, common_type, position};
 use crate::parse::query::{Alias, Join, SetOperator, Windows};
 use crate::plan::{JoinKind, Plan, Step};
@@ -246,7 +246,8 @@ fn as_of(left: &Relation, ast: &ast::Expr, budget: &mut Budget) -> Result<Option
         return Ok(None);
     }
     let Some(time) = Scope::new(left, budget).bind(ast, Level::Columns)?.as_column() else {
-        return fail(position(ast), "expected a time attribute of the left side, or PROCTIME()");
+        let message = "expected a time attribute of the left side, or PROCTIME()";
+        return Err(SqlError::needs_time_attribute(position(ast), message));
     };
     check_time(&left.plan, time, "FOR SYSTEM_TIME AS OF", position(ast))?;
     Ok(left.plan.roles()[time].is_event_time().then_some(time))

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Span;
 use super::calls::arguments;
 use super::relation::{Budget, check_time, constant, unknown};
 use super::scope::{DEFERRED, Deferred, Found, Level, Over, Places, Scope, sort_key};
-use crate::error::{Result, fail, suggest};
+use crate::error::{Result, SqlError, fail, suggest};
 use crate::expr::{AGGREGATES, Expr, WINDOW_FUNCTIONS, common_type, position};
 use crate::plan::{Extent, OverCall, Plan, SortKey, Step, Unit};
 use crate::rewrite::build::intern;
@@ -368,7 +368,7 @@ fn analytic(
         }
         let message = "in a continuous query, OVER needs ORDER BY a time attribute, ascending, and ROWS or RANGE \
             that end at the current row; or else both bounds of a window in PARTITION BY";
-        return fail(span, message);
+        return Err(SqlError::needs_time_attribute(span, message));
     }
     Ok(plan.then(Step::Analytic { partition, order, extent, calls, limit: UNLIMITED, window_end }))
 }

@@ -14,7 +14,7 @@ use super::automaton::compile;
 use super::calls::name_of;
 use super::relation::{Budget, Name, Relation, check_width, timed, unknown};
 use super::scope::{Scope, sort_key};
-use crate::error::{Result, fail};
+use crate::error::{Result, SqlError, fail};
 use crate::expr::{self, AGGREGATES, Expr, ExprKind, position};
 use crate::parse::pattern::{AfterMatch, Recognize};
 use crate::plan::{Aggregation, Call, Fold, Pattern, Plan, Register, Skip, SortKey, Step};
@@ -110,7 +110,8 @@ fn order(input: &Relation, syntax: &Recognize) -> Result<(usize, Vec<SortKey>)> 
     let first = keys.remove(0);
     let span = position(&syntax.order[0].expr);
     if first.descending {
-        return fail(span, "expected the time attribute in ascending order");
+        let message = "expected the time attribute in ascending order";
+        return Err(SqlError::needs_time_attribute(span, message));
     }
     Ok((first.column, keys))
 }
@@ -507,7 +508,7 @@ fn starred(call: &Function) -> Option<&Ident> {
 fn arguments(call: &Function) -> Result<Vec<Option<&ast::Expr>>> {
     let refusal = |what: &str| {
         let message = format!("in MATCH_RECOGNIZE, {} does not support {what}", name_of(call));
-        crate::error::SqlError::at(call.name.span(), message)
+        SqlError::at(call.name.span(), message)
     };
     let FunctionArguments::List(list) = &call.args else { return Err(refusal("these arguments")) };
     if list.duplicate_treatment == Some(ast::DuplicateTreatment::Distinct) {

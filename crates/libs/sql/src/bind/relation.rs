@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 
-use crate::error::{Result, fail, suggest};
+use crate::error::{Result, SqlError, SqlErrorKind, fail, suggest};
 use crate::expr::{Expr, ExprKind, FROM_NUMBER, Input, Parameters};
 use crate::pace::Pace;
 use crate::parse::query::Alias;
@@ -255,7 +255,9 @@ pub(super) fn unknown<'a, T>(
         hint = format!("; expected one of `{}`{more}", candidates.join("`, `"));
     }
     hint.extend(metadata);
-    fail(name.span, format!("unknown {what} `{}`{hint}", name.value))
+    let message = format!("unknown {what} `{}`{hint}", name.value);
+    let kind = if what == "column" { SqlErrorKind::UnknownColumn } else { SqlErrorKind::Other };
+    Err(SqlError { kind, ..SqlError::at(name.span, message) })
 }
 
 /// How to declare the metadata of events that a name seems to mean.
@@ -318,7 +320,7 @@ pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -
             "{operator} needs a time attribute, which a filter on the current time does not keep; \
              filter afterwards, or compare with a column of the source that is PROCTIME()"
         );
-        return fail(span, message);
+        return Err(SqlError::needs_time_attribute(span, message));
     }
     if plan.updating {
         return fail(
@@ -335,7 +337,7 @@ pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -
     if plan.columns[time].ty.is_millis() && !plan.inputs.is_empty() {
         message += "; such a column becomes a plain timestamp after a computation, a regular join, GROUP BY or LEAD, and beside PROCTIME()";
     }
-    fail(span, message)
+    Err(SqlError::needs_time_attribute(span, message))
 }
 
 /// The value of an expression without columns, converted to `ty`.

@@ -12,7 +12,7 @@ use super::now::slide;
 use super::over::{numbered, overs};
 use super::relation::{Budget, Name, Relation, check_width, unknown};
 use super::scope::{Deferred, Level, Located, Outer, Scope, Subplan, place, relocate, sort_key};
-use crate::error::{Result, fail};
+use crate::error::{Result, SqlError, fail};
 use crate::expr::{Expr, position};
 use crate::parse::query::{Item, NamedWindow, Select};
 use crate::plan::{Frame, OverCall, SortKey, Step, Table};
@@ -249,7 +249,7 @@ pub(super) fn limited(
         if !budget.ends {
             let message = "in a continuous query, ORDER BY needs a LIMIT, unless it begins with a \
                 time attribute, ascending";
-            return fail(span, message);
+            return Err(SqlError::needs_time_attribute(span, message));
         }
         plan = numbered(plan, Vec::new(), table.order, UNLIMITED);
     }

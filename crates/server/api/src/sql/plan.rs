@@ -25,7 +25,7 @@ use quorate_proto::{
 };
 use quorate_replica::to_refusal;
 use quorate_sql::{
-    Catalog, Inspector, Object, Query, SqlError, Statement, is_read_only, is_stored,
+    Catalog, Inspector, Object, Query, SqlError, SqlErrorKind, Statement, is_read_only, is_stored,
 };
 use quorate_state_machine::{RequiredAccess, Requires, SQL_BYTES_MAX, View, definition_not_found};
 
@@ -205,16 +205,15 @@ impl Planner<'_> {
                 if self.definitions.offer_times(&self.inferred) {
                     continue;
                 }
-                let lacks_time = error.message.contains("time attribute");
                 if let Some(name) = self.inferred.first()
-                    && lacks_time
+                    && error.kind == SqlErrorKind::NeedsTimeAttribute
                 {
                     error.message += &format!(
                         "; the inferred `{name}` has none: add a WATERMARK to the CREATE SOURCE that \
                          DESCRIBE STREAM `{name}` prints"
                     );
                 }
-                if error.message.contains("unknown column") {
+                if error.kind == SqlErrorKind::UnknownColumn {
                     error.message += &show::replacement_hint(self.view, &self.request.sql)?;
                 }
                 return Err(self.refuse(error));
