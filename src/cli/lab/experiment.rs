@@ -299,7 +299,8 @@ fn read(file: &Input) -> Result<Experiment, Error> {
     let wrong = |what: String| Error::Usage(format!("{file}: {what}"));
     let text = file.text(FILE_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
     let name = file.path().file_stem().unwrap_or_default().to_string_lossy();
-    Experiment::parse(if file.is_stdin() { "stdin" } else { &name }, &text).map_err(wrong)
+    Experiment::parse(if file.is_stdin() { "stdin" } else { &name }, &text)
+        .map_err(|error| wrong(error.to_string()))
 }
 
 /// Breaks a text into lines. The first begins with the label, and the others are indented as far.

@@ -74,7 +74,7 @@ impl WebArgs {
 
 fn read_login(file: Input) -> Result<Login, Error> {
     let text = file.text(LOGIN_BYTES_MAX).map_err(|error| error.to_string());
-    let login = text.and_then(|text| text.parse());
+    let login = text.and_then(|text| text.parse::<Login>().map_err(|error| error.to_string()));
     login.map_err(|why| Error::Usage(format!("{file}: {why}")))
 }
 

@@ -144,23 +144,47 @@ impl Setup {
     }
 }
 
+/// Why the file of an experiment is invalid. The text is one line.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// The file is not TOML, or has the wrong fields.
+    #[error("line {line}: {message}")]
+    Toml {
+        /// The line, from 1.
+        line: usize,
+        /// What is wrong.
+        message: String,
+    },
+    /// The number of choices or the answer is out of range.
+    #[error("there must be 2 to 9 choices, and answer is an index from 0")]
+    Choices,
+    /// The scenario is invalid with the parameters of a variant.
+    #[error("[scenario] with [{table}]: {message}")]
+    Scenario {
+        /// The variant's table: `bug` or `fixed`.
+        table: &'static str,
+        /// What is wrong.
+        message: String,
+    },
+}
+
 impl Experiment {
     /// Reads the text of a file whose name without the extension is `stem`.
     ///
     /// # Errors
-    /// One line that says what is wrong, and where.
-    pub fn parse(stem: &str, text: &str) -> Result<Self, String> {
+    /// If the file is malformed, or its choices or its scenario are invalid.
+    pub fn parse(stem: &str, text: &str) -> Result<Self, ParseError> {
         let file: File = toml::from_str(text).map_err(|error| {
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             let line = before.filter(|&byte| byte == b'\n').count() + 1;
-            format!("line {line}: {}", one_line(error.message()))
+            ParseError::Toml { line, message: one_line(error.message()) }
         })?;
         if !(2..=9).contains(&file.choices.len()) || file.answer >= file.choices.len() {
-            return Err("there must be 2 to 9 choices, and answer is an index from 0".to_owned());
+            return Err(ParseError::Choices);
         }
-        let setup = |name, variant| {
+        let setup = |table, variant| {
             Setup::new(&file.scenario, variant)
-                .map_err(|error| format!("[scenario] with [{name}]: {}", one_line(&error)))
+                .map_err(|error| ParseError::Scenario { table, message: one_line(&error) })
         };
         let numbered = stem.split_once('-').filter(|(number, _)| number.parse::<u32>().is_ok());
         Ok(Self {

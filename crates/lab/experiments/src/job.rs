@@ -71,7 +71,7 @@ impl PlanText {
     fn parse(&self) -> Result<Plan, String> {
         let mut plan = Plan::read(self.plan.as_bytes()).map_err(|why| why.to_string())?;
         if let Some(bug) = self.bug.as_deref() {
-            plan.set_bug((bug != "none").then_some(bug))?;
+            plan.set_bug((bug != "none").then_some(bug)).map_err(|why| why.to_string())?;
         }
         Ok(plan)
     }

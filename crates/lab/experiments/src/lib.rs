@@ -15,7 +15,7 @@ mod tests;
 
 use std::sync::LazyLock;
 
-pub use experiment::{Experiment, Reference, Variant};
+pub use experiment::{Experiment, ParseError, Reference, Variant};
 
 /// The stem and the text of each file, in the order of the course.
 const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));

@@ -62,7 +62,7 @@ fn every_bug_fails_its_check_and_every_fix_passes_it() {
 fn edited(name: &str, old: &str, new: &str) -> Result<Experiment, String> {
     let source = &find(name).unwrap().source;
     assert!(source.contains(old), "{old}");
-    Experiment::parse(name, &source.replace(old, new))
+    Experiment::parse(name, &source.replace(old, new)).map_err(|error| error.to_string())
 }
 
 #[test]

@@ -31,6 +31,16 @@ pub struct Recording {
     pub draft: u32,
 }
 
+/// An entry whose replay differs from the recording.
+#[derive(Debug, thiserror::Error)]
+#[error("entry {index} of log {log} leads to {difference}: {step}")]
+pub struct ReplayError {
+    log: usize,
+    index: u64,
+    difference: String,
+    step: String,
+}
+
 /// Something that happens in a log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
@@ -99,8 +109,8 @@ impl Recording {
     /// Applies the logs.
     ///
     /// # Errors
-    /// A description of the first entry after which the state or an outcome is not the recorded one.
-    pub fn replay(&self) -> Result<(), String> {
+    /// The first entry after which the state or an outcome is not the recorded one.
+    pub fn replay(&self) -> Result<(), ReplayError> {
         for (number, log) in self.logs.iter().enumerate() {
             let mut member = Member::new(log.config());
             for (index, step) in (1..).zip(&log.steps) {
@@ -110,7 +120,7 @@ impl Recording {
                     Ok(_) if member.outcome_hash != step.outcome_hash => "another outcome".into(),
                     Ok(_) => continue,
                 };
-                return Err(format!("entry {index} of log {number} leads to {difference}: {step}"));
+                return Err(ReplayError { log: number, index, difference, step: step.to_string() });
             }
         }
         Ok(())

@@ -102,15 +102,26 @@ impl fmt::Debug for PageToken {
 #[derive(Clone)]
 pub struct Login(Digest);
 
-impl FromStr for Login {
-    type Err = String;
+/// Why a text is not a [`Login`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseLoginError {
+    /// The text has no colon, or has a control character.
+    #[error("expected one line USER:PASSWORD")]
+    Malformed,
+    /// The password is too short.
+    #[error("the password has fewer than {PASSWORD_CHARS_MIN} characters")]
+    ShortPassword,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Login {
+    type Err = ParseLoginError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let line = text.trim_end_matches(['\r', '\n']);
         let parts = if line.contains(char::is_control) { None } else { line.split_once(':') };
-        let (_, password) = parts.ok_or("expected one line USER:PASSWORD")?;
+        let (_, password) = parts.ok_or(ParseLoginError::Malformed)?;
         if password.chars().count() < PASSWORD_CHARS_MIN {
-            return Err(format!("the password has fewer than {PASSWORD_CHARS_MIN} characters"));
+            return Err(ParseLoginError::ShortPassword);
         }
         Ok(Self(digest(&SHA256, line.as_bytes())))
     }

@@ -19,6 +19,6 @@ mod sagas;
 mod server;
 mod viewer;
 
-pub use access::{Access, Login, PageToken};
+pub use access::{Access, Login, PageToken, ParseLoginError};
 pub use routes::Site;
 pub use server::{BindError, Listener, Server};

@@ -49,6 +49,11 @@ pub enum PlanError {
     },
 }
 
+/// No bug that can be planted has the name. The text lists the known names.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownBug(String);
+
 impl Plan {
     /// Reads JSON lines. A line that begins with `#` is a comment.
     ///
@@ -80,9 +85,9 @@ impl Plan {
     /// Plants the bug of this name in every run of the plan, or no bug.
     ///
     /// # Errors
-    /// A message with the known names.
-    pub fn set_bug(&mut self, name: Option<&str>) -> Result<(), String> {
-        name.map(Planted::named).transpose()?;
+    /// If the name is unknown.
+    pub fn set_bug(&mut self, name: Option<&str>) -> Result<(), UnknownBug> {
+        name.map(Planted::named).transpose().map_err(UnknownBug)?;
         self.settings.bug = name.map(str::to_owned);
         Ok(())
     }

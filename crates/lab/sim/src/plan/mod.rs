@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 pub use damage::episode as damage_episode;
 pub use draw::draw;
 pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER, Rot};
-pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
+pub use file::{PlanError, UnknownBug};
 
 use crate::workload::Planned;
 use quorate_replica::repair::RepairLimits;
