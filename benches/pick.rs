@@ -53,7 +53,7 @@ fn pick(criterion: &mut Criterion) {
             bencher.iter(|| {
                 // Time moves on, or estimates that decay would cost nothing.
                 now = now.after(Duration::from_micros(10));
-                let call = PickInfo { key: Some(rng.next_u64()), chance: rng.next_u64(), now };
+                let call = PickInfo { key: Some(rng.next_u64()), random: rng.next_u64(), now };
                 black_box(picker.pick(black_box(&ready), &call))
             });
         });

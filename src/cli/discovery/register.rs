@@ -129,7 +129,7 @@ pub(super) async fn register(context: &Context, args: RegisterArgs) -> Result<u8
     let drain = if is_out_of_service { Duration::ZERO } else { args.drain.unwrap_or(DRAIN) };
     let watchdog = start_watchdog(drain)?;
     let registration = discovery.register_guard(request).await?;
-    mention_maintenance(registration.answer());
+    mention_maintenance(registration.response());
     let ttl = ttl.unwrap_or(TTL_WITH_COMMAND);
     run_while_registered(registration, ttl, drain, watchdog, &args.command).await
 }

@@ -32,7 +32,7 @@ async fn a_replaced_registration_leaves_its_successor_alone_and_returns_when_tha
     let (first, second) = (register(&client, "host:1").await, register(&client, "host:2").await);
     let replaced = Some(Reason::InstanceReplaced);
     assert_eq!(first.drain().await.expect_err("not its own").reason(), replaced);
-    let id = first.answer().registration_id.to_string();
+    let id = first.response().registration_id.to_string();
     let deregister = ["service", "deregister", "web", "web-1", "--registration-id", &id];
     Cli::of(&cluster).fails(&deregister, 64 + 9).await;
     assert_eq!(first.deregister().await.expect_err("not its own").reason(), replaced);
@@ -49,7 +49,7 @@ async fn a_replaced_registration_leaves_its_successor_alone_and_returns_when_tha
     };
     let discovery = client.discovery();
     discovery.register_instance(dead.clone()).await.expect("registered");
-    let registration_id = second.answer().registration_id;
+    let registration_id = second.response().registration_id;
     let renewal = discovery.renew(RenewRequest { service, instance_id, registration_id }).await;
     assert_eq!(renewal.expect_err("not its own").reason(), replaced);
     eventually("the handle to notice", async || {

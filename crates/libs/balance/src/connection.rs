@@ -52,7 +52,7 @@ pub trait Connection: Send + Sync + 'static {
     /// The maximum number of concurrent calls, as far as known. If that many are in flight,
     /// further calls go to other endpoints, and only wait here if those are full too. Default:
     /// unlimited.
-    fn at_once_max(&self) -> usize {
+    fn concurrency_max(&self) -> usize {
         usize::MAX
     }
 
@@ -181,8 +181,8 @@ impl Connection for Established {
         Box::pin(Arc::clone(&self.calls).call(request))
     }
 
-    fn at_once_max(&self) -> usize {
-        self.calls.at_once_max()
+    fn concurrency_max(&self) -> usize {
+        self.calls.concurrency_max()
     }
 
     fn closed(&self) -> BoxFuture<Option<BoxError>> {

@@ -249,7 +249,7 @@ impl Calls {
     }
 
     /// The maximum number of concurrent calls; 0 while calls wait for a free stream.
-    pub(crate) fn at_once_max(&self) -> usize {
+    pub(crate) fn concurrency_max(&self) -> usize {
         if self.turn.available_permits() == 0 { 0 } else { self.streams_max.load(Relaxed) }
     }
 

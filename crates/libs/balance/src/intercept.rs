@@ -81,8 +81,8 @@ impl Connection for Intercepted {
         })
     }
 
-    fn at_once_max(&self) -> usize {
-        self.connection.at_once_max()
+    fn concurrency_max(&self) -> usize {
+        self.connection.concurrency_max()
     }
 
     fn closed(&self) -> BoxFuture<Option<BoxError>> {

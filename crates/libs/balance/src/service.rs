@@ -81,7 +81,7 @@ impl Shared {
     fn pick_info(&self, hints: &Hints<'_>) -> PickInfo {
         PickInfo {
             key: hints.key,
-            chance: mix(self.tickets.fetch_add(1, Ordering::Relaxed)),
+            random: mix(self.tickets.fetch_add(1, Ordering::Relaxed)),
             now: self.clock.now(),
         }
     }
@@ -113,7 +113,7 @@ impl Shared {
         let slow_start =
             if self.options.policy.warms_up() { self.options.slow_start } else { None };
         // Uses separate random bits, because the policy used the call's.
-        let roll = || (mix(call.chance) >> 32) as f64 / f64::from(u32::MAX);
+        let roll = || (mix(call.random) >> 32) as f64 / f64::from(u32::MAX);
         snapshot.pick(call, |index, is_first| {
             let backend = &snapshot.ready[index];
             let address = backend.endpoint().address();
@@ -405,7 +405,7 @@ pub struct Picked {
 impl Picked {
     /// Records that a call has had no response for `waited`. Unless the endpoint has answered others
     /// meanwhile, the policies treat that as a failure, although a response may still arrive.
-    pub fn is_silent(&self, waited: Duration) {
+    pub fn record_silence(&self, waited: Duration) {
         self.backend.load().silent(waited, self.clock.now());
     }
 

@@ -65,7 +65,7 @@ impl Snapshot {
 
     /// Whether an endpoint has as many calls as its connection allows.
     pub(crate) fn is_full(&self, at: usize) -> bool {
-        self.ready[at].load().in_flight() as usize >= self.connections[at].at_once_max()
+        self.ready[at].load().in_flight() as usize >= self.connections[at].concurrency_max()
     }
 
     /// Chooses an endpoint for a call. `suits` can reject a choice, and gets whether it is the
@@ -81,7 +81,7 @@ impl Snapshot {
             return Some(first);
         }
         for _ in 1..CHOICES_MAX {
-            call.chance = mix(call.chance);
+            call.random = mix(call.random);
             let again = picker.pick(&self.ready, &call);
             if suits(again, false) {
                 return Some(again);

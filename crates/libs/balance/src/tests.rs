@@ -102,7 +102,7 @@ async fn when_one_is_killed_only_what_it_had_in_flight_fails() {
 async fn while_a_connection_is_full_calls_go_to_others() {
     let fleet = Fleet::of(2);
     fleet.each(|nature| nature.answers_in = 100 * MS);
-    fleet.change(0, |nature| nature.at_once_max = 3);
+    fleet.change(0, |nature| nature.concurrency_max = 3);
     let balance = round_robin(&fleet);
     fleet.until_view(&balance, |view| view.endpoints.iter().all(|e| e.state == "READY")).await;
     let preferring = |hints: &mut http::Extensions| drop(hints.insert(Prefer("n0:1".into())));
@@ -112,8 +112,8 @@ async fn while_a_connection_is_full_calls_go_to_others() {
     for call in calls {
         call.await.expect("no panic").expect("it is answered");
     }
-    fleet.change(1, |nature| nature.at_once_max = 0);
-    fleet.change(0, |nature| nature.at_once_max = 0);
+    fleet.change(1, |nature| nature.concurrency_max = 0);
+    fleet.change(0, |nature| nature.concurrency_max = 0);
     fleet.call(&balance).await.expect("where all are full, it waits at one of them");
 }
 

@@ -100,7 +100,7 @@ pub use machine::restore::{
 };
 pub use machine::trace::{Object, RowAccess};
 pub use machine::{ApplyError, ApplyFailure, Machine};
-pub use shard::{ShardCounts, ShardTrouble, shard_event, shard_rows};
+pub use shard::{ShardCounts, ShardOutage, shard_event, shard_rows};
 pub use snapshot::census::Census;
 pub use snapshot::delta::{
     ChunkIter, Chunks, Delta, DeltaStep, DeltaWriter, ReceivedRows, is_delta, summarize,

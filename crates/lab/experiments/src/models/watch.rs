@@ -148,7 +148,7 @@ impl Watch {
                         ChangeKind::Delete => cache.keys.remove(&key),
                     };
                 }
-                cache.revision = found.place.whole();
+                cache.revision = found.position.whole();
             }
             Err(refusal) => {
                 let op = scene.begin("the cache", format!("watch after {}", cache.revision));

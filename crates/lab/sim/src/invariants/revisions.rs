@@ -29,10 +29,10 @@ fn check_deletion(view: &View, head: &Head, at: Revision, range: &KeyRange) -> R
     let is_gone = left.is_empty() || (lease != 0 && left == others);
     let filter = ChangeFilter::new(Keyspace::User, range.clone());
     let list = view.changes(&filter, ChangePosition::after(at.previous()), usize::MAX);
-    let ChangeList { changes, place, .. } = list.expect("the revision is kept");
+    let ChangeList { changes, position, .. } = list.expect("the revision is kept");
     let events =
         changes.iter().filter(|change| change.kv.mod_revision == at.value()).count() as u64;
-    if is_gone && after < before && (place.revision < at || events == before - after) {
+    if is_gone && after < before && (position.revision < at || events == before - after) {
         return Ok(());
     }
     let message =

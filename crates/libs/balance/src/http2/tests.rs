@@ -244,7 +244,7 @@ async fn requests_that_wait_for_a_free_stream_come_back_when_the_connection_ends
     settle().await;
     let _next = call(&calls, "/next", Body::empty());
     settle().await;
-    assert_eq!(calls.at_once_max(), 0, "one waits already");
+    assert_eq!(calls.concurrency_max(), 0, "one waits already");
     let waiting = call(&calls, "/waiting", Body::empty());
     settle().await;
     serving.abort();

@@ -26,7 +26,7 @@ const SUCCESS_RATE_MIN: f64 = 0.9;
 /// The position of a call's key, evenly distributed even if keys are small numbers. A call without
 /// a key gets a random position.
 pub(super) fn position(call: &PickInfo) -> u64 {
-    call.key.map_or(call.chance, mix)
+    call.key.map_or(call.random, mix)
 }
 
 /// The position of an endpoint's point with this number.

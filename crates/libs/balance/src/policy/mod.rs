@@ -76,16 +76,16 @@ pub struct PickInfo {
     /// The call's key, if it has one ([`crate::HashKey`]).
     pub key: Option<u64>,
     /// 64 random bits, new for each pick.
-    pub chance: u64,
+    pub random: u64,
     /// The time since the balancer was created.
     pub now: Instant,
 }
 
 impl PickInfo {
-    /// A random number below `bound`, from the upper half of `chance`.
+    /// A random number below `bound`, from the upper half of `random`.
     #[must_use]
     pub const fn below(&self, bound: usize) -> usize {
-        (((self.chance >> 32) * bound as u64) >> 32) as usize
+        (((self.random >> 32) * bound as u64) >> 32) as usize
     }
 
     /// Of two random indexes in `ready`, the one with the lower cost.
@@ -107,7 +107,7 @@ impl PickInfo {
     #[must_use]
     pub const fn two_below(&self, bound: usize) -> (usize, usize) {
         let first = self.below(bound);
-        let second = (((self.chance & 0xffff_ffff) * (bound as u64 - 1)) >> 32) as usize;
+        let second = (((self.random & 0xffff_ffff) * (bound as u64 - 1)) >> 32) as usize;
         (first, if second >= first { second + 1 } else { second })
     }
 }
@@ -204,14 +204,14 @@ pub(crate) mod testing {
         let mut rng = Rng::new(seed);
         std::iter::repeat_with(move || PickInfo {
             key: Some(rng.next_u64()),
-            chance: rng.next_u64(),
+            random: rng.next_u64(),
             now: Instant::ZERO,
         })
     }
 
     /// A call with this key.
     pub(crate) const fn keyed(key: u64) -> PickInfo {
-        PickInfo { key: Some(key), chance: 1, now: Instant::ZERO }
+        PickInfo { key: Some(key), random: 1, now: Instant::ZERO }
     }
 
     /// The number of picks of each backend, one pick after the other.

@@ -192,7 +192,7 @@ mod tests {
         let ring = Ring::new(160, None, &ready);
         let (first, last) = (ring.places[0], ring.places[ring.places.len() - 1]);
         assert_ne!(first, last, "or nothing would be shown");
-        let end = PickInfo { key: None, chance: u64::MAX, now: Instant::ZERO };
+        let end = PickInfo { key: None, random: u64::MAX, now: Instant::ZERO };
         assert_eq!(ring.pick(&ready, &end), first as usize);
     }
 

@@ -60,10 +60,10 @@ struct Line {
 
 impl Line {
     /// The next point, uniformly distributed over `u64`.
-    fn next(&self, chance: u64) -> u64 {
+    fn next(&self, random: u64) -> u64 {
         let mut start = self.start.load(Relaxed);
         if start == 0 {
-            let own = chance | 1;
+            let own = random | 1;
             start = match self.start.compare_exchange(0, own, Relaxed, Relaxed) {
                 Ok(_) => own,
                 Err(others) => others,
@@ -83,7 +83,7 @@ struct Shares {
 impl Picker for Shares {
     fn pick(&self, _: &[Arc<Backend>], call: &PickInfo) -> usize {
         let Some(total) = self.ends.last() else { return 0 };
-        let point = (u128::from(self.line.next(call.chance)) * u128::from(*total)) >> 64;
+        let point = (u128::from(self.line.next(call.random)) * u128::from(*total)) >> 64;
         self.ends.partition_point(|end| u128::from(*end) <= point)
     }
 }

@@ -140,7 +140,7 @@ impl Picker for Zones {
         // Uses separate random bits, because the inner policy uses the call's.
         let drawn = match call.key {
             Some(key) if self.by_key => mix(mix(key)),
-            _ => mix(call.chance),
+            _ => mix(call.random),
         };
         let part = if drawn >> 32 < self.below { &self.local } else { &self.others };
         part.pick(call)
@@ -273,7 +273,7 @@ mod tests {
         let picker = policy.picker(&Candidates { ready: &ready, all: &all });
         for key in 0..100 {
             let places = (0..20)
-                .map(|chance| picker.pick(&ready, &PickInfo { chance: mix(chance), ..keyed(key) }));
+                .map(|random| picker.pick(&ready, &PickInfo { random: mix(random), ..keyed(key) }));
             let places: std::collections::BTreeSet<_> = places.collect();
             assert_eq!(places.len(), 1, "key {key}: {places:?}");
         }

@@ -46,7 +46,7 @@ pub(super) struct Nature {
     pub(super) code: Code,
     pub(super) takes_nothing: bool,
     /// The maximum number of concurrent calls on a connection.
-    pub(super) at_once_max: usize,
+    pub(super) concurrency_max: usize,
     /// Whether its responses end before their status.
     pub(super) truncates: bool,
     /// The health that it reports.
@@ -72,7 +72,7 @@ impl Default for Nature {
             answers_in: Duration::from_millis(1),
             code: Code::Ok,
             takes_nothing: false,
-            at_once_max: usize::MAX,
+            concurrency_max: usize::MAX,
             truncates: false,
             health: Says::Unimplemented,
         }
@@ -408,8 +408,8 @@ impl Connection for Wire {
         })
     }
 
-    fn at_once_max(&self) -> usize {
-        self.server.nature.borrow().at_once_max
+    fn concurrency_max(&self) -> usize {
+        self.server.nature.borrow().concurrency_max
     }
 
     fn closed(&self) -> BoxFuture<Option<BoxError>> {

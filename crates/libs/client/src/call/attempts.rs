@@ -375,7 +375,7 @@ impl<'a> Attempts<'a> {
             return (node, first.await);
         };
         if silence >= BREAKER_TIME_MIN / 2 {
-            node.is_silent(silence);
+            node.record_silence(silence);
         }
         let mut hedge = Box::pin(self.send(&other, method, request));
         let first = InFlight { node, response: first };

@@ -226,8 +226,8 @@ impl Connection for Authenticated {
         self.inner.call(request)
     }
 
-    fn at_once_max(&self) -> usize {
-        self.inner.at_once_max()
+    fn concurrency_max(&self) -> usize {
+        self.inner.concurrency_max()
     }
 
     fn closed(&self) -> BoxFuture<Option<BoxError>> {

@@ -237,7 +237,7 @@ pub enum RegistrationState {
 /// [`Registration::deregister`].
 #[must_use = "the instance is deregistered when its handle is dropped"]
 pub struct Registration {
-    answer: RegisterResponse,
+    response: RegisterResponse,
     service: String,
     is_probed: bool,
     state_watch: watch::Receiver<RegistrationState>,
@@ -290,7 +290,7 @@ impl Registration {
             again: AtomicU64::new(0),
         };
         let kept = KeptAlive::start(registered, lease.persistent(), clock);
-        Ok(Self { answer: response, service, is_probed, state_watch, shared, kept })
+        Ok(Self { response, service, is_probed, state_watch, shared, kept })
     }
 
     /// The name of the service.
@@ -302,13 +302,13 @@ impl Registration {
     /// The instance's id.
     #[must_use]
     pub fn instance_id(&self) -> &str {
-        &self.answer.instance_id
+        &self.response.instance_id
     }
 
     /// The cluster's response to the first registration, with its session and revision.
     #[must_use]
-    pub const fn answer(&self) -> &RegisterResponse {
-        &self.answer
+    pub const fn response(&self) -> &RegisterResponse {
+        &self.response
     }
 
     /// Whether the nodes probe the instance, so that it cannot report its health.
@@ -430,8 +430,8 @@ impl Registration {
         let mut registered = self.shared.request.lock().await;
         let request = SetInstanceHealthRequest {
             service: self.service.clone(),
-            instance_id: self.answer.instance_id.clone(),
-            registration_id: self.answer.registration_id,
+            instance_id: self.response.instance_id.clone(),
+            registration_id: self.response.registration_id,
             health: health.into(),
             detail: detail.into(),
             ..Default::default()
@@ -448,8 +448,8 @@ impl Registration {
         registered.set_state(state);
         let request = SetInstanceStateRequest {
             service: self.service.clone(),
-            instance_id: self.answer.instance_id.clone(),
-            registration_id: self.answer.registration_id,
+            instance_id: self.response.instance_id.clone(),
+            registration_id: self.response.registration_id,
             state: state.into(),
             ..Default::default()
         };
@@ -473,7 +473,7 @@ impl fmt::Debug for Registration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Registration")
             .field("service", &self.service)
-            .field("instance_id", &self.answer.instance_id)
+            .field("instance_id", &self.response.instance_id)
             .field("standing", &*self.state_watch.borrow())
             .finish_non_exhaustive()
     }

@@ -24,8 +24,8 @@ use quorate_proto::{
 };
 use quorate_replica::{
     streaming::{
-        Delivered, EventPlace, Events, Queue, Subscription, SubscriptionPosition, Update, Updates,
-        follow, updates,
+        Delivered, EventPosition, Events, Queue, Subscription, SubscriptionPosition, Update,
+        Updates, follow, updates,
     },
     to_refusal,
 };
@@ -120,7 +120,11 @@ impl Watch for ReadRequest {
                 let version =
                     if self.backwards { self.from.saturating_add(1) } else { self.from - 1 };
                 let position = Position::new(self.last_position);
-                check_not_erased(&view, &self.stream, EventPlace { position, version, ..opened })?;
+                check_not_erased(
+                    &view,
+                    &self.stream,
+                    EventPosition { position, version, ..opened },
+                )?;
             }
             let bounds = bounds(&view, &self.stream)?;
             if !bounds.exists {
@@ -166,7 +170,7 @@ impl Watch for SubscribeRequest {
         check_last_position(self.last_position, &self.stream, self.from)?;
         let cluster_id = cluster_id(api, &self.cluster_id, &call).await?;
         let check = |view: &View| {
-            let EventPlace { position, version, .. } = end(view, &self.stream)?;
+            let EventPosition { position, version, .. } = end(view, &self.stream)?;
             let last = if self.stream.is_empty() { position.value() } else { version };
             check_start(&self.stream, self.from, last)?;
             check_start("", self.last_position.saturating_add(1), position.value())
@@ -191,13 +195,13 @@ impl Watch for SubscribeRequest {
         let events = if self.from_end {
             end(&view, &self.stream)?
         } else if self.last_position > 0 {
-            EventPlace {
+            EventPosition {
                 position: Position::new(self.last_position),
                 is_reached: true,
-                ..EventPlace::before(&self.stream, from)
+                ..EventPosition::before(&self.stream, from)
             }
         } else {
-            EventPlace::before(&self.stream, from)
+            EventPosition::before(&self.stream, from)
         };
         let read_position =
             SubscriptionPosition { events, next_notice: first_notice(&view, &self, from)? };
@@ -225,7 +229,7 @@ fn check_last_position(position: u64, stream: &str, from: u64) -> Result<(), Ref
 }
 
 /// Ends a read whose stream was erased after it had this place, because its versions start again.
-fn check_not_erased(view: &View, stream: &str, place: EventPlace) -> Result<(), Refusal> {
+fn check_not_erased(view: &View, stream: &str, place: EventPosition) -> Result<(), Refusal> {
     if !place.is_erased(view, stream).map_err(to_refusal)? {
         return Ok(());
     }
@@ -348,7 +352,7 @@ async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Re
 async fn read_all(
     api: Arc<Api>,
     tenant: Tenant,
-    opened: EventPlace,
+    opened: EventPosition,
     last: u64,
     request: ReadRequest,
     queue: Queue<WithEvents<ReadResponse>>,
@@ -417,9 +421,9 @@ const fn order_in(stream: &str, event: &StoredEvent) -> u64 {
 }
 
 /// The position after the last event.
-fn end(view: &View, stream: &str) -> Result<EventPlace, Refusal> {
+fn end(view: &View, stream: &str) -> Result<EventPosition, Refusal> {
     let version = if stream.is_empty() { 0 } else { bounds(view, stream)?.last };
-    Ok(EventPlace { position: head(view)?, version, at_first: false, is_reached: true })
+    Ok(EventPosition { position: head(view)?, version, at_first: false, is_reached: true })
 }
 
 fn head(view: &View) -> Result<Position, Refusal> {

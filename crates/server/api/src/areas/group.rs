@@ -94,17 +94,18 @@ impl Api {
             let mut seen = last.seen;
             // The search may skip many events, so it runs on a blocking thread.
             let mut search = move |view: &View| {
-                let supply = view.supply(&group, &consumer, &mut seen).map_err(to_refusal)?;
-                Ok((supply, seen))
+                let availability =
+                    view.availability(&group, &consumer, &mut seen).map_err(to_refusal)?;
+                Ok((availability, seen))
             };
             let view = self.node.view();
-            let supply;
-            (supply, last.seen) = if last.seen.is_new() {
+            let availability;
+            (availability, last.seen) = if last.seen.is_new() {
                 self.reads.run(call.tenant, view, search).await?
             } else {
                 search(&view)?
             };
-            match supply {
+            match availability {
                 Availability::Events => {}
                 Availability::Taken => return Ok(Vec::new()),
                 Availability::Nothing => {

@@ -8,7 +8,7 @@ use quorate_proto::{
     cluster::v1::ProblemCode,
     shard::v1::{LoadFailure, Shard, shard::State},
 };
-use quorate_state_machine::{Error, ShardTrouble, View};
+use quorate_state_machine::{Error, ShardOutage, View};
 use quorate_types::{Duration, LogTime};
 
 /// How long a shard may wait for a restart, a flush or a load.
@@ -17,12 +17,12 @@ const MOVE_MAX: Duration = Duration::from_secs(30);
 const FAULT_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn scan(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Error> {
-    let Some(trouble) = view.shard_trouble(&String::from_utf8_lossy(from))? else {
+    let Some(outage) = view.shard_outage(&String::from_utf8_lossy(from))? else {
         return Ok(None);
     };
-    report_unserved(&trouble, page);
-    let set = &trouble.set;
-    for LoadFailure { shard, instance_id, error, first_time, .. } in &trouble.failures {
+    report_unserved(&outage, page);
+    let set = &outage.set;
+    for LoadFailure { shard, instance_id, error, first_time, .. } in &outage.failures {
         let name = &set.name;
         let summary = format!(
             "member {instance_id:?} of shard set {name:?} could not load shard {shard}, while \
@@ -41,11 +41,11 @@ pub(super) fn scan(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Er
     Ok(Some([set.name.as_bytes(), &[0]].concat()))
 }
 
-fn report_unserved(trouble: &ShardTrouble, page: &mut Page) {
+fn report_unserved(outage: &ShardOutage, page: &mut Page) {
     let mut overdue = Vec::new();
-    for (shard, since) in &trouble.unserved {
+    for (shard, since) in &outage.unserved {
         let failed = shard.failure.as_ref().and_then(|failure| failure.first_time);
-        let is_abandoned = !trouble.has_members && shard.owner.is_empty() && shard.next.is_empty();
+        let is_abandoned = !outage.has_members && shard.owner.is_empty() && shard.next.is_empty();
         let limit = if is_abandoned { FAULT_MAX } else { MOVE_MAX };
         if failed.is_some_and(|time| page.is_older(LogTime::from_timestamp(time), FAULT_MAX))
             || since.map_or(is_abandoned, |since| page.is_older(since, limit))
@@ -57,13 +57,13 @@ fn report_unserved(trouble: &ShardTrouble, page: &mut Page) {
     let Some((example, _)) = overdue.iter().min_by_key(|(shard, _)| shard.failure.is_none()) else {
         return;
     };
-    let set = &trouble.set;
-    let name = &trouble.set.name;
+    let set = &outage.set;
+    let name = &outage.set.name;
     let summary = format!(
         "no member serves {} of the {} shards of {name:?}: {}",
         overdue.len(),
         set.shard_count,
-        cause(trouble, example)
+        cause(outage, example)
     );
     let readers = (Kind::Shards, name.clone());
     let since = overdue.iter().filter_map(|(_, since)| *since).min();
@@ -74,11 +74,11 @@ fn report_unserved(trouble: &ShardTrouble, page: &mut Page) {
     page.report(if since.is_some() { finding.since(since) } else { finding.after(FAULT_MAX) });
 }
 
-fn cause(trouble: &ShardTrouble, shard: &Shard) -> String {
+fn cause(outage: &ShardOutage, shard: &Shard) -> String {
     let Shard { number, owner, next, .. } = shard;
     match (shard.state(), &shard.failure) {
-        (State::Unowned, _) if !trouble.has_members => {
-            format!("no serving instance of service {:?} is a member", trouble.set.service)
+        (State::Unowned, _) if !outage.has_members => {
+            format!("no serving instance of service {:?} is a member", outage.set.service)
         }
         (_, Some(LoadFailure { instance_id, error, .. })) => {
             format!("{instance_id:?} could not load shard {number}: {error}")

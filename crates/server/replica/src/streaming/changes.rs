@@ -166,7 +166,7 @@ impl<N: Local> Source for Changes<N> {
 }
 
 impl<S: Source<Item = Change, Position = ChangePosition>> From<ChangeList> for Piece<S> {
-    fn from(ChangeList { changes, place: read_position, more }: ChangeList) -> Self {
+    fn from(ChangeList { changes, position: read_position, more }: ChangeList) -> Self {
         Self { items: changes, read_position, more }
     }
 }
@@ -296,12 +296,16 @@ mod tests {
         {
             let list = gathered(after, 10_000, None);
             assert_eq!(
-                (names(&list), list.place, list.more),
+                (names(&list), list.position, list.more),
                 (ALL[rest..].to_vec(), at(4, 0), false)
             );
         }
-        assert_eq!(gathered(at(4, 0), 10_000, None).place, at(4, 0));
-        assert_eq!(gathered(at(9, 1), 10_000, None).place, at(9, 1), "a place never goes back");
+        assert_eq!(gathered(at(4, 0), 10_000, None).position, at(4, 0));
+        assert_eq!(
+            gathered(at(9, 1), 10_000, None).position,
+            at(9, 1),
+            "a position never goes back"
+        );
     }
 
     #[test]
@@ -316,9 +320,9 @@ mod tests {
                         100 + change.prev.as_ref().map_or(0, |prev| prev.value.len())
                     });
                     assert!(bytes.sum::<usize>() <= bytes_max || list.changes.len() == 1);
-                    assert!(list.place > after);
+                    assert!(list.position > after);
                     seen.extend(list.changes);
-                    after = list.place;
+                    after = list.position;
                     if !list.more {
                         break;
                     }

@@ -1,6 +1,6 @@
 //! A source of events, of one stream or of all.
 //!
-//! History is read by versions of the stream, the feed by positions; an [`EventPlace`] holds both.
+//! History is read by versions of the stream, the feed by positions; an [`EventPosition`] holds both.
 //! If a stream was trimmed beyond a reader's position, the reader gets a refusal. For a reader of
 //! all streams, removed events are visible as gaps between positions. If filters select few events,
 //! the reader still learns its progress.
@@ -32,7 +32,7 @@ const LIVE_BATCHES_MAX: usize = 64;
 
 /// The position of a reader of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EventPlace {
+pub struct EventPosition {
     /// The last position that was delivered or skipped.
     pub position: Position,
     /// The last version of the stream that was delivered or is before the start; unused for all
@@ -45,7 +45,7 @@ pub struct EventPlace {
     pub is_reached: bool,
 }
 
-impl EventPlace {
+impl EventPosition {
     /// The position before a version of a stream, or before a position if the name is empty; 0 is
     /// the first that is kept.
     #[must_use]
@@ -103,20 +103,20 @@ impl<N: Local> Events<N> {
     /// kept.
     #[must_use]
     pub fn core_starting_at(self, from: u64) -> CursorCore<Self> {
-        let after = EventPlace::before(&self.stream, from);
+        let after = EventPosition::before(&self.stream, from);
         let head = self.node.feed().head();
         CursorCore::catching_up(self, &head, after)
     }
 
     /// Starts after a position that the reader already knows to be the live end.
     #[must_use]
-    pub fn core_caught_up(self, after: EventPlace) -> CursorCore<Self> {
+    pub fn core_caught_up(self, after: EventPosition) -> CursorCore<Self> {
         let head = self.node.feed().head();
         CursorCore::caught_up(self, &head, after)
     }
 
     /// The next piece of one stream.
-    fn read_stream(&self, view: &View, mut after: EventPlace) -> Result<Piece<Self>, Error> {
+    fn read_stream(&self, view: &View, mut after: EventPosition) -> Result<Piece<Self>, Error> {
         let bounds = view.stream_bounds(&self.stream)?;
         if after.is_reached && after.is_erased(view, &self.stream)? {
             let message = format!(
@@ -133,15 +133,15 @@ impl<N: Local> Events<N> {
         let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
         let position = page.position.max(after.position);
         let is_reached = page.through <= bounds.last && (!page.more || !page.events.is_empty());
-        let read_position = EventPlace { position, version: page.through, is_reached, ..after };
+        let read_position = EventPosition { position, version: page.through, is_reached, ..after };
         Ok(self.piece(view, page.events, read_position, page.more)?)
     }
 
     /// The next piece of all streams.
-    fn read_all(&self, view: &View, after: EventPlace) -> Result<Piece<Self>, StoreError> {
+    fn read_all(&self, view: &View, after: EventPosition) -> Result<Piece<Self>, StoreError> {
         let from = after.position.value() + 1;
         let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
-        let read_position = EventPlace { position: Position::new(page.through), ..after };
+        let read_position = EventPosition { position: Position::new(page.through), ..after };
         self.piece(view, page.events, read_position, page.more)
     }
 
@@ -150,7 +150,7 @@ impl<N: Local> Events<N> {
         &self,
         view: &View,
         items: Vec<StoredEvent>,
-        mut read_position: EventPlace,
+        mut read_position: EventPosition,
         more: bool,
     ) -> Result<Piece<Self>, StoreError> {
         if !more {
@@ -162,15 +162,15 @@ impl<N: Local> Events<N> {
 
 impl<N: Local> Source for Events<N> {
     type Item = StoredEvent;
-    type Position = EventPlace;
+    type Position = EventPosition;
 
     const KIND: ReaderKind = ReaderKind::Events;
 
-    fn number(read_position: EventPlace) -> u64 {
+    fn number(read_position: EventPosition) -> u64 {
         read_position.position.value()
     }
 
-    fn history(&self, after: EventPlace) -> Result<Piece<Self>, Error> {
+    fn history(&self, after: EventPosition) -> Result<Piece<Self>, Error> {
         let view = self.node.view();
         if self.stream.is_empty() {
             return Ok(self.read_all(&view, after)?);
@@ -178,14 +178,14 @@ impl<N: Local> Source for Events<N> {
         self.read_stream(&view, after)
     }
 
-    fn live(&self, after: EventPlace) -> Option<Piece<Self>> {
+    fn live(&self, after: EventPosition) -> Option<Piece<Self>> {
         let batches = self.node.feed().after_position(after.position, LIVE_BATCHES_MAX)?;
         let (items, read_position, more) =
             gather(&batches, &self.selection(), after, LIVE_BYTES_MAX)?;
         Some(Piece { items, read_position, more })
     }
 
-    fn sleep(&self, after: EventPlace) -> Option<Sleeper> {
+    fn sleep(&self, after: EventPosition) -> Option<Sleeper> {
         let streams = if self.stream.is_empty() || self.reports_progress() {
             KeyRange::prefix(b"")
         } else {
@@ -194,11 +194,11 @@ impl<N: Local> Source for Events<N> {
         self.node.feed().sleep(Topic::Events, &streams, after.position.value())
     }
 
-    fn skip(read_position: EventPlace, position: u64) -> EventPlace {
-        EventPlace { position: Position::new(position), ..read_position }
+    fn skip(read_position: EventPosition, position: u64) -> EventPosition {
+        EventPosition { position: Position::new(position), ..read_position }
     }
 
-    fn is_behind(&self, read_position: EventPlace, head: &FeedHead) -> bool {
+    fn is_behind(&self, read_position: EventPosition, head: &FeedHead) -> bool {
         read_position.position < head.position
     }
 
@@ -212,9 +212,9 @@ impl<N: Local> Source for Events<N> {
 fn gather(
     batches: &[Arc<Published>],
     of: &Selection<'_>,
-    after: EventPlace,
+    after: EventPosition,
     bytes_max: usize,
-) -> Option<(Vec<StoredEvent>, EventPlace, bool)> {
+) -> Option<(Vec<StoredEvent>, EventPosition, bool)> {
     let mut items = Vec::new();
     let mut read_position = after;
     let mut bytes = 0;
@@ -286,7 +286,8 @@ mod tests {
         version: u64,
         bytes_max: usize,
     ) -> (Vec<u64>, u64, bool) {
-        let after = EventPlace { position: Position::new(position), version, ..Default::default() };
+        let after =
+            EventPosition { position: Position::new(position), version, ..Default::default() };
         let of = Selection { stream, ..Selection::default() };
         let (items, read_position, more) =
             gather(&batches(), &of, after, bytes_max).expect("no erasure");
@@ -311,7 +312,7 @@ mod tests {
     #[test]
     fn a_version_that_comes_again_is_not_passed_over() {
         let of = Selection { stream: "a", ..Selection::default() };
-        let after = EventPlace { version: 2, is_reached: true, ..EventPlace::default() };
+        let after = EventPosition { version: 2, is_reached: true, ..EventPosition::default() };
         assert!(gather(&batches(), &of, after, 10_000).is_none());
     }
 
@@ -319,7 +320,7 @@ mod tests {
     fn pieces_follow_each_other_without_gap() {
         let of = Selection { stream: "a", ..Selection::default() };
         for bytes_max in [0, 150, 250, 350] {
-            let (mut after, mut seen) = (EventPlace::default(), Vec::new());
+            let (mut after, mut seen) = (EventPosition::default(), Vec::new());
             loop {
                 let (items, read_position, more) =
                     gather(&batches(), &of, after, bytes_max).unwrap();

@@ -17,7 +17,7 @@ mod updates;
 
 pub use changes::{Changes, gather};
 pub use cursor::{Cursor, catch_up, for_tenant};
-pub use events::{EventPlace, Events};
+pub use events::{EventPosition, Events};
 pub use opening::follow_rows;
 pub use queue::{Queue, Slot};
 pub use steps::{CursorCore, CursorStep, Local, Piece, Source, Update};

@@ -7,7 +7,7 @@ use crate::{
     FeedHead, Handle, Sleeper,
     streaming::{
         cursor::Cursor,
-        events::{EventPlace, Events},
+        events::{EventPosition, Events},
         steps::{CursorCore, Local, Piece, Source},
     },
 };
@@ -27,7 +27,7 @@ pub struct Subscription<N = Handle>(Events<N>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SubscriptionPosition {
     /// Its position among the events.
-    pub events: EventPlace,
+    pub events: EventPosition,
     /// The number of the next notice; 0 if the subscriber wants none.
     pub next_notice: u64,
 }

@@ -84,7 +84,7 @@ impl Counted {
             }
             Size::AtLeast(bytes) => (own_data, row.max(bytes.into()) - own_data),
             Size::Value => (value.len() as u64, keyed),
-            Size::Stated => (Fields::of_value(value).u64()?, DOCUMENT_ROWS * keyed),
+            Size::DocumentVersion => (Fields::of_value(value).u64()?, DOCUMENT_ROWS * keyed),
             Size::Indexed => {
                 let current = Current::decode(value)?;
                 return Ok((current.bytes.into(), current.overhead(&key[2..])));

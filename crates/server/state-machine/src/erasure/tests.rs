@@ -451,7 +451,10 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
         ok(&mut h, op);
     }
     let mut seen = SearchCursor::default();
-    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Availability::Nothing));
+    assert_eq!(
+        h.view().availability("sums-of-s", "c", &mut seen).decided(),
+        Ok(Availability::Nothing)
+    );
     log_in(&mut h, "eraser");
     let report = Op::ReportPurge(command::ReportPurge { node_id: 1, purge: 0 });
     for op in [erase("ss"), redact("ss", 1), report] {
@@ -470,7 +473,10 @@ fn objects_of_users_are_listed_for_callers_that_may_read_them_and_a_group_starts
     assert!(view.erasure(2).unwrap().remainders.iter().all(|remainder| remainder.name.is_empty()));
     h.actor = None;
     ok(&mut h, append("s", "", ""));
-    assert_eq!(h.view().supply("sums-of-s", "c", &mut seen).decided(), Ok(Availability::Events));
+    assert_eq!(
+        h.view().availability("sums-of-s", "c", &mut seen).decided(),
+        Ok(Availability::Events)
+    );
     assert_eq!(fetch(&mut h, "sums-of-s").len(), 1);
 }
 

@@ -114,7 +114,7 @@ impl View {
     /// # Errors
     /// If the store cannot be read, or the refusal if there is no such group, or if parked events and a
     /// full quota block it.
-    pub fn supply(
+    pub fn availability(
         &self,
         name: &str,
         consumer: &str,

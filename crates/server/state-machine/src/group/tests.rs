@@ -210,10 +210,11 @@ fn removed_events_do_not_fill_a_group_whether_they_are_parked_or_in_flight() {
             settle(&mut h, &all, Action::Park);
         }
         append(&mut h, "new", "");
-        let supply = |h: &Harness| h.view().supply("g", "a", &mut SearchCursor::default()).unwrap();
-        assert_eq!((supply(&h), progress(&h).full), (Availability::Nothing, true));
+        let availability =
+            |h: &Harness| h.view().availability("g", "a", &mut SearchCursor::default()).unwrap();
+        assert_eq!((availability(&h), progress(&h).full), (Availability::Nothing, true));
         trim(&mut h, "gone", 11);
-        assert_eq!((supply(&h), progress(&h).full), (Availability::Events, false));
+        assert_eq!((availability(&h), progress(&h).full), (Availability::Events, false));
         assert_eq!(fetch(&mut h, "a", 1), [(HELD_MAX + 1, 1)]);
     }
 }

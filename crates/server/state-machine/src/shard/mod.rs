@@ -18,7 +18,7 @@ mod settings;
 
 pub(crate) use moves::revoke_all;
 pub(crate) use pass::run_pass;
-pub use read::{ShardCounts, ShardTrouble, shard_event};
+pub use read::{ShardCounts, ShardOutage, shard_event};
 pub use rows::shard_rows;
 pub(crate) use rows::{find_set, reserved_bytes};
 pub(crate) use schedule::{

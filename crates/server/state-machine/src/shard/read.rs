@@ -40,7 +40,7 @@ pub struct ShardCounts {
 
 /// What a set lacks, be it only for the moment of a move.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardTrouble {
+pub struct ShardOutage {
     /// The set.
     pub set: ShardSet,
     /// Whether some member is neither absent nor draining.
@@ -118,7 +118,7 @@ impl View {
 
     /// The first set from the name `from` on that is not at rest. It reads one row of each set
     /// before that, and all rows of that set.
-    pub fn shard_trouble(&self, from: &str) -> Result<Option<ShardTrouble>, StoreError> {
+    pub fn shard_outage(&self, from: &str) -> Result<Option<ShardOutage>, StoreError> {
         let reader = self.reader().as_ref();
         let mut range = Control::key("").prefix();
         range.start = Control::key(from).prefix().start;
@@ -139,7 +139,7 @@ impl View {
             });
             let stays =
                 |row: &MemberRow| row.is_healthy() || row.member.state() == member::State::Critical;
-            return Ok(Some(ShardTrouble {
+            return Ok(Some(ShardOutage {
                 set,
                 has_members: members.iter().any(stays),
                 unserved: unserved.collect(),

@@ -202,7 +202,7 @@ impl<'a> Run<'a> {
             _ => self.backends[at].reported,
         };
         let asked =
-            PickInfo { key: None, chance: self.rng.next_u64(), now: instant(self.scene.now) };
+            PickInfo { key: None, random: self.rng.next_u64(), now: instant(self.scene.now) };
         let policy: &dyn Policy = match self.model.policy {
             Balancing::Random => &Random,
             Balancing::LeastRequests => &LeastRequests,

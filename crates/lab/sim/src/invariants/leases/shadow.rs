@@ -374,7 +374,7 @@ impl Leases {
             );
         let holds = list.as_ref().is_ok_and(|list| {
             list.changes.iter().all(|change| kept.next() == Some(change.clone().into()))
-                && kept.next().is_none_or(|next| revision(&next) > list.place.revision.value())
+                && kept.next().is_none_or(|next| revision(&next) > list.position.revision.value())
         });
         require(holds, "oldest-history-is-whole", || {
             format!("a watch from the compact revision {oldest} gets {list:?}")

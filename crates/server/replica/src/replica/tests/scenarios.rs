@@ -396,7 +396,7 @@ impl Watch {
         let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
         let after = ChangePosition::after(next.previous());
         match view.changes(&all, after, usize::MAX).decided() {
-            Ok(ChangeList { changes, place, .. }) => {
+            Ok(ChangeList { changes, position, .. }) => {
                 for change in changes {
                     let key = String::from_utf8_lossy(&change.kv.key).into_owned();
                     let value = match change.kind {
@@ -408,7 +408,7 @@ impl Watch {
                         format!("the watch on {on:?} sees revision {revision}: {key} = {value}");
                     world.story.note(line);
                 }
-                self.next = self.next.max(place.revision.next());
+                self.next = self.next.max(position.revision.next());
             }
             Err(refusal) => {
                 world.story.note(format!("the watch on {on:?} ends: {}", refused(&refusal)));

@@ -5,7 +5,7 @@ use std::{cell::RefCell, rc::Rc};
 use super::*;
 use crate::{
     Published,
-    streaming::{Changes, EventPlace, Events},
+    streaming::{Changes, EventPosition, Events},
 };
 use quorate_proto::{
     command::v1::{Reason, command::Op},
@@ -124,7 +124,7 @@ fn writes_elsewhere_wake_no_reader_and_push_none_out_of_the_feed() {
     let world = World::new();
     let mut watch = world.changes().core_caught_up(Revision::ZERO);
     let mut subscription =
-        Events::new(world.clone(), "s", Vec::new()).core_caught_up(EventPlace::default());
+        Events::new(world.clone(), "s", Vec::new()).core_caught_up(EventPosition::default());
     assert!(next(&world, &mut watch).is_none() && next(&world, &mut subscription).is_none());
     let is_woken = |sleeper: Option<&Sleeper>| sleeper.expect("it sleeps").unmatched_through().1;
     // More batches than the ring keeps.
@@ -172,7 +172,8 @@ fn a_reader_that_is_behind_gets_no_redacted_or_erased_event_from_the_feed() {
     world.apply(EraseStreamRequest { stream: "ada".into(), ..Default::default() }.into());
     assert_eq!(first_served(), Some(2));
 
-    let mut all = Events::new(world.clone(), "", Vec::new()).core_caught_up(EventPlace::default());
+    let mut all =
+        Events::new(world.clone(), "", Vec::new()).core_caught_up(EventPosition::default());
     let events = next(&world, &mut all).expect("it is behind").items;
     let read = Vec::from_iter(events.iter().map(|event| (event.position, event.is_redacted())));
     assert_eq!(read, [(1, true), (3, false)]);
@@ -308,7 +309,7 @@ fn events_come_from_a_version_and_end_where_a_trim_overtakes_the_reader() {
     assert_eq!(refused.unwrap_err().reason(), Reason::Trimmed);
     assert_eq!(versions(&mut stream().core_starting_at(0)), Some(vec![3, 4]), "what is kept");
     let read_position =
-        EventPlace { position: Position::new(5), version: 4, ..EventPlace::default() };
+        EventPosition { position: Position::new(5), version: 4, ..EventPosition::default() };
     assert_eq!(
         versions(&mut stream().core_caught_up(read_position)),
         None,

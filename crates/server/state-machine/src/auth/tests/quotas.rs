@@ -41,9 +41,9 @@ impl Shop {
         rows.map(|(key, value)| (key.len() + value.len()) as u64).sum()
     }
 
-    fn supply(&self, group: &str) -> Result<Availability, Reason> {
-        let supply = self.h.view().supply(group, "c", &mut SearchCursor::default());
-        supply.decided().map_err(|refusal| refusal.reason())
+    fn availability(&self, group: &str) -> Result<Availability, Reason> {
+        let availability = self.h.view().availability(group, "c", &mut SearchCursor::default());
+        availability.decided().map_err(|refusal| refusal.reason())
     }
 
     fn query(&self) -> QueryStatus {
@@ -176,10 +176,10 @@ fn events_that_many_groups_park_with_long_reasons_stay_near_the_quota() {
     assert_eq!(parked.parked[0].reason, "é".repeat(30) + "...");
 
     // The group says why it delivers nothing, and continues once its parked events are dropped.
-    assert_eq!(shop.supply("shop/9"), Err(Reason::QuotaExceeded));
+    assert_eq!(shop.availability("shop/9"), Err(Reason::QuotaExceeded));
     let action = ParkedAction::Drop.into();
     shop.h.ok(Op::SettleParked(with!(SettleParkedRequest { group: "shop/9".into(), action })));
-    assert_eq!(shop.supply("shop/9"), Ok(Availability::Events));
+    assert_eq!(shop.availability("shop/9"), Ok(Availability::Events));
 }
 
 #[test]
@@ -191,11 +191,11 @@ fn a_namespace_far_above_its_quota_consumes_all_its_events() {
     shop.settle("shop/g", &parked, Action::Park);
     shop.set_quota(1);
     let (before, mut consumed) = (shop.usage().bytes, 0);
-    while shop.supply("shop/g") == Ok(Availability::Events) {
+    while shop.availability("shop/g") == Ok(Availability::Events) {
         let deliveries = shop.fetch("shop/g", 100);
         assert!(shop.usage().bytes < before + 5_000);
         assert_eq!(
-            shop.supply("shop/g"),
+            shop.availability("shop/g"),
             Ok(Availability::Nothing),
             "no fetch is proposed in vain"
         );

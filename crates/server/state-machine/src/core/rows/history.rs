@@ -96,7 +96,7 @@ pub struct ChangeList {
     /// The changes. If a revision is split, the list holds only changes of it.
     pub changes: Vec<Change>,
     /// Everything up to this position was read.
-    pub place: ChangePosition,
+    pub position: ChangePosition,
     /// Whether there are more changes than fit.
     pub more: bool,
 }
@@ -155,7 +155,7 @@ impl ChangeCollector {
         }
         ChangeList {
             changes: self.changes,
-            place: ChangePosition::before(revision, sub),
+            position: ChangePosition::before(revision, sub),
             more: true,
         }
     }
@@ -163,8 +163,8 @@ impl ChangeCollector {
     /// The list if everything from `after` to the end of a revision was read.
     #[must_use]
     pub fn finish(self, after: ChangePosition, through: Revision) -> ChangeList {
-        let place = after.max(ChangePosition::after(through));
-        ChangeList { changes: self.changes, place, more: false }
+        let position = after.max(ChangePosition::after(through));
+        ChangeList { changes: self.changes, position, more: false }
     }
 
     fn enter(&mut self, revision: Revision) {

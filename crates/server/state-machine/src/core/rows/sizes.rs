@@ -38,7 +38,7 @@ pub enum Size {
     Value,
     /// The value is a number: the size of a version of a document, which counts as data. The keys of
     /// that version's rows count as overhead.
-    Stated,
+    DocumentVersion,
     /// The row points to the newest version of a key in the keyspace. That version's key and value
     /// count as data, and the rows that index it as overhead.
     Indexed,

@@ -288,7 +288,7 @@ declare! {
     /// `document` -> its version when it was last deleted.
     DocumentDeleted = 0x82: Listed(Document), Share, Free, Kept, [];
     /// `name(document), version` -> the size of that version, for quotas.
-    DocumentBytes = 0x83: Escaped(Document), Bytes(Size::Stated), Free, Kept, [];
+    DocumentBytes = 0x83: Escaped(Document), Bytes(Size::DocumentVersion), Free, Kept, [];
     /// `namespace` -> the highest version of its deleted documents that have no row of their own.
     DocumentFloor = 0x84: Internal, With(Table::DocumentDeleted), Free, Kept, [];
     /// `id` -> a user with its credentials (`core/tenant/rows.rs`).

@@ -41,12 +41,12 @@ fn a_seek_ends_deliveries_in_flight_and_delivers_everything_from_its_start() {
     settle(&mut h, &given[..1], Action::Acknowledge);
     settle(&mut h, &given[1..2], Action::Park);
     let mut seen = SearchCursor::default();
-    assert_eq!(h.view().supply("g", "b", &mut seen).decided(), Ok(Availability::Nothing));
+    assert_eq!(h.view().availability("g", "b", &mut seen).decided(), Ok(Availability::Nothing));
 
     let moved = h.outcome(seek(SeekRequest { from: 2, ..Default::default() })).result;
     let Some(outcome::Result::SeekGroup(moved)) = moved else { panic!("not moved: {moved:?}") };
     assert_eq!((moved.dropped_parked_count, counts(&h)), (1, [2, 0, 0]));
-    assert_eq!(h.view().supply("g", "b", &mut seen).decided(), Ok(Availability::Events));
+    assert_eq!(h.view().availability("g", "b", &mut seen).decided(), Ok(Availability::Events));
     let earlier = GIVEN.with_borrow(|ids| ids[&(3, 1)]);
     assert_eq!(fetch(&mut h, "b", 9), [(2, 1), (3, 1)]);
     GIVEN.with_borrow_mut(|ids| ids.insert((3, 1), earlier));

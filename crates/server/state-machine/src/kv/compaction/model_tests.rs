@@ -188,9 +188,9 @@ impl Model {
         let mut found = Vec::new();
         while place.revision.value() < self.newest[at] {
             let list = view.changes(&filter, place, piece_bytes).unwrap();
-            assert!(list.place > place);
+            assert!(list.position > place);
             found.extend(list.changes);
-            place = list.place;
+            place = list.position;
         }
         let mut kept = Vec::new();
         for change in self.changes.iter().filter(|change| change.keyspace == PARTS[at]) {

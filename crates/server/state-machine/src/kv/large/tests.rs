@@ -98,10 +98,10 @@ fn compare(model: &View, view: &View, rng: &mut Rng) -> bool {
         let filter = ChangeFilter { with_prev: true, ..filter };
         let [mut all, got] =
             [model, view].map(|view| view.changes(&filter, after, usize::MAX).unwrap());
-        all.changes.retain(|change| change.kv.mod_revision <= got.place.revision.value());
+        all.changes.retain(|change| change.kv.mod_revision <= got.position.revision.value());
         assert_eq!(got.changes, all.changes);
-        let waits = view.awaits_deletion(&filter, got.place).unwrap();
-        assert_eq!(waits, got.place != all.place);
+        let waits = view.awaits_deletion(&filter, got.position).unwrap();
+        assert_eq!(waits, got.position != all.position);
         waits
     });
     waits[0]

@@ -86,7 +86,7 @@ fn a_member_that_can_load_nothing_takes_one_shard_at_growing_intervals_until_it_
     assert_eq!(f.play(200, B_CANNOT), "bb", "after 30 s, and 60 s later");
     f.play(20, ALL_CAN);
     assert_eq!((f.owned_by("b"), f.member(1).failure), (4, None));
-    assert_eq!(f.h.view().shard_trouble("").unwrap(), None);
+    assert_eq!(f.h.view().shard_outage("").unwrap(), None);
 }
 
 #[test]
@@ -114,8 +114,8 @@ fn a_shard_that_no_member_can_load_moves_ever_more_slowly_and_excludes_none() {
     ["b", "c"].into_iter().for_each(|id| f.start_reporting(instance(id, 0)));
     assert_eq!(f.play(100, poisoned), "bcabca", "after pauses of 2, 4, 8, 16 and 32 s");
     assert_eq!(["a", "b", "c"].map(|id| f.owned_by(id)), [2, 2, 2]);
-    let trouble = f.h.view().shard_trouble("").unwrap().unwrap();
-    assert_eq!((trouble.unserved.len(), trouble.failures), (1, Vec::new()));
+    let outage = f.h.view().shard_outage("").unwrap().unwrap();
+    assert_eq!((outage.unserved.len(), outage.failures), (1, Vec::new()));
     f.play(1, ALL_CAN);
     assert_eq!(f.shard(0).failure, None);
     assert!(f.describe().members.iter().all(|member| member.failure.is_none()));

@@ -46,17 +46,17 @@ fn a_revision_is_split_only_if_it_does_not_fit_by_itself() {
     let at = |revision, changes| ChangePosition { revision: Revision::new(revision), changes };
     // A change of 300 bytes counts for some 450.
     let first = read(&view, &all, at(1, 0), 1_000);
-    assert_eq!((keys(&first), first.place, first.more), (vec![(2, "a2")], at(3, 0), true));
-    let second = read(&view, &all, first.place, 1_000);
+    assert_eq!((keys(&first), first.position, first.more), (vec![(2, "a2")], at(3, 0), true));
+    let second = read(&view, &all, first.position, 1_000);
     assert_eq!(keys(&second), [(4, "a1"), (4, "a2")]);
-    assert_eq!((second.place, second.more), (at(3, 3), true), "in front of `a3`, behind `b`");
-    let third = read(&view, &all, second.place, 1_000);
-    assert_eq!((keys(&third), third.place), (vec![(4, "a3"), (4, "a4")], at(3, 5)));
-    let fourth = read(&view, &all, third.place, 1_000);
+    assert_eq!((second.position, second.more), (at(3, 3), true), "in front of `a3`, behind `b`");
+    let third = read(&view, &all, second.position, 1_000);
+    assert_eq!((keys(&third), third.position), (vec![(4, "a3"), (4, "a4")], at(3, 5)));
+    let fourth = read(&view, &all, third.position, 1_000);
     assert_eq!(keys(&fourth), [(4, "a5"), (5, "a1")], "the rest comes with what follows");
-    assert_eq!((fourth.place, fourth.more), (at(5, 0), false));
+    assert_eq!((fourth.position, fourth.more), (at(5, 0), false));
     let whole = read(&view, &all, at(3, 0), 10_000);
-    assert_eq!((whole.changes.len(), whole.place, whole.more), (6, at(5, 0), false));
+    assert_eq!((whole.changes.len(), whole.position, whole.more), (6, at(5, 0), false));
 }
 
 #[test]
@@ -68,15 +68,15 @@ fn lists_of_any_size_hold_every_change_once() {
     for with_prev in [false, true] {
         for bytes_max in (0..4_000).step_by(70) {
             let filter = ChangeFilter { with_prev, ..all.clone() };
-            let (mut place, mut found) = (ChangePosition::default(), Vec::new());
+            let (mut position, mut found) = (ChangePosition::default(), Vec::new());
             loop {
-                let list = read(&view, &filter, place, bytes_max);
-                assert!(list.place > place || !list.more, "each list leads on");
+                let list = read(&view, &filter, position, bytes_max);
+                assert!(list.position > position || !list.more, "each list leads on");
                 let last = list.changes.last().map(|change| change.kv.mod_revision);
-                if list.place.splits_revision() && !list.changes.is_empty() {
-                    assert_eq!(last, Some(list.place.revision.value() + 1));
+                if list.position.splits_revision() && !list.changes.is_empty() {
+                    assert_eq!(last, Some(list.position.revision.value() + 1));
                 }
-                place = list.place;
+                position = list.position;
                 found
                     .extend(list.changes.into_iter().map(|change| Change { prev: None, ..change }));
                 if !list.more {
@@ -127,15 +127,15 @@ fn a_list_is_bounded_by_its_bytes_whatever_a_revision_replaced() {
     let view = harness.view();
     let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b"k"));
     let filter = ChangeFilter { with_prev: true, ..all };
-    let (mut place, mut found) = (ChangePosition::after(Revision::new(100)), 0);
+    let (mut position, mut found) = (ChangePosition::after(Revision::new(100)), 0);
     while found < 100 {
-        let list = read(&view, &filter, place, 50_000);
+        let list = read(&view, &filter, position, 50_000);
         let bytes = |change: &Change| change.prev.as_ref().map_or(0, |prev| prev.value.len());
         assert!(list.changes.iter().map(bytes).sum::<usize>() <= 50_000);
         assert!(list.changes.iter().all(|change| change.kind == ChangeKind::Delete));
         assert!(!list.changes.is_empty());
         found += list.changes.len();
-        place = list.place;
+        position = list.position;
     }
-    assert_eq!((found, place), (100, ChangePosition::after(Revision::new(101))));
+    assert_eq!((found, position), (100, ChangePosition::after(Revision::new(101))));
 }

@@ -138,10 +138,11 @@ fn changes_come_in_order_with_the_versions_before_them() {
     harness.outcome(delete("a", "\0"));
     let view = harness.view();
     let all = |from, bytes_max| {
-        let ChangeList { changes, place, .. } = testing::changes(&view, from, bytes_max).unwrap();
-        assert!(!place.splits_revision());
+        let ChangeList { changes, position, .. } =
+            testing::changes(&view, from, bytes_max).unwrap();
+        assert!(!position.splits_revision());
         let revisions: Vec<_> = changes.iter().map(|change| change.kv.mod_revision).collect();
-        (changes, revisions, place.revision.value())
+        (changes, revisions, position.revision.value())
     };
     let (changes, revisions, covered) = all(1, usize::MAX);
     assert_eq!((revisions, covered), (vec![1, 2, 3, 4, 4], 4));
@@ -157,7 +158,7 @@ fn changes_come_in_order_with_the_versions_before_them() {
     assert_eq!((revisions, covered), (vec![], 4));
     let locks = ChangeFilter::new(Keyspace::Locks, KeyRange::prefix(b""));
     let list = view.changes(&locks, ChangePosition::default(), 1).unwrap();
-    assert_eq!((list.changes, list.place), (vec![], ChangePosition::default()));
+    assert_eq!((list.changes, list.position), (vec![], ChangePosition::default()));
 }
 
 #[test]
