@@ -165,13 +165,12 @@ impl Store for MemoryStore {
 
     fn subscribe(&self, request: SubscribeRequest) -> Batches<SubscribeResponse> {
         let changes = self.shared.last.subscribe();
-        let begin = (self.clone(), changes, request, false);
+        let begin = (self.clone(), changes, request, None::<u64>);
         let responses =
-            stream::unfold(begin, async |(store, mut changes, mut request, caught_up)| {
+            stream::unfold(begin, async |(store, mut changes, mut request, reported)| {
                 // Only after the first response, which may be without events.
-                if caught_up {
-                    let from = request.from;
-                    changes.wait_for(|last| *last >= from).await.ok()?;
+                if let Some(reported) = reported {
+                    changes.wait_for(|last| *last > reported).await.ok()?;
                 }
                 let position = *changes.borrow_and_update();
                 let read = ReadRequest {
@@ -182,14 +181,19 @@ impl Store for MemoryStore {
                 };
                 let mut events = store.read(read).next().await?.ok()?;
                 events.retain(|event| event.position <= position);
-                request.from = position + 1;
+                // `from` is a position for all streams, but a version for one stream.
+                if request.stream.is_empty() {
+                    request.from = position + 1;
+                } else if let Some(last) = events.last() {
+                    request.from = last.version + 1;
+                }
                 let response = SubscribeResponse {
                     events,
                     position,
-                    caught_up: !caught_up,
+                    caught_up: reported.is_none(),
                     ..Default::default()
                 };
-                Some((Ok(response), (store, changes, request, true)))
+                Some((Ok(response), (store, changes, request, Some(position))))
             });
         responses.boxed()
     }
@@ -239,5 +243,30 @@ impl Store for MemoryStore {
             snapshots.insert(key.to_owned(), snapshot);
         }
         Ok(is_unchanged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_subscription_to_one_stream_skips_no_version() {
+        let store = MemoryStore::new();
+        let request = SubscribeRequest { stream: "own".into(), ..Default::default() };
+        let mut responses = store.subscribe(request);
+        for version in 1..=3 {
+            for stream in ["other", "own"] {
+                let events = vec![Event::default()];
+                let request = AppendRequest { stream: stream.into(), events, ..Default::default() };
+                store.append(request).await.expect("it has no condition");
+            }
+            let response = responses.next().await.expect("it is open").expect("it cannot fail");
+            let versions: Vec<_> = response.events.iter().map(|event| event.version).collect();
+            assert_eq!(versions, [version]);
+            assert!(responses.next().now_or_never().is_none(), "it waits for the next append");
+        }
     }
 }

@@ -38,11 +38,16 @@ impl ApplyFailure {
     /// The prefix of the failure's text. The index follows, then a colon and the work.
     pub const PREFIX: &str = "cannot apply entry ";
 
-    /// Removes the user's name from a text that has the work of a failure.
+    /// Removes the user's name, or a JWT's subject and issuer, from a text that has the work of a failure.
     #[must_use]
     pub fn without_user(text: &str) -> String {
-        let parts = text.split_once(" of user \"").zip(text.rsplit_once('"'));
-        parts.map_or_else(|| text.to_owned(), |((before, _), (_, after))| [before, after].concat())
+        // The earliest marker counts, because a subject may itself end in " of user ".
+        let markers = [" of user \"", " of subject \""];
+        let start = markers.into_iter().filter_map(|marker| text.find(marker)).min();
+        match (start, text.rsplit_once('"')) {
+            (Some(start), Some((_, after))) => [&text[..start], after].concat(),
+            _ => text.to_owned(),
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     testing::{Harness, MapStore},
 };
 use quorate_proto::{
-    command::v1::{Actor, Command, command::Op},
+    command::v1::{Actor, Command, JwtIdentity, command::Op},
     kv::v1::PutRequest,
     lock::v1::AcquireRequest,
 };
@@ -73,6 +73,25 @@ fn a_failure_names_the_command_its_user_and_the_source_but_no_data() {
     assert!(text.starts_with(start) && text.contains("write.rs:"), "{text}");
     assert!(ApplyFailure::without_user(&text).contains(": the command Put panicked at "));
     assert!(failure.panic_message.contains("secret") && !text.contains("secret"), "{failure:?}");
+}
+
+#[test]
+fn a_failure_without_its_user_names_no_subject_and_no_issuer() {
+    let view = Harness::new().view();
+    for subject in ["ada", "ada of user "] {
+        let jwt =
+            JwtIdentity { subject: subject.into(), issuer: "corp".into(), ..Default::default() };
+        let command = Command {
+            actor: Some(Actor { user_id: u64::MAX, credential_id: 0 }),
+            jwt: Some(jwt),
+            op: Some(Op::Put(PutRequest::default())),
+            ..Command::default()
+        };
+        let work = super::describe_command(&command, view.reader().as_ref());
+        assert!(work.contains("ada") && work.contains("corp"), "{work}");
+        let text = ApplyFailure::without_user(&format!("{work} panicked"));
+        assert_eq!(text, "the command Put panicked");
+    }
 }
 
 #[test]
