@@ -17,6 +17,9 @@ use quorate_proto::config::v1::{
 };
 use quorate_types::Duration;
 
+/// In a request, this version selects the newest one.
+const NEWEST_VERSION: u64 = 0;
+
 /// The largest file that is read, in bytes: the limit for a document.
 const FILE_BYTES_MAX: u64 = 512 << 10;
 
@@ -171,8 +174,9 @@ impl ConfigCommand {
         match self {
             Self::Publish(args) => publish(context, args).await,
             Self::Get { name, version, schema, stale } => {
-                let answer =
-                    configs.get(GetRequest { name, version: version.unwrap_or(0), stale }).await?;
+                let answer = configs
+                    .get(GetRequest { name, version: version.unwrap_or(NEWEST_VERSION), stale })
+                    .await?;
                 if context.show.is_json() {
                     return context.show.answer(&answer, |_| Shown::Lines(Vec::new()));
                 }
@@ -260,12 +264,13 @@ async fn diff(context: &Context, args: DiffArgs) -> Result<(), Error> {
     };
     let label = |document: &Document| format!("{}@{}", printable(&args.name), document.version);
     let (new_label, new, old) = if let Some(path) = &args.file {
-        let old = get(args.from.unwrap_or(0)).await?;
+        let old = get(args.from.unwrap_or(NEWEST_VERSION)).await?;
         let content = read(path, old.format())?;
         (path.to_string(), Document { content, ..old.clone() }, old)
     } else {
-        let new = get(args.to.unwrap_or(0)).await?;
+        let new = get(args.to.unwrap_or(NEWEST_VERSION)).await?;
         let old = match args.from.unwrap_or(new.version.saturating_sub(1)) {
+            // The first version is compared with an empty document.
             0 => Document::default(),
             version => get(version).await?,
         };

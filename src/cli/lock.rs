@@ -27,6 +27,9 @@ use quorate_proto::lock::v1::{
 };
 use quorate_types::Duration;
 
+/// Shells report a death by a signal as this plus the signal's number.
+const SIGNAL_EXIT_BASE: u8 = 128;
+
 /// After this time without a grant, a user at a terminal sees a message.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
@@ -208,6 +211,8 @@ impl HoldArgs {
     }
 }
 
+/// Acquires the lock, and runs the command if there is one. Sets `may_have_run` unless the command
+/// certainly never started; the caller needs that after an error too.
 async fn acquire(
     context: &Context,
     request: AcquireRequest,
@@ -294,7 +299,7 @@ async fn run_while_held(
         }
         Err(error) => Err(error),
     };
-    if has_delay && !status.as_ref().is_ok_and(|status| status.code() <= 128) {
+    if has_delay && !status.as_ref().is_ok_and(|status| status.code() <= SIGNAL_EXIT_BASE) {
         say("the command was killed; the lock expires, and its lock delay follows");
     } else if let Err(lost) = release_after_command(guard).await {
         if status.as_ref().is_ok_and(|status| status.code() == 0) {

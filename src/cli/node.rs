@@ -40,13 +40,15 @@ pub struct NodeArgs {
 impl NodeArgs {
     pub(crate) async fn run(self, file: Option<&Path>) -> Result<(), Error> {
         let mut sources = Sources {
-            // Other machines print it in commands.
+            // The path is absolute, because `cluster add` prints it in the command for a new member.
             file: file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned())),
             from_variables: self.from_variables,
             overrides: self.settings,
         };
-        // The node reports a mistake in the file.
+        // `--identity` also decrypts a backup that the settings file names. An invalid file is ignored
+        // here, because the node reports it.
         let in_file = || self.identity.as_ref().and_then(|_| Some(sources.load().ok()?.restore));
+        // A temporary or decrypted copy of the backup exists only while this guard lives.
         let _backup = match sources.overrides.restore.clone().or_else(in_file) {
             Some(path) => {
                 let backup =

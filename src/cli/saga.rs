@@ -165,6 +165,30 @@ struct Waiting {
     wait: Option<Duration>,
 }
 
+/// What a command has done to a saga.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Started,
+    Existed,
+    Retried,
+    Cancelled,
+    Unchanged,
+    Abandoned,
+}
+
+impl Outcome {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Started => "started",
+            Self::Existed => "existed",
+            Self::Retried => "retried",
+            Self::Cancelled => "cancelled",
+            Self::Unchanged => "unchanged",
+            Self::Abandoned => "abandoned",
+        }
+    }
+}
+
 impl SagaArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         let Self { queue, command } = self;
@@ -176,20 +200,20 @@ impl SagaArgs {
             SagaCommand::List(args) => return args.run(context, &sagas).await,
             SagaCommand::Cancel { id, reason, waiting } => {
                 match sagas.cancel(&id, &reason.unwrap_or_default()).await.map_err(failure)? {
-                    Cancelled::Now => (id, "cancelled", waiting),
-                    Cancelled::Already => (id, "unchanged", waiting),
+                    Cancelled::Now => (id, Outcome::Cancelled, waiting),
+                    Cancelled::Already => (id, Outcome::Unchanged, waiting),
                 }
             }
             SagaCommand::Abandon { id, reason } => {
                 sagas.abandon(&id, &reason.unwrap_or_default()).await.map_err(failure)?;
-                (id, "abandoned", Waiting { wait: None })
+                (id, Outcome::Abandoned, Waiting { wait: None })
             }
             SagaCommand::Describe { id } => {
                 return describe(context, &id, &sagas.describe(&id).await.map_err(failure)?);
             }
             SagaCommand::Retry { id, waiting } => {
                 sagas.retry(&id).await.map_err(failure)?;
-                (id, "retried", waiting)
+                (id, Outcome::Retried, waiting)
             }
             SagaCommand::Start { file, id, waiting } => {
                 let wrong = |why: String| Error::Usage(format!("{file}: {why}"));
@@ -198,8 +222,8 @@ impl SagaArgs {
                     Definition::from_json(text.as_bytes()).map_err(|why| wrong(why.to_string()))?;
                 let id = id.unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
                 match sagas.start(&id, &definition).await {
-                    Ok(Started::New) => (id, "started", waiting),
-                    Ok(Started::Existed) => (id, "existed", waiting),
+                    Ok(Started::New) => (id, Outcome::Started, waiting),
+                    Ok(Started::Existed) => (id, Outcome::Existed, waiting),
                     Err(saga::Error::Cluster(error)) if error.outcome_unknown() => {
                         let hint = format!("it is safe to repeat this with --id {id}");
                         return Err(Error::from(error).hinting(hint));
@@ -213,11 +237,13 @@ impl SagaArgs {
                 let goal = if is_cancel { State::Compensated } else { State::Completed };
                 await_end(context, queue, &id, limit, goal).await
             }
-            None if context.show.is_json() => context.show.json(&json!({"id": id, "result": done})),
-            None if done == "unchanged" => context
+            None if context.show.is_json() => {
+                context.show.json(&json!({"id": id, "result": done.as_str()}))
+            }
+            None if done == Outcome::Unchanged => context
                 .show
                 .line(&format!("saga {id} unchanged: its compensation had already begun")),
-            None => context.show.line(&format!("saga {id} {done}")),
+            None => context.show.line(&format!("saga {id} {}", done.as_str())),
         }
     }
 }

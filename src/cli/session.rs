@@ -75,7 +75,9 @@ impl IdArgs {
     /// The session id and the lease id, of which one is 0.
     fn ids(&self) -> Result<(u64, i64), Error> {
         let Self { id, lease } = self;
-        if let (false, Ok(session_id)) = (*lease || id.starts_with('0'), id.parse::<u64>()) {
+        // etcdctl pads the hexadecimal id of a lease with zeros; a session's id is never padded.
+        let is_lease = *lease || id.starts_with('0');
+        if !is_lease && let Ok(session_id) = id.parse::<u64>() {
             return Ok((session_id, 0));
         }
         let wrong = |_| Error::Usage(format!("{id:?} is the id of neither a session nor a lease"));

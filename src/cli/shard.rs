@@ -333,11 +333,18 @@ fn describe(context: &Context, found: &DescribeResponse, all: bool) -> Result<()
     show.shown(&shards_table(&notable).into())
 }
 
+/// How many shards a member owns, and how many are moving to it.
+#[derive(Clone, Copy, Default)]
+struct ShardCounts {
+    owned: u32,
+    incoming: u32,
+}
+
 fn members_table(found: &DescribeResponse) -> Table {
-    let mut counts: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
+    let mut counts: BTreeMap<&str, ShardCounts> = BTreeMap::new();
     for shard in &found.shards {
-        counts.entry(&shard.owner).or_default().0 += 1;
-        counts.entry(&shard.next).or_default().1 += 1;
+        counts.entry(&shard.owner).or_default().owned += 1;
+        counts.entry(&shard.next).or_default().incoming += 1;
     }
     let failures = found.shards.iter().filter_map(|shard| shard.failure.as_ref());
     let failures: BTreeMap<_, _> =
@@ -347,7 +354,7 @@ fn members_table(found: &DescribeResponse) -> Table {
         "ERROR",
     ]);
     for member in &found.members {
-        let (owned, incoming) =
+        let ShardCounts { owned, incoming } =
             counts.get(member.instance_id.as_str()).copied().unwrap_or_default();
         let failure =
             member.failure.as_ref().or_else(|| failures.get(&member.instance_id).copied());

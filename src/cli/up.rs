@@ -14,6 +14,9 @@ use crate::{
 };
 use quorate_types::check_advertised;
 
+/// The size of a new cluster without `--nodes`.
+const NODES_DEFAULT: u8 = 3;
+
 /// Flags of `up`.
 #[derive(Debug, Default, Args)]
 #[command(
@@ -77,6 +80,7 @@ pub(crate) struct Shape {
 }
 
 fn parse_host(host: &str) -> Result<String, &'static str> {
+    // `check_advertised` expects a port, so an arbitrary one is added.
     if host.contains(':') || check_advertised(&format!("{host}:1")).is_err() {
         return Err("expected the name or IPv4 address that clients use, without a port");
     }
@@ -120,7 +124,7 @@ impl UpArgs {
         let adapters =
             [(self.xds, Adapter::Xds), (self.flagd, Adapter::Flagd), (self.http, Adapter::Http)];
         let options = UpOptions {
-            nodes: self.shape.nodes.or(existing).unwrap_or(3),
+            nodes: self.shape.nodes.or(existing).unwrap_or(NODES_DEFAULT),
             base_port: self.shape.base_port,
             expose: self.shape.expose,
             data_dir: self.data_dir,

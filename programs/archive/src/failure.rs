@@ -6,6 +6,14 @@ use std::{
     process::ExitCode,
 };
 
+/// The exit codes, as in `quorate`. A refused call adds its gRPC code to the base.
+const EXIT_FAILED: u8 = 1;
+const EXIT_USAGE: u8 = 2;
+const EXIT_CALL_BASE: u8 = 64;
+
+/// Up to this length, a word with the prefix of a secret key is too short to be one.
+const KEY_MENTION_BYTES_MAX: usize = 40;
+
 #[derive(Debug)]
 pub(crate) struct Failure {
     code: u8,
@@ -15,11 +23,11 @@ pub(crate) struct Failure {
 impl Failure {
     /// A wrong flag or file.
     pub(crate) fn usage(message: impl Display) -> Self {
-        Self { code: 2, message: message.to_string() }
+        Self { code: EXIT_USAGE, message: message.to_string() }
     }
 
     pub(crate) fn failed(message: impl Display) -> Self {
-        Self { code: 1, message: message.to_string() }
+        Self { code: EXIT_FAILED, message: message.to_string() }
     }
 
     pub(crate) fn report(&self) -> ExitCode {
@@ -32,14 +40,16 @@ impl Failure {
 impl Display for Failure {
     /// Hides secret keys, which get here if one is given in place of another value.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hidden = |word: &str| word.contains("AGE-SECRET-KEY-") && word.len() > 40;
-        let words = self.message.split(' ').map(|word| if hidden(word) { "<KEY>" } else { word });
+        let is_secret =
+            |word: &str| word.contains("AGE-SECRET-KEY-") && word.len() > KEY_MENTION_BYTES_MAX;
+        let words =
+            self.message.split(' ').map(|word| if is_secret(word) { "<KEY>" } else { word });
         f.write_str(&Vec::from_iter(words).join(" "))
     }
 }
 
 impl From<quorate_client::Error> for Failure {
     fn from(error: quorate_client::Error) -> Self {
-        Self { code: 64 + error.code() as u8, message: error.to_string() }
+        Self { code: EXIT_CALL_BASE + error.code() as u8, message: error.to_string() }
     }
 }

@@ -39,6 +39,7 @@ impl KeygenArgs {
         })?;
         writeln!(file, "# public key: {public}\n{}", secret.to_string().expose_secret())
             .and_then(|()| file.sync_all())
+            // Syncing the directory makes the file's name durable.
             .and_then(|()| File::open(self.file.with_file_name("."))?.sync_all())
             .map_err(|error| Failure::failed(format!("cannot write {name}: {error}")))?;
         eprintln!(

@@ -18,6 +18,9 @@ use ring::digest::{SHA256, digest};
 
 use crate::failure::Failure;
 
+/// How much of the hash of the public keys is their fingerprint.
+const FINGERPRINT_BYTES: usize = 8;
+
 /// The public keys that a command encrypts for.
 #[derive(Args)]
 pub(crate) struct RecipientArgs {
@@ -59,7 +62,7 @@ impl RecipientArgs {
         }
         let recipients = Recipients::new(keys.into_iter().collect());
         if !recipients.is_empty() {
-            // A post-quantum key cannot be combined with a classic one.
+            // A trial encryption fails early if post-quantum and classic keys are mixed.
             let tried = recipients.wrap(io::sink());
             tried.map_err(|error| Failure::usage(format!("--encrypt-to: {error}")))?;
         }
@@ -107,7 +110,7 @@ impl Recipients {
     /// Takes the keys by their texts.
     pub(crate) fn new(keys: BTreeMap<String, PublicKey>) -> Self {
         let hash = digest(&SHA256, String::from_iter(keys.keys().cloned()).as_bytes());
-        let bytes = hash.as_ref().iter().take(if keys.is_empty() { 0 } else { 8 });
+        let bytes = hash.as_ref().iter().take(if keys.is_empty() { 0 } else { FINGERPRINT_BYTES });
         let fingerprint = bytes.map(|byte| format!("{byte:02x}")).collect();
         Self { keys: keys.into_values().collect(), fingerprint, may_differ: false }
     }

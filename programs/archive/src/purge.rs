@@ -59,7 +59,7 @@ impl PurgeArgs {
         }
         let client = settings.client()?;
         let recipients = self.keys.load()?;
-        // Only an administrator may list them.
+        // This call checks the permission: only an administrator may list archives.
         client.cluster().archives().await?;
         let cluster_id = client.cluster().status(StatusRequest { local: true }).await?.cluster_id;
         let mut archive = self.source.open().await?;
@@ -71,7 +71,7 @@ impl PurgeArgs {
             return Err(Failure::failed(format!("the archive has {}", contents.describe())));
         };
         let planned = self.plan(&archive, &contents).await?;
-        let going = match &planned {
+        let doomed_moments = match &planned {
             Some((at, _)) if *at == oldest => None,
             Some((at, _)) => Some(format!("from {oldest} until before the base of {at}")),
             None => {
@@ -79,8 +79,8 @@ impl PurgeArgs {
                 Some(format!("from {oldest} until now, because no base is from {before} or later"))
             }
         };
-        if let Some(going) = &going {
-            self.confirm(&format!("this deletes the moments {going}"))?;
+        if let Some(doomed_moments) = &doomed_moments {
+            self.confirm(&format!("this deletes the moments {doomed_moments}"))?;
         }
         let (at, cut) = match planned {
             Some(planned) => planned,
@@ -97,7 +97,7 @@ impl PurgeArgs {
             eprintln!("warning: `verify` fails until an archiver has recorded a hash: {why}");
         }
         let contents = archive.surveyed_contents().await?;
-        let deleted = going.map(|_| json!({ "from": oldest.json(), "before": at.json() }));
+        let deleted = doomed_moments.map(|_| json!({ "from": oldest.json(), "before": at.json() }));
         let text = match deleted {
             Some(_) => {
                 format!("deleted the moments from {oldest} until before {at}, in {objects} objects")

@@ -7,9 +7,12 @@ use prost_types::Timestamp;
 use quorate_connect::companion::parse_duration;
 use quorate_types::parse_bytes;
 
+/// The longest duration that a flag accepts: ten years.
+const DURATION_DAYS_MAX: u32 = 3_650;
+
 /// Parses a duration above zero, such as `250ms` or `1.5s`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text, 3_650).map_err(|error| error.to_string())
+    parse_duration(text, DURATION_DAYS_MAX).map_err(|error| error.to_string())
 }
 
 /// Parses a number of bytes above zero, such as `512MiB`.

@@ -22,12 +22,13 @@ impl Default for Warnings {
 }
 
 impl Warnings {
+    /// Records a failure, and returns whether to log it.
     pub(crate) fn is_due(&mut self) -> bool {
         self.has_warned = true;
         self.limit.pass(self.clock.now()).is_some()
     }
 
-    /// Returns whether there was a warning since the last call.
+    /// Records a success, and returns whether it ends a series of failures.
     pub(crate) fn clear(&mut self) -> bool {
         mem::take(self).has_warned
     }

@@ -69,12 +69,13 @@ impl BenchCommand {
             Self::Put(PutArgs { verify: true, .. })
                 | Self::PutStream(PutStreamArgs { verify: true, .. })
         );
-        let follows = verifies || context.up_dir.is_some();
-        let run = Run { name: run_name(), clients: clients(context, self.load(), follows)? };
+        let discovers_nodes = verifies || context.up_dir.is_some();
+        let run =
+            Run { name: run_name(), clients: clients(context, self.load(), discovers_nodes)? };
         let load = self.load().clone();
         warn_if_unoptimized(&context.client).await;
         let mut stops = vec![Signal::SIGINT, Signal::SIGTERM];
-        // Only this one has instances to remove. The others keep running under `nohup`.
+        // Only `discovery` has instances to remove. The others keep running under `nohup`.
         if matches!(self, Self::Discovery(_)) {
             stops.push(Signal::SIGHUP);
         }
@@ -166,7 +167,7 @@ fn run_name() -> String {
 }
 
 /// One client per connection, each with a different endpoint first.
-fn clients(context: &Context, load: &Load, follows: bool) -> Result<Vec<Client>, Error> {
+fn clients(context: &Context, load: &Load, discovers_nodes: bool) -> Result<Vec<Client>, Error> {
     let endpoints = &context.endpoints;
     let one_each = u64::try_from(endpoints.len()).unwrap_or(1).min(load.clients);
     (0..load.connections.unwrap_or(one_each))
@@ -174,7 +175,7 @@ fn clients(context: &Context, load: &Load, follows: bool) -> Result<Vec<Client>,
             let first = usize::try_from(number).unwrap_or_default() % endpoints.len();
             let mut rotated = endpoints.clone();
             rotated.rotate_left(first);
-            if follows { context.following(&rotated) } else { context.client_of(&rotated) }
+            if discovers_nodes { context.following(&rotated) } else { context.client_of(&rotated) }
         })
         .collect()
 }

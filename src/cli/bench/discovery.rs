@@ -57,6 +57,7 @@ pub(super) async fn changes(
             let mut turn = 0;
             let mut missed = 0;
             while missed == 0 && worker.drive.take() {
+                // Each pass over the instances flips their health, so every call is a change.
                 let warns = u64::is_multiple_of(turn / instances, 2);
                 let request = SetInstanceHealthRequest {
                     service: service.clone(),
@@ -67,7 +68,7 @@ pub(super) async fn changes(
                 };
                 let change = async {
                     let revision = discovery.set_instance_health(request).await?.revision;
-                    // Not before: a change that failed is repeated.
+                    // The turn advances only after a success, so a failed change is repeated.
                     turn += 1;
                     let received = timeout(DELIVERY_LIMIT, receive(&mut watches, revision)).await;
                     received.unwrap_or(Ok(false))

@@ -16,6 +16,9 @@ use quorate_harness::load::{Drive, Worker};
 use quorate_proto::event::v1::{AppendRequest, Event, RecordedEvent, SubscribeRequest};
 use quorate_types::Duration;
 
+/// How long a subscriber waits for an event while the writer still runs.
+const SILENCE_LIMIT: Duration = Duration::from_secs(3_600);
+
 /// How long subscribers wait for the last events after the run.
 const DELIVERY_LIMIT: Duration = Duration::from_secs(10);
 
@@ -27,25 +30,25 @@ pub(super) async fn append(run: &Run, drive: Drive, args: &AppendArgs) -> Result
         let stream = format!("{}/{number:05}", run.name);
         async move {
             let mut last = 0;
-            let mut gaps = 0_u64;
+            let mut not_grown = 0_u64;
             while worker.drive.take() {
                 let request = request(&stream, batch, size, 0);
                 if let Some(answer) = worker.measure(events.append(request)).await {
                     // A failed append with an unknown outcome may have taken the versions between
                     // them.
-                    gaps += u64::from(answer.first_version <= last);
+                    not_grown += u64::from(answer.first_version <= last);
                     last = answer.last_version;
                 }
             }
-            (worker, gaps)
+            (worker, not_grown)
         }
     };
-    let (measured, gaps) = drive.clients(args.load.clients, body).await?;
-    let gaps = gaps.iter().sum();
+    let (measured, not_grown) = drive.clients(args.load.clients, body).await?;
+    let not_grown = not_grown.iter().sum();
     Ok(Report::new(measured).count("eventsPerAppend", "events per append", batch).none(
         "notGrown",
         "versions that did not increase",
-        gaps,
+        not_grown,
     ))
 }
 
@@ -62,6 +65,7 @@ pub(super) async fn subscribe(run: &Run, drive: Drive, args: &AppendArgs) -> Res
     tokio::spawn(async move {
         let ended = writer.await.unwrap_or_else(|error| Err(Error::failed(error.to_string())));
         last.send_replace(Some(ended.map_err(|error| error.to_string())));
+        // The sender stays alive, because `changed` fails at once on a closed channel.
         last.closed().await;
     });
     let body = |number: u64, worker: Worker| {
@@ -75,8 +79,8 @@ pub(super) async fn subscribe(run: &Run, drive: Drive, args: &AppendArgs) -> Res
         Some(Err(why)) => return Err(Error::failed(why)),
         None => 0,
     };
-    let missing = results.iter().map(|(seen, _)| last.saturating_sub(*seen)).sum();
-    let disordered = results.iter().map(|(_, disordered)| disordered).sum();
+    let missing = results.iter().map(|received| last.saturating_sub(received.last_version)).sum();
+    let disordered = results.iter().map(|received| received.disordered).sum();
     Ok(Report::new(measured)
         .count("appended", "events appended", last)
         .none("missing", "events not delivered", missing)
@@ -99,6 +103,13 @@ async fn write(
     Ok(last)
 }
 
+/// The events that one subscriber has received.
+struct Received {
+    last_version: u64,
+    disordered: u64,
+}
+
+/// The writer's last version or its error; `None` while it runs.
 type Written = tokio::sync::watch::Receiver<Option<Result<u64, String>>>;
 
 /// Follows the stream until all appended events have arrived. Returns the last version and the
@@ -108,7 +119,7 @@ async fn follow(
     stream: String,
     mut written: Written,
     mut worker: Worker,
-) -> (Worker, (u64, u64)) {
+) -> (Worker, Received) {
     let mut seen = 0;
     let mut disordered = 0_u64;
     let request = SubscribeRequest { stream, from: 1, ..Default::default() };
@@ -116,7 +127,7 @@ async fn follow(
         Ok(subscription) => subscription,
         Err(error) => {
             worker.failed(&error);
-            return (worker, (seen, disordered));
+            return (worker, Received { last_version: seen, disordered });
         }
     };
     let mut give_up_at = None;
@@ -130,7 +141,7 @@ async fn follow(
             }
             None => {}
         }
-        let deadline = give_up_at.unwrap_or_else(|| Instant::now() + DELIVERY_LIMIT * 360);
+        let deadline = give_up_at.unwrap_or_else(|| Instant::now() + SILENCE_LIMIT);
         let delivered = tokio::select! {
             delivered = timeout_at(deadline, subscription.next()) => delivered,
             _ = written.changed(), if give_up_at.is_none() => continue,
@@ -150,7 +161,7 @@ async fn follow(
             Ok(Ok(None)) | Err(_) => break,
         }
     }
-    (worker, (seen, disordered))
+    (worker, Received { last_version: seen, disordered })
 }
 
 /// The delivery time of an event, whose data begins with its send time.

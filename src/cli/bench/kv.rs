@@ -56,7 +56,8 @@ pub(super) async fn put(run: &Run, drive: Drive, args: &PutArgs) -> Result<Repor
     verified(run, report, results).await
 }
 
-/// Reads all acknowledged writes back. Has, per client, the numbers of its acknowledged writes.
+/// Reads all acknowledged writes back. `results` pairs each client's number with the sequence
+/// numbers of its acknowledged writes.
 pub(super) async fn verified(
     run: &Run,
     report: Report,

@@ -19,6 +19,12 @@ use super::{
 };
 use quorate_types::Duration;
 
+/// Positions in proc_pid_stat(5), counted from the field after the process's name.
+const STAT_PARENT: usize = 1;
+const STAT_GROUP: usize = 2;
+const STAT_SESSION: usize = 3;
+const STAT_THREADS: usize = 17;
+
 /// How often processes that are being stopped are checked for their end.
 const STOP_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -79,7 +85,7 @@ impl Tree {
         match &self.lineage {
             None if !has_children => return true,
             Some(lineage) if lineage.is_known_to_run() => return false,
-            // Only a listing shows whose child a process is before it becomes an orphan.
+            // The listing updates the lineage, which must see a child before it becomes an orphan.
             Some(_) if self.running.is_some() => drop(self.members()),
             _ => {}
         }
@@ -213,15 +219,15 @@ fn parse(stat: &[u8]) -> Option<Process> {
     let fields: Vec<_> = rest.rsplit_once(") ")?.1.split(' ').collect();
     // A process whose first thread has ended looks like a zombie.
     let state = *fields.first()?;
-    let threads = *fields.get(17)?;
+    let threads = *fields.get(STAT_THREADS)?;
     if matches!(state, "Z" | "X") && matches!(threads, "0" | "1") {
         return None;
     }
     let id = |text: &str| text.parse().ok().map(Pid::from_raw);
     Some(Process {
         pid: id(pid)?,
-        parent: id(fields[1])?,
-        group: id(fields[2])?,
-        session: id(fields[3])?,
+        parent: id(fields[STAT_PARENT])?,
+        group: id(fields[STAT_GROUP])?,
+        session: id(fields[STAT_SESSION])?,
     })
 }

@@ -113,7 +113,7 @@ pub(crate) fn run() -> io::Result<()> {
         is_interrupted: false,
         unterminated: Receivers { group: true, others: true },
     };
-    let last = if watch.is_overdue() {
+    let last = if watch.check_overdue() {
         Report::Stopped
     } else {
         match watch.spawn() {
@@ -137,8 +137,8 @@ impl Watch {
             founder.insert(command.spawn()?).kill()?;
         }
         let group = founder.as_ref().map(|founder| Pid::from_raw(founder.id().cast_signed()));
-        // Signals from before its start have not reached CMD.
-        pending();
+        // Discards the signals from before the start of CMD, which it has not received.
+        take_pending();
         let started = Spawn {
             program: &start.command[0],
             arguments: &start.command,
@@ -206,7 +206,7 @@ impl Watch {
             }
             // Only a status from before the SIGTERM is CMD's own.
             let own = if self.start.stops_leftovers { self.tree.status } else { None };
-            if must_stop || self.is_overdue() || (own.is_some() && is_reported) {
+            if must_stop || self.check_overdue() || (own.is_some() && is_reported) {
                 self.tree.stop(self.start.grace);
                 return own.map_or(Report::Stopped, Report::Ended);
             }
@@ -234,7 +234,7 @@ impl Watch {
     }
 
     /// Whether the deadline has passed; that is then reported.
-    fn is_overdue(&self) -> bool {
+    fn check_overdue(&self) -> bool {
         let is_overdue = self.start.deadline.is_some_and(|deadline| deadline <= now());
         if is_overdue {
             self.report(&Report::Overdue);
@@ -262,7 +262,7 @@ impl Watch {
     }
 
     fn receive(&mut self) {
-        self.received.extend(pending().into_iter().map(|signal| (signal, now())));
+        self.received.extend(take_pending().into_iter().map(|signal| (signal, now())));
     }
 
     /// While CMD runs, it is responsible for the groups that it has created.
@@ -299,7 +299,7 @@ fn not_started(error: &io::Error) -> Report {
 }
 
 /// Takes the forwarded signals that this process has received.
-fn pending() -> Vec<Signal> {
+fn take_pending() -> Vec<Signal> {
     kill(getpid(), MARKER).expect("a process may signal itself");
     let mut signals: SigSet = FORWARDED.into_iter().chain([MARKER]).collect();
     let mut received = Vec::new();

@@ -151,6 +151,7 @@ async fn scrub(context: &Context) -> Result<(), Error> {
     if all.is_empty() { Ok(()) } else { Err(Error::failed(all.join("; "))) }
 }
 
+/// Compares the hashes of the reachable nodes at a revision; 0 chooses the newest.
 async fn hash(context: &Context, revision: u64) -> Result<(), Error> {
     let status = context.client.cluster().status(StatusRequest::default()).await?;
     let (up, down): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.reachable);
@@ -166,7 +167,7 @@ async fn hash(context: &Context, revision: u64) -> Result<(), Error> {
     let revisions = || up.iter().map(|node| node.revision);
     let newest = revisions().max().unwrap_or_default();
     let hashes = match hashes_at(if revision == 0 { newest } else { revision }).await {
-        // A node cannot catch up now.
+        // A node has not reached the newest revision, so all are compared at the oldest.
         Err(error) if revision == 0 && error.reason() == Some(Reason::FutureRevision) => {
             hashes_at(revisions().min().unwrap_or_default()).await?
         }

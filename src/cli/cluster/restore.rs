@@ -62,6 +62,7 @@ impl RestoreCommand {
                 return context.show.answer(&response, described);
             }
             Self::Release(args) => {
+                // A wait of zero releases the locks at once.
                 (args.locks.then(prost_types::Duration::default), args.retention)
             }
             Self::Wait { wait } => (Some(wait), false),

@@ -156,7 +156,18 @@ async fn save(context: &Context, mut args: SaveArgs) -> Result<SnapshotSummary, 
         let directory = directory.display();
         return Err(Error::Usage(format!("{file} is in {directory}; save it somewhere else")));
     }
-    let Some(keep) = args.keep else { return save_to(context, &args).await };
+    match args.keep {
+        Some(keep) => save_rotating(context, &args, keep.get()).await,
+        None => save_to(context, &args).await,
+    }
+}
+
+/// Saves a backup under a dated name in a directory, which keeps the newest `keep` backups.
+async fn save_rotating(
+    context: &Context,
+    args: &SaveArgs,
+    keep: usize,
+) -> Result<SnapshotSummary, Error> {
     let directory = args.file.path();
     if args.file.is_sequential() || directory.is_file() {
         return Err(Error::Usage(format!("--keep needs a directory, found {}", args.file)));
@@ -180,26 +191,32 @@ async fn save(context: &Context, mut args: SaveArgs) -> Result<SnapshotSummary, 
     let path = directory.join(&name);
     BackupFile::check(&path, false).map_err(|error| Error::failed(error.to_string()))?;
     fs::create_dir(&work).map_err(failed)?;
-    let summary = receive(context, &saved, &args).await?;
+    let summary = receive(context, &saved, args).await?;
     fs::rename(&saved, &path)
         .and_then(|()| fs::remove_dir_all(&work))
         .and_then(|()| File::open(directory)?.sync_all())
         .map_err(failed)?;
     output::say(&format!("saved to {}", path.display()));
 
-    // Files that a wrong clock has dated later neither count nor are deleted.
+    delete_older(directory, &name, keep - 1).map_err(failed)?;
+    Ok(summary)
+}
+
+/// Deletes the backups before `name`, except the newest `keep`. Files that a wrong clock has dated
+/// later neither count nor are deleted.
+fn delete_older(directory: &Path, name: &str, keep: usize) -> io::Result<()> {
     let mut older = Vec::new();
-    for entry in fs::read_dir(directory).map_err(failed)? {
-        let other = entry.map_err(failed)?.file_name().into_string().ok();
-        older.extend(other.filter(|other| is_dated_name(other) && *other < name));
+    for entry in fs::read_dir(directory)? {
+        let other = entry?.file_name().into_string().ok();
+        older.extend(other.filter(|other| is_dated_name(other) && other.as_str() < name));
     }
     older.sort_unstable();
-    for old in older.iter().rev().skip(keep.get() - 1) {
+    for old in older.iter().rev().skip(keep) {
         let path = directory.join(old);
-        fs::remove_file(&path).map_err(failed)?;
+        fs::remove_file(&path)?;
         output::say(&format!("deleted {}", path.display()));
     }
-    Ok(summary)
+    Ok(())
 }
 
 /// Whether a path, which need not exist, is in a directory.
@@ -334,7 +351,7 @@ fn omission(first: u64) -> String {
 /// Makes the backup from the data directory of a stopped member.
 async fn replay(directory: &Path, path: &Path, args: &SaveArgs) -> Result<SnapshotSummary, Error> {
     let directory = directory.to_owned();
-    // The copy of the state is plaintext.
+    // The copy of the state is plaintext, so it must not lie beside an encrypted backup.
     let beside =
         if args.recipients.is_some() { Stored::temporary().path.clone() } else { path.into() };
     let until = args.until.map(LogIndex::new);

@@ -3,7 +3,10 @@
 //! It has the settings of a running node, the model: its settings file, and its flags and variables
 //! as flags. Only the id, the addresses and, on the same host, the directory differ.
 
-use std::{net::SocketAddr, path::Path};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
 
 use crate::{
     cli::context::Context,
@@ -17,6 +20,9 @@ use quorate_proto::{
 
 /// By default, the client port is this far below the peer port, and the admin port this far above.
 const PORT_DISTANCE: u16 = 10;
+
+/// On the model's host, the DNS port is this far above the peer port.
+const DNS_PORT_DISTANCE: u16 = 40;
 
 /// The settings that a new member does not take from the model's flags.
 const OWN: [&str; 5] = ["bootstrap", "initial_cluster", "restore", "zone", "admin_token_file"];
@@ -36,7 +42,7 @@ pub(super) fn start_command(
         set(&mut values, "data_dir", path(&dir.join(format!("node-{}", new.node_id))));
         if context.found_ca.is_some() {
             for (flag, file) in NodeFiles::for_joining(dir).flags() {
-                set(&mut values, &flag[2..].replace('-', "_"), path(file));
+                set(&mut values, &flag.trim_start_matches("--").replace('-', "_"), path(file));
             }
         }
     }
@@ -61,85 +67,165 @@ fn split(address: &str) -> (&str, u16) {
     (host, port.parse().unwrap_or_default())
 }
 
+/// The value of a setting of the model, unless it is unset.
+fn value_of<'a>(model: &'a [Setting], name: &str) -> Option<&'a str> {
+    let setting = model.iter().find(|setting| setting.name == name)?;
+    if setting.value.is_empty() { None } else { Some(&setting.value) }
+}
+
+fn host_of<'a>(model: &'a [Setting], name: &str) -> Option<&'a str> {
+    let (host, _) = split(value_of(model, name)?);
+    if host.is_empty() { None } else { Some(host) }
+}
+
+fn ip_of(model: &[Setting], name: &str) -> Option<IpAddr> {
+    parse_ip_port(value_of(model, name)?).ok().map(|address| address.ip())
+}
+
 fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Values {
-    let of_model = |name: &str| {
-        model.iter().find(|setting| setting.name == name).map_or("", |setting| &setting.value)
-    };
+    let placement = Placement::new(new, model);
     let file = model.iter().find_map(|setting| setting.source.strip_prefix("file "));
-    let mut values = Values::from_iter(file.map(|file| ("config".to_owned(), file.to_owned())));
-    set(&mut values, "id", new.node_id.to_string());
-
-    let (host, port) = split(&new.peer_address);
-    let ip = new.peer_address.parse::<SocketAddr>().ok().map(|address| address.ip());
-    let is_local = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
-    let model_ip = parse_ip_port(of_model("peer_listen")).ok().map(|address| address.ip());
-    let shares_host = is_local || (ip.is_some() && ip == model_ip);
-    let mut dir = Path::new(of_model("data_dir")).to_owned();
-    if shares_host {
-        dir.set_file_name(format!("node-{}", new.node_id));
-    }
-    set(&mut values, "data_dir", dir.display().to_string());
-
-    let (same, others): (Vec<_>, Vec<_>) =
+    let (at_same_address, others): (Vec<_>, Vec<_>) =
         list.members.iter().partition(|member| member.peer_address == new.peer_address);
-    let client =
-        same.iter().map(|node| node.client_address.clone()).find(|address| !address.is_empty());
-    let client = client.unwrap_or_else(|| format!("{host}:{}", port.saturating_sub(PORT_DISTANCE)));
-    // The model's address of an optional listener, on the new host. One host cannot share a port.
-    let moved = |listen: &str, distance: u16| match split(of_model(listen)) {
-        ("", _) => None,
-        _ if shares_host => Some(format!("{host}:{}", port.saturating_add(distance))),
-        (_, port) => Some(format!("{host}:{port}")),
-    };
-    let adapters = Adapter::ALL.map(|adapter| {
-        let info = adapter.info();
-        let advertise = info.advertise_flag.map(|_| format!("{}_advertise", info.name));
-        (format!("{}_listen", info.name), advertise.unwrap_or_default(), info.port_offset)
-    });
-    let mut listeners = vec![
-        ("listen", "advertise", Some(client)),
-        ("peer_listen", "peer_advertise", Some(new.peer_address.clone())),
-    ];
-    for (listen, advertise, offset) in &adapters {
-        listeners.push((
-            listen.as_str(),
-            advertise.as_str(),
-            moved(listen, offset - PORT_DISTANCE),
-        ));
+
+    let mut values = Values::new();
+    if let Some(file) = file {
+        set(&mut values, "config", file.to_owned());
     }
-    listeners.push(("admin_listen", "", moved("admin_listen", PORT_DISTANCE)));
-    listeners.push(("dns_listen", "", moved("dns_listen", 4 * PORT_DISTANCE)));
-    for (listen, advertise, address) in listeners {
-        let Some(address) = address else { continue };
-        let (host, port) = split(&address);
-        let is_ip = address.parse::<SocketAddr>().is_ok();
-        let model = parse_ip_port(of_model(listen));
-        let is_private =
-            advertise.is_empty() && model.is_ok_and(|address| address.ip().is_loopback());
-        let ip = match host {
-            _ if is_private && !is_local => "127.0.0.1",
-            _ if is_ip => host,
-            "localhost" => "127.0.0.1",
-            _ if model_ip.is_some_and(|ip| ip.is_ipv6()) => "[::]",
-            _ => "0.0.0.0",
-        };
-        set(&mut values, listen, format!("{ip}:{port}"));
-        // A name that is not the model's own belongs to all nodes, and the new one takes it below.
-        let name = split(of_model(advertise)).0;
-        let is_shared =
-            advertise == "xds_advertise" && !["", split(of_model("advertise")).0].contains(&name);
-        if !advertise.is_empty() && !is_shared && (!is_ip || !of_model(advertise).is_empty()) {
-            set(&mut values, advertise, address);
+    set(&mut values, "id", new.node_id.to_string());
+    set(&mut values, "data_dir", placement.data_dir());
+    for listener in placement.listeners(placement.client_address(&at_same_address)) {
+        set(&mut values, &listener.listen_setting, placement.bind_address(&listener));
+        if let Some(setting) = &listener.advertise_setting
+            && placement.must_advertise(setting, &listener.address)
+        {
+            set(&mut values, setting, listener.address);
         }
     }
     set(&mut values, "join", voter_addresses(&others));
-
-    if file.is_some() && !of_model("zone").is_empty() {
+    if file.is_some() && value_of(model, "zone").is_some() {
+        // The new member may be in another zone, so an empty flag overrides the model's file.
         set(&mut values, "zone", String::new());
     }
-
     inherit_flags(&mut values, model);
     values
+}
+
+/// A listener of the new member.
+struct Listener {
+    listen_setting: String,
+    /// `None` if nodes do not publish this listener's address.
+    advertise_setting: Option<String>,
+    /// The address at which others reach the listener.
+    address: String,
+}
+
+/// Where the new member runs, relative to the model.
+struct Placement<'a> {
+    member: &'a Member,
+    model: &'a [Setting],
+    is_loopback: bool,
+    /// On the model's host, the member needs other ports and another directory than the model.
+    shares_host: bool,
+}
+
+impl<'a> Placement<'a> {
+    fn new(member: &'a Member, model: &'a [Setting]) -> Self {
+        let (host, _) = split(&member.peer_address);
+        let ip = member.peer_address.parse::<SocketAddr>().ok().map(|address| address.ip());
+        let is_loopback = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
+        let shares_host = is_loopback || (ip.is_some() && ip == ip_of(model, "peer_listen"));
+        Self { member, model, is_loopback, shares_host }
+    }
+
+    fn data_dir(&self) -> String {
+        let mut dir = Path::new(value_of(self.model, "data_dir").unwrap_or_default()).to_owned();
+        if self.shares_host {
+            dir.set_file_name(format!("node-{}", self.member.node_id));
+        }
+        dir.display().to_string()
+    }
+
+    /// A member that takes over a peer address also takes over its client address.
+    fn client_address(&self, at_same_address: &[&Member]) -> String {
+        if let Some(old) = at_same_address.iter().find(|old| !old.client_address.is_empty()) {
+            return old.client_address.clone();
+        }
+        let (host, peer_port) = split(&self.member.peer_address);
+        format!("{host}:{}", peer_port.saturating_sub(PORT_DISTANCE))
+    }
+
+    fn listeners(&self, client_address: String) -> Vec<Listener> {
+        let mut listeners = vec![
+            Listener {
+                listen_setting: "listen".to_owned(),
+                advertise_setting: Some("advertise".to_owned()),
+                address: client_address,
+            },
+            Listener {
+                listen_setting: "peer_listen".to_owned(),
+                advertise_setting: Some("peer_advertise".to_owned()),
+                address: self.member.peer_address.clone(),
+            },
+        ];
+        for adapter in Adapter::ALL {
+            let info = adapter.info();
+            let advertise = info.advertise_flag.map(|_| format!("{}_advertise", info.name));
+            // An adapter's offset counts from the client port.
+            let above_peer_port = info.port_offset - PORT_DISTANCE;
+            listeners.extend(self.optional_listener(info.name, advertise, above_peer_port));
+        }
+        listeners.extend(self.optional_listener("admin", None, PORT_DISTANCE));
+        listeners.extend(self.optional_listener("dns", None, DNS_PORT_DISTANCE));
+        listeners
+    }
+
+    /// The model's listener with this name, moved to the new host; `None` if the model has none.
+    fn optional_listener(
+        &self,
+        name: &str,
+        advertise_setting: Option<String>,
+        above_peer_port: u16,
+    ) -> Option<Listener> {
+        let listen_setting = format!("{name}_listen");
+        let (model_host, model_port) = split(value_of(self.model, &listen_setting)?);
+        if model_host.is_empty() {
+            return None;
+        }
+        let (host, peer_port) = split(&self.member.peer_address);
+        let port =
+            if self.shares_host { peer_port.saturating_add(above_peer_port) } else { model_port };
+        Some(Listener { listen_setting, advertise_setting, address: format!("{host}:{port}") })
+    }
+
+    /// A listener binds an IP address, so a host's name becomes all interfaces.
+    fn bind_address(&self, listener: &Listener) -> String {
+        let (host, port) = split(&listener.address);
+        // An unpublished listener that the model keeps on loopback must not become reachable.
+        let is_private = listener.advertise_setting.is_none()
+            && ip_of(self.model, &listener.listen_setting).is_some_and(|ip| ip.is_loopback());
+        let ip = if host == "localhost" || (is_private && !self.is_loopback) {
+            "127.0.0.1"
+        } else if listener.address.parse::<SocketAddr>().is_ok() {
+            host
+        } else if ip_of(self.model, "peer_listen").is_some_and(|ip| ip.is_ipv6()) {
+            "[::]"
+        } else {
+            "0.0.0.0"
+        };
+        format!("{ip}:{port}")
+    }
+
+    /// Whether the member needs this setting: to publish a name, or to override the model's value.
+    fn must_advertise(&self, setting: &str, address: &str) -> bool {
+        // An xDS name that is not the model's own belongs to all nodes, so the member inherits it.
+        let host = host_of(self.model, setting);
+        if setting == "xds_advertise" && host.is_some() && host != host_of(self.model, "advertise")
+        {
+            return false;
+        }
+        address.parse::<SocketAddr>().is_err() || value_of(self.model, setting).is_some()
+    }
 }
 
 /// The peer addresses of the voters, separated by commas.

@@ -180,9 +180,11 @@ pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Erro
     );
     if node.reachable {
         let object = node_id.to_string();
-        let own = list.problems.iter();
-        let own = own.filter(|problem| problem.object_kind == "node" && problem.object == object);
-        let mut own = Vec::from_iter(own.map(|problem| problem.summary.as_str()));
+        let of_node = list
+            .problems
+            .iter()
+            .filter(|problem| problem.object_kind == "node" && problem.object == object);
+        let mut own = Vec::from_iter(of_node.map(|problem| problem.summary.as_str()));
         // The list has the lack of a leader or of commits only once, for the cluster.
         if !node.problem.is_empty() && !own.iter().any(|text| text.contains(&node.problem)) {
             own.push(&node.problem);
@@ -298,10 +300,25 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
         Role::Follower | Role::Leader if is_unfit => (format!("{text}, not ready"), Paint::Bad),
         _ => (text.to_owned(), paint),
     };
-    let short = node.catch_up_needs_bytes.div_ceil(1 << 20);
-    let short = (short > 0).then(|| format!("needs {short} MiB free to catch up"));
+    let problems = problem_labels(node);
+    let paint = if problems.is_empty() { paint } else { Paint::Bad };
+    let mut parts = vec![text];
+    if node.draining {
+        parts.push("draining".to_owned());
+    }
+    parts.extend(problems);
+    (parts.join(", "), paint)
+}
+
+/// The problems that are shown after a node's role.
+fn problem_labels(node: &NodeStatus) -> Vec<String> {
+    let mut labels = Vec::new();
+    let needed_mib = node.catch_up_needs_bytes.div_ceil(1 << 20);
+    if needed_mib > 0 {
+        labels.push(format!("needs {needed_mib} MiB free to catch up"));
+    }
     let alarms = node.alarms().filter_map(|alarm| match alarm {
-        Alarm::NoSpace => short.is_none().then_some("no space"),
+        Alarm::NoSpace => (needed_mib == 0).then_some("no space"),
         Alarm::NoSpaceForEvents => Some("no space for events"),
         Alarm::IndexFull => Some("index full"),
         Alarm::LogTimeAhead => Some("log time ahead"),
@@ -313,13 +330,11 @@ fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
         Alarm::DataLost => Some("data lost"),
         Alarm::Unspecified => None,
     });
-    let repairs = !node.repair.is_empty() && node.alarms().all(|alarm| alarm != Alarm::DataLost);
-    let alarms = alarms.chain(repairs.then_some("repairing"));
-    let problems = Vec::from_iter(short.as_deref().into_iter().chain(alarms));
-    let paint = if problems.is_empty() { paint } else { Paint::Bad };
-    let parts = [&*text].into_iter().chain(node.draining.then_some("draining")).chain(problems);
-    let text = Vec::from_iter(parts).join(", ");
-    (text, paint)
+    labels.extend(alarms.map(str::to_owned));
+    if !node.repair.is_empty() && node.alarms().all(|alarm| alarm != Alarm::DataLost) {
+        labels.push("repairing".to_owned());
+    }
+    labels
 }
 
 #[cfg(test)]

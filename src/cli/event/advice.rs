@@ -69,6 +69,8 @@ impl Named {
     fn compare(&self, topic: &TopicSummary) -> Option<Advice> {
         let Self { stream, prefix, action } = self;
         let name = &topic.name;
+        // A topic that began with one partition keeps partition 0 in the stream with the topic's
+        // name. All other partitions are the streams `NAME:NUMBER`.
         let is_grown = topic.first_stream == *name;
         let first = u32::from(is_grown);
         let is_numbered =

@@ -123,7 +123,8 @@ pub(super) async fn append(context: &Context, args: AppendArgs) -> Result<(), Er
     print(context, &summary, &line)
 }
 
-/// A stream may have the name of any other file.
+/// Whether a stream's name is more likely a misplaced input file: it exists, with such an
+/// extension.
 fn is_file_of_rows(path: &Path) -> bool {
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
     ["csv", "tsv", "json", "jsonl", "ndjson"].iter().any(|known| extension == *known)

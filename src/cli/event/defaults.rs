@@ -9,6 +9,9 @@ use crate::cli::{
 };
 use quorate_proto::event::v1::{GetTopicDefaultsResponse, SetTopicDefaultsRequest};
 
+/// The largest record, whatever `message.max.bytes` allows.
+const RECORD_BYTES_MAX: u64 = 3 << 20;
+
 pub(super) const HELP: &str = "Examples:
   quorate events topic-defaults
   quorate events topic-defaults auto.create.topics.enable=false num.partitions=6
@@ -36,7 +39,7 @@ pub(super) async fn topic_defaults(context: &Context, args: DefaultsArgs) -> Res
     let settings = args.settings.into_iter().collect();
     let request = SetTopicDefaultsRequest { settings, ..Default::default() };
     let batch_bytes = request.settings.get("message.max.bytes").and_then(|text| text.parse().ok());
-    if batch_bytes.is_some_and(|bytes: u64| bytes > 3 << 20) {
+    if batch_bytes.is_some_and(|bytes: u64| bytes > RECORD_BYTES_MAX) {
         say("note: a record still has at most 3 MiB, and a batch 10 MiB after decompression");
     }
     let all = if request.settings.is_empty() {

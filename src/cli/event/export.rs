@@ -248,7 +248,7 @@ impl Export {
         let existed = self.output.path().exists();
         let opened =
             open(self.output.path(), self.format).map_err(|error| self.output.error(&error))?;
-        let Some((file, bytes, last)) = opened else {
+        let Some(Opened { file, bytes, last }) = opened else {
             return Err(self.refused("does not end with an exported event"));
         };
         let checkpoint = if existed { Checkpoint::load(&self.output, bytes) } else { None };
@@ -389,9 +389,17 @@ impl Export {
     }
 }
 
+/// An export file that is ready for appending.
+#[derive(Debug)]
+struct Opened {
+    file: File,
+    bytes: u64,
+    last: Option<Last>,
+}
+
 /// Opens and locks a file behind its last complete line. Returns it with its size and the event in
 /// that line. An incomplete line is removed. `None` for a file that is no export; it is unchanged.
-fn open(path: &Path, format: LineFormat) -> io::Result<Option<(File, u64, Option<Last>)>> {
+fn open(path: &Path, format: LineFormat) -> io::Result<Option<Opened>> {
     let mut file = OpenOptions::new().create(true).append(true).read(true).open(path)?;
     if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
         return Err(io::Error::other("another export is writing to it"));
@@ -406,6 +414,7 @@ fn open(path: &Path, format: LineFormat) -> io::Result<Option<(File, u64, Option
         let mut lines = bytes.rsplit(|byte| *byte == b'\n');
         let rest = lines.next().unwrap_or_default();
         let line = lines.next();
+        // Without a line feed before it, the last line may begin before the bytes that were read.
         if start > 0 && lines.next().is_none() {
             tail *= 4;
             continue;
@@ -413,9 +422,10 @@ fn open(path: &Path, format: LineFormat) -> io::Result<Option<(File, u64, Option
         // A whole event that lacks only its line feed is kept: it may be deleted in the cluster.
         let is_whole = serde_json::from_slice::<IgnoredAny>(rest).is_ok();
         let line = if is_whole { Some(rest) } else { line };
-        let Ok(last) = line.map(|line| format.last(line).ok_or(())).transpose() else {
+        let last = line.and_then(|line| format.last(line));
+        if line.is_some() && last.is_none() {
             return Ok(None);
-        };
+        }
         let begin = format.begin().as_bytes();
         if is_whole {
             file.write_all(b"\n")?;
@@ -426,7 +436,7 @@ fn open(path: &Path, format: LineFormat) -> io::Result<Option<(File, u64, Option
         } else {
             break;
         }
-        return Ok(Some((file, length, last)));
+        return Ok(Some(Opened { file, bytes: length, last }));
     }
     Ok(None)
 }
@@ -457,7 +467,7 @@ mod tests {
             (format!("{one}{}", three.trim_end()), format!("{one}{three}"), 3),
         ] {
             fs::write(&path, before).unwrap();
-            let (file, bytes, found) =
+            let Opened { file, bytes, last: found } =
                 open(&path, LineFormat::Native).unwrap().expect("it is an export");
             assert_eq!((found.map_or(0, |found| found.version), bytes), (last, after.len() as u64));
             assert!(fs::read_to_string(&path).unwrap() == after);

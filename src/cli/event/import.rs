@@ -39,6 +39,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     Ok(())
 }
 
+/// Parses a line. After an error it tries the other format, only to suggest the right flag.
 fn parse(line: &str, format: LineFormat, stream: Option<&str>) -> Result<Event, String> {
     let mut event = match format {
         LineFormat::Native => {

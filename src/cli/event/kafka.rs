@@ -1,7 +1,7 @@
 //! Kafka's topics and groups in `quorate events list` and `quorate events groups`.
 //!
 //! They follow the native ones: in a table of their own, or in a further field of the JSON. A cluster
-//! without any prints what it always did.
+//! without any prints only the native list.
 
 use prost::Name;
 use quorate_client::Paged;
@@ -19,8 +19,10 @@ use quorate_proto::{
 
 /// A list of Kafka's objects.
 pub(super) trait Listing: Name + Default {
-    /// The field with its items, and the name of that field beside a native list.
-    const FIELDS: [&'static str; 2];
+    /// The JSON field with the list's items.
+    const ITEMS_FIELD: &'static str;
+    /// The name of that field beside a native list.
+    const MERGED_FIELD: &'static str;
     /// The flag that prints only this list.
     const FLAG: &'static str;
 
@@ -30,7 +32,8 @@ pub(super) trait Listing: Name + Default {
 }
 
 impl Listing for ListTopicsResponse {
-    const FIELDS: [&'static str; 2] = ["topics", "topics"];
+    const ITEMS_FIELD: &'static str = "topics";
+    const MERGED_FIELD: &'static str = "topics";
     const FLAG: &'static str = "--topics";
 
     fn is_empty(&self) -> bool {
@@ -61,7 +64,8 @@ pub(super) fn streams_of(topic: &TopicSummary) -> String {
 }
 
 impl Listing for ListKafkaResponse {
-    const FIELDS: [&'static str; 2] = ["groups", "kafkaGroups"];
+    const ITEMS_FIELD: &'static str = "groups";
+    const MERGED_FIELD: &'static str = "kafkaGroups";
     const FLAG: &'static str = "--kafka";
 
     fn is_empty(&self) -> bool {
@@ -121,9 +125,9 @@ pub(super) async fn show_both<M: Name + Default, R: Paged<Response: Listing>>(
         return show.answer(native, people);
     }
     if show.is_json() {
-        let [items, field] = R::Response::FIELDS;
         let mut all = to_json(native, show.format)?;
-        all[field] = to_json(&kafka, show.format)?[items].take();
+        all[R::Response::MERGED_FIELD] =
+            to_json(&kafka, show.format)?[R::Response::ITEMS_FIELD].take();
         return show.json(&all);
     }
     if show.format == OutputFormat::Csv {

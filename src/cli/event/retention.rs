@@ -1,6 +1,7 @@
 //! `quorate events limits|trim|delete`: retention of event streams.
 //!
-//! The server validates the values, not this file.
+//! The server validates the values, not this file. In a change of limits, an absent field keeps its
+//! limit, and zero removes it.
 
 use clap::Args;
 use tonic::Code;
@@ -25,8 +26,22 @@ use quorate_proto::event::v1::{
 /// A limit that no stream reaches, and that overrides the limits of a prefix like any other.
 const KEEP_ALL_COUNT: u64 = u64::MAX;
 
-/// How that limit is shown.
-const KEEP_ALL: &str = "keep all";
+/// The values that remove a limit of count or bytes, and a limit of time.
+const NO_LIMIT: u64 = 0;
+const NO_TIME_LIMIT: prost_types::Duration = prost_types::Duration { seconds: 0, nanos: 0 };
+
+/// The change that `--keep-all` makes.
+const KEEP_ALL: StreamLimits = StreamLimits {
+    max_age: Some(NO_TIME_LIMIT),
+    max_count: Some(KEEP_ALL_COUNT),
+    max_bytes: Some(NO_LIMIT),
+    compact: Some(false),
+    compaction_lag: Some(NO_TIME_LIMIT),
+    tombstone_age: Some(NO_TIME_LIMIT),
+};
+
+/// Kafka's value for an unlimited retention.
+const KAFKA_UNLIMITED: &str = "-1";
 
 /// How many pages of a prefix's streams are searched for those with limits of their own.
 const SEARCHED_PAGES_MAX: usize = 10;
@@ -67,6 +82,22 @@ pub struct LimitsArgs {
 }
 
 impl LimitsArgs {
+    /// The requested change; `None` if the command only shows the limits.
+    fn change(&self) -> Option<StreamLimits> {
+        if self.keep_all {
+            return Some(KEEP_ALL);
+        }
+        let change = StreamLimits {
+            max_age: self.max_age,
+            max_count: self.max_count,
+            max_bytes: self.max_bytes,
+            compact: (self.compact || self.no_compact).then_some(self.compact),
+            compaction_lag: self.compaction_lag,
+            tombstone_age: self.tombstone_age,
+        };
+        (change != StreamLimits::default()).then_some(change)
+    }
+
     pub(super) fn named(&self) -> Option<Named> {
         let (name, is_prefix) = self.of.split().ok()?;
         let (stream, prefix) =
@@ -102,23 +133,10 @@ pub struct DeleteArgs {
 }
 
 pub(crate) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
-    let LimitsArgs { of, max_age, max_count, max_bytes, keep_all, inherit, .. } = args;
-    let LimitsArgs { compact, no_compact, compaction_lag, tombstone_age, .. } = args;
-    let compact = (compact || no_compact || keep_all).then_some(compact);
-    let mut limits =
-        StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age };
-    if keep_all {
-        let none = Some(prost_types::Duration::default());
-        limits.max_age = none;
-        limits.compaction_lag = none;
-        limits.tombstone_age = none;
-        limits.max_count = Some(KEEP_ALL_COUNT);
-        limits.max_bytes = Some(0);
-    }
-    let limits = (limits != StreamLimits::default()).then_some(limits);
-    let (name, is_prefix) = of.split()?;
+    let limits = args.change();
+    let (name, is_prefix) = args.of.split()?;
     if let Some(change) = limits
-        && !inherit
+        && !args.inherit
     {
         refuse_inheriting(context, &name, is_prefix, change).await?;
     }
@@ -136,17 +154,9 @@ async fn refuse_inheriting(
     is_prefix: bool,
     change: StreamLimits,
 ) -> Result<(), Error> {
-    let is_empty_after = |own: StreamLimits| {
-        let lag = change.compaction_lag.or(own.compaction_lag);
-        let spans =
-            [change.max_age.or(own.max_age), lag, change.tombstone_age.or(own.tombstone_age)];
-        spans.into_iter().flatten().all(|span| span == prost_types::Duration::default())
-            && change.max_count.or(own.max_count).unwrap_or(0) == 0
-            && change.max_bytes.or(own.max_bytes).unwrap_or(0) == 0
-            && !change.compact.or(own.compact).unwrap_or(false)
-    };
+    let sets_a_limit = !leaves_no_limit(change, StreamLimits::default());
     // No rule applies to a reserved stream.
-    if !is_empty_after(StreamLimits::default()) || name.starts_with('$') {
+    if sets_a_limit || name.starts_with('$') {
         return Ok(());
     }
     let events = context.client.events();
@@ -156,7 +166,10 @@ async fn refuse_inheriting(
         .iter()
         .filter(|rule| rule.limits.is_some() && name.starts_with(&rule.prefix) && !is_own(rule))
         .max_by_key(|rule| rule.prefix.len());
-    let Some(next) = next.filter(|rule| words(rule.limits) != [KEEP_ALL]) else { return Ok(()) };
+    let Some(next) = next else { return Ok(()) };
+    if next.limits.is_some_and(keeps_all) {
+        return Ok(());
+    }
     let own = if is_prefix {
         rules.iter().find(|rule| is_own(rule)).and_then(|rule| rule.limits)
     } else {
@@ -167,7 +180,7 @@ async fn refuse_inheriting(
         };
         stream.filter(|stream| stream.limits_prefix.is_none()).and_then(|stream| stream.limits)
     };
-    if !own.is_some_and(is_empty_after) {
+    if !own.is_some_and(|own| leaves_no_limit(change, own)) {
         return Ok(());
     }
     Err(Error::Usage(format!(
@@ -176,6 +189,29 @@ async fn refuse_inheriting(
         next.prefix,
         words(next.limits).join(", ")
     )))
+}
+
+/// Whether no limit remains once `change` is applied to `current`.
+fn leaves_no_limit(change: StreamLimits, current: StreamLimits) -> bool {
+    let times = [
+        change.max_age.or(current.max_age),
+        change.compaction_lag.or(current.compaction_lag),
+        change.tombstone_age.or(current.tombstone_age),
+    ];
+    let sizes = [change.max_count.or(current.max_count), change.max_bytes.or(current.max_bytes)];
+    times.into_iter().flatten().all(|limit| limit == NO_TIME_LIMIT)
+        && sizes.into_iter().flatten().all(|limit| limit == NO_LIMIT)
+        && !change.compact.or(current.compact).unwrap_or(false)
+}
+
+/// Whether stored limits consist only of the count that `--keep-all` sets.
+fn keeps_all(limits: StreamLimits) -> bool {
+    limits.max_count == Some(KEEP_ALL_COUNT)
+        && limits.max_age.is_none()
+        && limits.max_bytes.is_none()
+        && !limits.compact()
+        && limits.compaction_lag.is_none()
+        && limits.tombstone_age.is_none()
 }
 
 async fn stream_limits(
@@ -208,6 +244,7 @@ async fn prefix_limits(
     let answer = events.set_prefix_limits(request).await?;
     context.show.answer(&answer, |answer| rules(answer.rule.as_slice()).into())?;
     if let Some(PrefixLimits { prefix, limits: Some(limits), .. }) = answer.rule {
+        // The rule is set already, so these notes ignore a lookup that fails.
         note_own_limits(context, prefix).await;
         note_topic_defaults(context, limits).await;
     }
@@ -243,7 +280,7 @@ async fn note_own_limits(context: &Context, prefix: String) {
 /// Reports the cluster's retention for topics that a rule turns off without replacing it.
 async fn note_topic_defaults(context: &Context, rule: StreamLimits) {
     let defaults = context.client.events().topic_defaults().await.unwrap_or_default();
-    for setting in defaults.settings.iter().filter(|setting| setting.value != "-1") {
+    for setting in defaults.settings.iter().filter(|setting| setting.value != KAFKA_UNLIMITED) {
         let flag = match setting.name.as_str() {
             "log.retention.ms" if rule.max_age.is_none() => "--max-age",
             "log.retention.bytes" if rule.max_bytes.is_none() => "--max-bytes",
@@ -318,6 +355,9 @@ pub(crate) fn describe(stream: &Stream) -> String {
 }
 
 fn words(limits: Option<StreamLimits>) -> Vec<String> {
+    if limits.is_some_and(keeps_all) {
+        return vec!["keep all".to_owned()];
+    }
     let StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age } =
         limits.unwrap_or_default();
     let span = |name, span: Option<_>| span.map(|span| format!("{name} {}", duration(Some(&span))));
@@ -328,14 +368,12 @@ fn words(limits: Option<StreamLimits>) -> Vec<String> {
     let count =
         max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|count| format!("count {count}"));
     let bytes = max_bytes.map(|bytes| format!("bytes {bytes}"));
-    let words: Vec<String> =
-        [age, count, bytes, compact, lag, tombstones].into_iter().flatten().collect();
-    if words.is_empty() && max_count.is_some() { vec![KEEP_ALL.to_owned()] } else { words }
+    [age, count, bytes, compact, lag, tombstones].into_iter().flatten().collect()
 }
 
 fn parse_age(text: &str) -> Result<prost_types::Duration, String> {
     if text == "none" || text == "0" {
-        return Ok(prost_types::Duration::default());
+        return Ok(NO_TIME_LIMIT);
     }
     let age = parse_duration(text).map_err(|why| format!("{why}, nor none"))?;
     prost_types::Duration::try_from(age).map_err(|_| format!("`{text}` is too long"))
@@ -343,14 +381,14 @@ fn parse_age(text: &str) -> Result<prost_types::Duration, String> {
 
 fn parse_number(text: &str) -> Result<u64, String> {
     if text == "none" {
-        return Ok(0);
+        return Ok(NO_LIMIT);
     }
     text.parse().map_err(|_| format!("`{text}` is neither a number nor none"))
 }
 
 fn parse_bytes_or_none(text: &str) -> Result<u64, String> {
     if text == "none" {
-        return Ok(0);
+        return Ok(NO_LIMIT);
     }
     crate::server::parse_bytes(text).map_err(|why| format!("{why}, nor none"))
 }

@@ -136,7 +136,7 @@ struct Sender<'a> {
     summary: Summary,
     /// The highest version of the events so far.
     version: u64,
-    /// Whether it has said that it cannot compare event times.
+    /// Whether the warning that event times cannot be compared was printed.
     has_warned: bool,
 }
 
@@ -155,7 +155,8 @@ impl Sender<'_> {
             self.refuse_cut_row(&batch).await?;
             let mut result = self.append(&batch, self.request.expected).await;
             if result.as_ref().is_err_and(|error| self.is_repeated_row(error)) {
-                // The stream exists, so this only compares.
+                // `NoStream` cannot hold, so nothing is appended. But the server checks ids first,
+                // and reports equal events as a duplicate.
                 let never = Expected::ExpectedState(ExpectedState::NoStream.into());
                 result = self.append(&batch, Some(never)).await;
             }
@@ -164,6 +165,7 @@ impl Sender<'_> {
                     if answer.duplicate {
                         self.compare_times(&batch, answer.first_version).await?;
                     }
+                    // After an attempt with an unknown outcome, a duplicate is our own append.
                     let is_new = !answer.duplicate || (was_in_doubt && !is_resuming);
                     self.record(&answer, batch.len(), is_new)?;
                 }

@@ -115,6 +115,8 @@ pub(super) async fn rollback(context: &Context, args: RollbackArgs) -> Result<()
         return Err(Error::Call(Status::not_found(what).into()).hinting(hint));
     };
     let put = PutRequest { key: old.key, value: old.value, require_lock, ..Default::default() };
+    // An existing key keeps its session. `keep_session` fails for a deleted key, which is created
+    // anew.
     let written = match kv.put(PutRequest { keep_session: true, ..put.clone() }).await {
         Err(error) if error.reason() == Some(Reason::KeyNotFound) => kv.put(put).await,
         written => written,

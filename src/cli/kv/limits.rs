@@ -27,6 +27,7 @@ fn parse_size(text: &str) -> Result<u64, String> {
 
 pub(super) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
     let kv = context.client.kv();
+    // In a request, 0 leaves a limit unchanged.
     let limits = match (args.keys.unwrap_or(0), args.bytes.unwrap_or(0)) {
         (0, 0) => kv.write_limits().await?,
         (keys, bytes) => kv.set_write_limits(WriteLimits { keys, bytes }).await?,

@@ -89,6 +89,7 @@ fn parse(text: &str) -> Result<(Bytes, Bytes), String> {
     if line.session_id != 0 || line.lease_id != 0 {
         return Err("a loaded key has no session or TTL; remove `sessionId` and `leaseId`".into());
     }
+    // The message cannot distinguish a missing value from an empty one, so the JSON is read again.
     let fields: BTreeMap<String, Option<IgnoredAny>> =
         serde_json::from_str(text).map_err(|error| error.to_string())?;
     if !fields.iter().any(|(name, value)| name.starts_with("value") && value.is_some()) {

@@ -17,6 +17,11 @@ use quorate_sim::{
 };
 use quorate_types::Duration;
 
+/// The exit codes of the verdicts.
+const EXIT_LEGAL: u8 = 0;
+const EXIT_ILLEGAL: u8 = 1;
+const EXIT_UNKNOWN: u8 = 3;
+
 /// Further legal parts are summarised in one line.
 const PARTS_SHOWN_MAX: usize = 20;
 /// The maximum number of violations to print.
@@ -72,7 +77,7 @@ impl CheckArgs {
         }
         file::reserve(&self.html)?;
         let show = Show::new(globals.output.unwrap_or_default());
-        let mut worst = 0;
+        let mut worst = EXIT_LEGAL;
         for file in &self.files {
             let code = match read(file) {
                 Ok(history) => self.check(file, &history, show)?,
@@ -105,9 +110,9 @@ impl CheckArgs {
         };
         shown.or_else(Error::unless_closed)?;
         Ok(match report.verdict {
-            Verdict::Legal => 0,
-            Verdict::Illegal => 1,
-            Verdict::Unknown => 3,
+            Verdict::Legal => EXIT_LEGAL,
+            Verdict::Illegal => EXIT_ILLEGAL,
+            Verdict::Unknown => EXIT_UNKNOWN,
         })
     }
 
@@ -243,9 +248,9 @@ fn read(file: &Input) -> Result<History, Error> {
 const fn worse(a: u8, b: u8) -> u8 {
     const fn rank(code: u8) -> u8 {
         match code {
-            0 => 0,
-            3 => 1,
-            1 => 2,
+            EXIT_LEGAL => 0,
+            EXIT_UNKNOWN => 1,
+            EXIT_ILLEGAL => 2,
             _ => 3,
         }
     }

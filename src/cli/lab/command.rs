@@ -162,6 +162,7 @@ impl LinkArgs {
         }
         let nodes = nodes(context).await?;
         let sender = find(&nodes, self.from)?;
+        // The receiver must exist too, although only the sender is called.
         find(&nodes, self.to)?;
         let ways: &[_] = if self.both {
             &[Direction::ToPeer, Direction::FromPeer]

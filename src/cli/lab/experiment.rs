@@ -117,6 +117,8 @@ impl RunArgs {
             return Ok(());
         }
         let held: Vec<_> = runs.iter().map(|run| run.verdict.held).collect();
+        // A single variant must keep the guarantee. Of two, the first has the bug and must violate
+        // it.
         let problem = match held[..] {
             [Some(true)] | [Some(false), Some(true)] => return Ok(()),
             [Some(false)] => "is violated",

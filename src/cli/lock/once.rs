@@ -48,8 +48,9 @@ pub(super) async fn claim(
     let began = Instant::now();
     loop {
         match claim.attempt(&kv).await {
-            Ok(Some(has_won)) => return Ok(has_won.then_some(claim)),
-            Ok(None) => {}
+            Ok(Attempt::Won) => return Ok(Some(claim)),
+            Ok(Attempt::Lost) => return Ok(None),
+            Ok(Attempt::Conflict) => {}
             Err(Error::Call(error))
                 if (error.is_outage() || error.outcome_unknown())
                     && began.elapsed() < context.client.reconnect_timeout() =>
@@ -59,6 +60,14 @@ pub(super) async fn claim(
             Err(error) => return Err(error),
         }
     }
+}
+
+/// The result of one attempt to claim a schedule.
+enum Attempt {
+    Won,
+    Lost,
+    /// The key changed between the read and the write.
+    Conflict,
 }
 
 pub(super) struct Claim {
@@ -84,21 +93,21 @@ impl Claim {
         }
     }
 
-    /// Whether it has won; `None` if the key changed meanwhile.
-    async fn attempt(&mut self, kv: &Kv) -> Result<Option<bool>, Error> {
+    /// Reads the last claim, and replaces it if it belongs to an earlier schedule.
+    async fn attempt(&mut self, kv: &Kv) -> Result<Attempt, Error> {
         let key = || self.key.clone();
         let last = kv.get(key()).await?;
         let unchanged = match &last {
             None => Condition::missing(key()),
-            Some(last) if last.value == self.value.as_bytes() => return Ok(Some(true)),
+            Some(last) if last.value == self.value.as_bytes() => return Ok(Attempt::Won),
             Some(last) if !self.is_due(&String::from_utf8_lossy(&last.value))? => {
-                return Ok(Some(false));
+                return Ok(Attempt::Lost);
             }
             Some(last) => Condition::unchanged_since(key(), Revision::new(last.mod_revision)),
         };
         self.replaced = last.map(|last| last.value.to_vec());
         let replace = Txn::new().when(unchanged).then(Put::new(key(), self.value.clone()));
-        Ok(kv.txn(replace).await?.succeeded.then_some(true))
+        Ok(if kv.txn(replace).await?.succeeded { Attempt::Won } else { Attempt::Conflict })
     }
 
     /// Whether the claim `last` belongs to an earlier schedule.
@@ -116,6 +125,7 @@ impl Claim {
             let hint = format!("correct the hosts' clocks, then run `quorate kv delete {key:?}`");
             return Err(Error::with_hint(what, hint));
         }
+        // Starts of one schedule are close, and those of two are about a period apart.
         Ok(self.start.since(last) >= self.period / 2)
     }
 }

@@ -6,6 +6,12 @@ use std::fmt::Write as _;
 
 use prost_types::{Duration, Timestamp};
 
+/// The escape sequences of terminals.
+const BOLD: &str = "\x1b[1m";
+const GREEN: &str = "\x1b[32m";
+const RED: &str = "\x1b[31m";
+const RESET: &str = "\x1b[0m";
+
 thread_local! {
     /// Whether the functions of this file format for programs; see [`exactly`].
     static IS_EXACT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
@@ -95,11 +101,11 @@ impl Table {
         }
         let mut out = String::new();
         let header: Vec<Cell> = self.header.iter().map(Cell::from).collect();
-        render_row(&mut out, &header, &widths, |_| if colour { "\x1b[1m" } else { "" });
+        render_row(&mut out, &header, &widths, |_| if colour { BOLD } else { "" });
         for row in &self.rows {
             render_row(&mut out, row, &widths, |paint| match paint {
-                Paint::Good if colour => "\x1b[32m",
-                Paint::Bad if colour => "\x1b[31m",
+                Paint::Good if colour => GREEN,
+                Paint::Bad if colour => RED,
                 _ => "",
             });
         }
@@ -141,7 +147,7 @@ fn render_row(
 ) {
     for (column, cell) in row.iter().enumerate() {
         let code = code(cell.paint);
-        let reset = if code.is_empty() { "" } else { "\x1b[0m" };
+        let reset = if code.is_empty() { "" } else { RESET };
         let last = column + 1 == row.len();
         let padding = if last { 0 } else { widths[column] - width(&cell.text) + 2 };
         write!(out, "{code}{}{reset}{:padding$}", cell.text, "").expect("a string takes it");

@@ -10,6 +10,12 @@ use clap::{
 
 use crate::cli::program::help;
 
+/// How similar a command must be to a mistyped word, from 0 to 1.
+const SIMILARITY_MIN: f32 = 0.75;
+
+/// The most commands that a hint offers.
+const SUGGESTIONS_MAX: usize = 4;
+
 /// Verbs that people try, and the commands that may do their work, each separated by blanks.
 const MEANINGS: &[(&str, &str)] = &[
     (
@@ -242,7 +248,7 @@ fn unknown_command(path: &str, parent: &Command, word: &str) -> String {
     }
     if found.is_empty() {
         let names = Vec::from_iter(visible(parent).map(Command::get_name));
-        let close = similar::get_close_matches(word.as_str(), &names, 1, 0.75);
+        let close = similar::get_close_matches(word.as_str(), &names, 1, SIMILARITY_MIN);
         found.extend(close.iter().map(|name| format!("`{path} {name}`")));
     }
     match found.len() {
@@ -250,15 +256,17 @@ fn unknown_command(path: &str, parent: &Command, word: &str) -> String {
             format!("to restore a file, use `quorate node --restore FILE`; {}", all(parent))
         }
         0 => all(parent),
-        1..=4 => format!("did you mean {}?", found.join(" or ")),
+        1..=SUGGESTIONS_MAX => format!("did you mean {}?", found.join(" or ")),
         _ => format!("name the noun first, such as {}; {}", found[0], all(parent)),
     }
 }
 
 /// The hint for a word after this command, if it has one of its own.
 pub(super) fn special(parent: &Command, word: &str) -> Option<&'static str> {
-    let mut entries = SPECIAL.iter();
-    Some(entries.find(|(places, words, _)| has(places, parent.get_name()) && has(words, word))?.2)
+    let (_, _, hint) = SPECIAL
+        .iter()
+        .find(|(places, words, _)| has(places, parent.get_name()) && has(words, word))?;
+    Some(*hint)
 }
 
 /// The commands of `parent` that the word names, or else those that it may mean.

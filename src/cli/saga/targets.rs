@@ -42,11 +42,15 @@ pub(super) fn read(path: &Path) -> Result<Vec<(Target, Credentials)>, String> {
     let parse = |entry: TargetEntry| {
         let prefix = entry.url.parse::<Target>().map_err(|why| why.to_string())?;
         let mut credentials = Credentials::default();
-        credentials =
-            entry.token_file.map(beside).into_iter().fold(credentials, Credentials::token_file);
-        credentials =
-            entry.headers_file.map(beside).into_iter().fold(credentials, Credentials::headers_file);
-        credentials = entry.tls_ca.map(beside).into_iter().fold(credentials, Credentials::tls_ca);
+        if let Some(file) = entry.token_file {
+            credentials = credentials.token_file(beside(file));
+        }
+        if let Some(file) = entry.headers_file {
+            credentials = credentials.headers_file(beside(file));
+        }
+        if let Some(file) = entry.tls_ca {
+            credentials = credentials.tls_ca(beside(file));
+        }
         match (entry.tls_cert.map(beside), entry.tls_key.map(beside)) {
             (Some(cert), Some(key)) => Ok((prefix, credentials.tls_certificate(cert, key))),
             (None, None) => Ok((prefix, credentials)),

@@ -33,17 +33,7 @@ impl FlinkArgs {
             })?;
             options.push((format!("properties.{key}"), value.to_owned()));
         }
-        let mut catalog = Catalog::default();
-        for definition in definitions(&context.client).await? {
-            if definition.kind() == ObjectKind::MaterializedView {
-                let columns =
-                    definition.columns.into_iter().map(|of| (of.name, of.r#type)).collect();
-                let view = StoredView { id: definition.id, columns, key: definition.key };
-                catalog.insert_view(&definition.name, view);
-            } else if definition.kind() != ObjectKind::Query {
-                catalog.insert(&definition.name, &definition.sql);
-            }
-        }
+        let mut catalog = read_catalog(context).await?;
         let servers = format!("properties.{SERVERS}");
         if options.iter().all(|(key, _)| *key != servers) {
             options.push((servers, addresses(context).await?));
@@ -52,6 +42,8 @@ impl FlinkArgs {
         let mut streams = Vec::new();
         for (number, piece) in (1..).zip(&pieces) {
             let mut statement = catalog.statement(piece.text);
+            // An unknown name may be a stream. Its inferred source is added, and planning is
+            // repeated.
             while let Err(SqlError { missing: Some(name), .. }) = &statement
                 && let Some(source) = inferred(context, name).await
             {
@@ -75,6 +67,7 @@ impl FlinkArgs {
                     return Err(Error::Usage(message.into()));
                 }
                 Statement::CreateMaterialized { query, .. } => query.to_flink(None, &options),
+                // Only definitions may come before the last statement.
                 _ if number < pieces.len() => break,
                 Statement::Select(query) => query.to_flink(None, &options),
                 Statement::Insert { stream, query, .. } => query.to_flink(Some(&stream), &options),
@@ -89,6 +82,21 @@ impl FlinkArgs {
                 .into(),
         ))
     }
+}
+
+/// The cluster's sources and views.
+async fn read_catalog(context: &Context) -> Result<Catalog, Error> {
+    let mut catalog = Catalog::default();
+    for definition in definitions(&context.client).await? {
+        if definition.kind() == ObjectKind::MaterializedView {
+            let columns = definition.columns.into_iter().map(|of| (of.name, of.r#type)).collect();
+            let view = StoredView { id: definition.id, columns, key: definition.key };
+            catalog.insert_view(&definition.name, view);
+        } else if definition.kind() != ObjectKind::Query {
+            catalog.insert(&definition.name, &definition.sql);
+        }
+    }
+    Ok(catalog)
 }
 
 /// The CREATE SOURCE that the cluster infers for a stream.

@@ -18,6 +18,17 @@ use quorate_proto::sql::v1::{
     ChangeKind, ExecuteResponse, Header, Progress, Row, execute_response::Part,
 };
 
+/// The lines of a frame that are no rows: the names, the count of hidden rows, two of the footer,
+/// and a spare one.
+const FRAME_EXTRA_LINES: usize = 5;
+
+/// The width of the ^C that a terminal echoes.
+const ECHO_WIDTH: usize = 2;
+
+/// The size of a terminal that reports none.
+const DEFAULT_WIDTH: usize = 80;
+const DEFAULT_HEIGHT: usize = 24;
+
 /// How many bytes of rows are collected to find the widths of the columns.
 const PENDING_BYTES_MAX: usize = 256 << 10;
 
@@ -83,13 +94,13 @@ impl Printer {
         }
         self.notes.append(&mut response.notes);
         response.part.map_or(Ok(()), |part| self.part(part))?;
-        // Below a table that ends, they are not scrolled away.
+        // The notes of a finite result wait for its end, so that its rows do not scroll them away.
         if self.is_continuous() { self.print_notes() } else { Ok(()) }
     }
 
     fn print_notes(&mut self) -> Result<(), Error> {
         for note in mem::take(&mut self.notes) {
-            self.write("")?;
+            self.erase_frame()?;
             say(&format!("note: {}", printable(&note)));
         }
         Ok(())
@@ -119,13 +130,14 @@ impl Printer {
             }
             Part::Rows(part) => self.add(part.rows)?,
             Part::Late(late) => {
-                self.write("")?;
+                self.erase_frame()?;
                 for event in &late.events {
                     say(&format!("late: {}", printable(&lines::render(event))));
                 }
             }
             Part::Progress(progress) => {
-                // A pipe has no footer and may never end. Each doubling is reported.
+                // A pipe has no footer and may never end. So each doubling of the late or
+                // skipped events is reported.
                 let lost = |of: &Progress| [of.late, of.skipped].map(u64::checked_ilog2);
                 let grew = lost(&progress) != self.progress.as_ref().map_or([None; 2], lost);
                 self.progress = Some(progress);
@@ -224,7 +236,7 @@ impl Printer {
     /// The table of an updating result, with the last rows that fit.
     fn live_lines(&mut self, width: usize, height: usize) -> Vec<String> {
         let Some(live) = &self.live else { return Vec::new() };
-        let fit = height.saturating_sub(5).max(1);
+        let fit = height.saturating_sub(FRAME_EXTRA_LINES).max(1);
         let rows: Vec<_> = live.last(fit).map(|json| self.grid.cells(json)).collect();
         for cells in &rows {
             self.grid.widen(cells);
@@ -291,6 +303,10 @@ impl Printer {
         }
     }
 
+    fn erase_frame(&mut self) -> Result<(), Error> {
+        self.write("")
+    }
+
     /// Writes text in place of the frame.
     fn write(&mut self, text: &str) -> Result<(), Error> {
         let erase = match mem::take(&mut self.drawn) {
@@ -320,6 +336,10 @@ fn symbol(row: &Row) -> &'static str {
 
 /// The usable width and the height of the terminal. An echoed ^C must not begin a new line.
 fn window() -> (usize, usize) {
-    let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_col > 2);
-    size.map_or((78, 24), |size| (usize::from(size.ws_col) - 2, size.ws_row.into()))
+    let size = rustix::termios::tcgetwinsize(io::stdout())
+        .ok()
+        .filter(|size| usize::from(size.ws_col) > ECHO_WIDTH);
+    size.map_or((DEFAULT_WIDTH - ECHO_WIDTH, DEFAULT_HEIGHT), |size| {
+        (usize::from(size.ws_col) - ECHO_WIDTH, size.ws_row.into())
+    })
 }

@@ -167,7 +167,8 @@ impl Members {
 
     /// Asks the cluster, and records what has changed. Does nothing without a quorum. Cancel-safe.
     pub(super) async fn refresh(&mut self, directory: &Directory) {
-        // Before the question, so that a node that joins meanwhile does not look removed.
+        // The directories are listed before the members, so that a node that joins meanwhile does
+        // not look removed.
         let mut gone: BTreeSet<u64> = directories(directory.dir())
             .into_iter()
             .map(|(id, _)| id)

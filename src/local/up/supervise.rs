@@ -61,6 +61,7 @@ const DEFAULT_BASE_PORT: u16 = 7400;
 pub async fn run(mut options: UpOptions) -> Result<(), Error> {
     options.check()?;
     let mut interrupts = Interrupts::take()?;
+    // A new cluster's ports are tried first, so that a conflict leaves no directory behind.
     if options.ephemeral || directory::founders(&options.data_dir).is_none() {
         directory::check_ports(&options.specs(&options.data_dir, false, None))?;
         page::bind(&options).await?;
@@ -273,6 +274,7 @@ impl Supervisor {
         mut orders: mpsc::Receiver<Order>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
+        // The nodes that this `up` has started, as opposed to those started by hand.
         let mut own = BTreeSet::new();
         loop {
             for (spec, _) in self.nodes.iter_mut().filter(|(_, process)| process.is_some()) {
@@ -431,6 +433,7 @@ async fn elected(specs: &[NodeSpec], progress: &mut Progress) -> u64 {
         let answers = probe::all(specs.iter().map(|spec| spec.addresses.admin)).await;
         for readiness in answers.into_iter().flatten() {
             ready += usize::from(readiness.ready);
+            // The leader may be a member that `up` has not started, and so does not probe.
             let elsewhere =
                 readiness.ready && specs.iter().all(|spec| spec.id != readiness.leader_id);
             leader = leader.or((readiness.leads || elsewhere).then_some(readiness.leader_id));

@@ -7,6 +7,15 @@ use quorate_proto::{
     event::v1::{DescribeErasureRequest, EraseStreamRequest, Erasure, ErasureState},
 };
 
+/// How often the simulated archiver reads the log and reports.
+const ARCHIVER_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A time in which the archiver reports three times.
+const THREE_REPORTS: Duration = Duration::from_secs(7);
+
+/// Longer than the 30 seconds for which a member keeps purged entries in memory.
+const PURGED_ENTRIES_EXPIRY: Duration = Duration::from_secs(35);
+
 const DAY: prost_types::Duration = prost_types::Duration { seconds: 86_400, nanos: 0 };
 
 async fn report(client: &Client, first_index: u64, last_index: u64) {
@@ -38,6 +47,7 @@ async fn read_until(log: &mut LogFollower, entries: &mut Vec<LogEntry>, count: u
     }
 }
 
+/// Writes `count` MiB, and gives the members time to truncate their logs.
 async fn write_mib(client: &Client, count: u32) {
     for _ in 0..count {
         client.kv().set("k", vec![7; 1 << 20]).await.expect("there is a quorum");
@@ -134,48 +144,98 @@ fn a_reader_that_never_reads_blocks_no_write_and_holds_no_log() {
     });
 }
 
+/// Runs `work` beside an archiver, which panics at a gap. Also returns the last archived index.
+async fn while_archiving<T>(client: &Client, work: impl Future<Output = T>) -> (T, u64) {
+    let mut last = catch_up(&mut client.cluster().follow_log("", 0), 0).await;
+    report(client, 1, last).await;
+    // The archiver keeps no stream open, so only the members' logs have what it lacks.
+    let archiver = async {
+        loop {
+            pause(ARCHIVER_INTERVAL).await;
+            last = catch_up(&mut client.cluster().follow_log("", last), last).await;
+            report(client, 1, last).await;
+        }
+    };
+    let result = tokio::select! {
+        biased;
+        result = work => result,
+        () = archiver => unreachable!("it never ends"),
+    };
+    (result, last)
+}
+
+/// Erases a stream, and gives a running archiver time to read and report the erasure's entries.
+async fn erase_and_settle(client: &Client) -> Erasure {
+    let erasure = soon("the erasure", erase(client)).await;
+    pause(THREE_REPORTS).await;
+    erasure
+}
+
 #[test]
-fn an_erasure_gives_a_running_archiver_no_gap_and_ends_without_a_stopped_one() {
+fn an_erasure_gives_a_running_archiver_no_gap() {
     simulate(Setup::new(65, 3), async |world: World| {
         let client = world.client();
         world.leader(&[]).await;
-        let mut last = catch_up(&mut client.cluster().follow_log("", 0), 0).await;
-        report(&client, 1, last).await;
-        // The archiver keeps no stream open, so only the members' logs have what it lacks.
-        let archiver = async {
-            loop {
-                pause(Duration::from_secs(2)).await;
-                last = catch_up(&mut client.cluster().follow_log("", last), last).await;
-                report(&client, 1, last).await;
-            }
-        };
-        let erasure = tokio::select! {
-            biased;
-            erasure = async {
-                let erasure = soon("the erasure", erase(&client)).await;
-                pause(Duration::from_secs(7)).await;
-                let applied = world.status(1).await.unwrap().applied_index;
-                pause(Duration::from_secs(7)).await;
-                assert_eq!(world.status(1).await.unwrap().applied_index, applied, "it is idle");
-                erasure
-            } => erasure,
-            () = archiver => unreachable!("it never ends"),
-        };
+        while_archiving(&client, erase_and_settle(&client)).await;
         assert_eq!(client.cluster().archives().await.unwrap()[0].lag, Some(Default::default()));
+    });
+}
+
+#[test]
+fn the_reports_of_an_archiver_add_no_entries_to_an_idle_cluster() {
+    simulate(Setup::new(65, 3), async |world: World| {
+        let client = world.client();
+        world.leader(&[]).await;
+        while_archiving(&client, async {
+            erase_and_settle(&client).await;
+            let applied = world.status(1).await.unwrap().applied_index;
+            pause(THREE_REPORTS).await;
+            assert_eq!(world.status(1).await.unwrap().applied_index, applied);
+        })
+        .await;
+    });
+}
+
+#[test]
+fn an_erasure_lists_an_archive_until_that_has_deleted_the_data() {
+    simulate(Setup::new(65, 3), async |world: World| {
+        let client = world.client();
+        world.leader(&[]).await;
+        let (erasure, last) = while_archiving(&client, erase_and_settle(&client)).await;
         let until = erasure.archives[0].until.expect("it has a retention");
         assert_eq!(until.seconds, erasure.end_time.unwrap().seconds + DAY.seconds);
         report(&client, erasure.end_index, last).await;
         assert_eq!(describe(&client, erasure.erasure_id).await.archives, []);
+    });
+}
 
-        // The lag counts from the first missing entry, and not from the archive's last one.
+#[test]
+fn the_lag_of_an_archive_counts_from_its_first_missing_entry() {
+    simulate(Setup::new(65, 3), async |world: World| {
+        let client = world.client();
+        world.leader(&[]).await;
+        while_archiving(&client, erase_and_settle(&client)).await;
+        // The idle time before the write is no lag; the second after it is.
         pause(Duration::from_secs(6)).await;
         client.kv().set("k", "1").await.unwrap();
         pause(Duration::from_secs(1)).await;
         assert_eq!(client.cluster().archives().await.unwrap()[0].lag.unwrap().seconds, 1);
+    });
+}
+
+#[test]
+fn a_stopped_archiver_can_read_the_entries_that_an_erasure_has_purged_until_they_expire() {
+    simulate(Setup::new(65, 3), async |world: World| {
+        let client = world.client();
+        world.leader(&[]).await;
+        let (_, last) = while_archiving(&client, erase_and_settle(&client)).await;
+        // The archiver has stopped, and misses its reports.
+        pause(THREE_REPORTS).await;
         soon("the erasure", erase(&client)).await;
         assert!(!has_gap(&client).await, "the purged entries are still in memory");
         catch_up(&mut client.cluster().follow_log("", last), last).await;
-        pause(Duration::from_secs(35)).await;
+
+        pause(PURGED_ENTRIES_EXPIRY).await;
         let error = client.cluster().follow_log("", last).next().await.expect_err("they expire");
         assert_eq!(error.reason(), Some(Reason::LogTruncated));
         assert!(has_gap(&client).await);

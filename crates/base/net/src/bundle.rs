@@ -171,7 +171,9 @@ impl TrustedCas {
     pub(crate) fn problem(&self, now: OffsetDateTime) -> Option<String> {
         let mut problem = "contains no certificate of a CA".to_owned();
         for ca in self.fields.iter().filter(|cert| cert.is_ca || cert.is_self_issued()) {
-            problem = format!("contains no valid CA: one {}", date_problem(ca, now)?);
+            // One CA with valid dates is enough, and ends the search with `None`.
+            let dates = date_problem(ca, now)?;
+            problem = format!("contains no valid CA: one {dates}");
         }
         Some(problem)
     }

@@ -97,9 +97,14 @@ const GUEST_BYTES_MAX: usize = 4 << 20;
 /// The most state of all calls that an unknown caller may ever make on a connection to the peer port.
 const PEER_CALL_BYTES_MAX: usize = 1 << 20;
 
-/// The phases of a connection after the first.
-const EXPIRED: u8 = 1;
-const CLOSED: u8 = 2;
+/// How far the end of a connection has come.
+#[derive(Clone, Copy)]
+enum Phase {
+    /// Its server was asked to end it.
+    Expired = 1,
+    /// Its reads and writes fail.
+    Closed = 2,
+}
 
 /// Identifies a connection. Clones are the same connection.
 #[derive(Clone, Debug, Default)]
@@ -117,7 +122,7 @@ struct Shared {
     usage: [Usage; RESOURCES],
     /// A [`Class`] or [`AUTHENTICATED`]. It only grows.
     class: AtomicU8,
-    /// Whether the class matters.
+    /// Whether the pool keeps unauthenticated connections in budgets. Otherwise `class` is ignored.
     is_restricted: AtomicBool,
     is_blocked: AtomicBool,
     has_failed_signature: AtomicBool,
@@ -129,6 +134,7 @@ struct Shared {
     tenant: AtomicU32,
     /// What the connection keeps until its socket closes.
     kept: Mutex<Option<Box<dyn core::fmt::Debug + Send>>>,
+    /// 0 while the connection is open, and then a [`Phase`]. It only grows.
     phase: AtomicU8,
     phase_changed: Notify,
     /// The task that reads and writes the connection.
@@ -220,6 +226,7 @@ impl Caller {
         self.keep(Some(Box::new(permit)));
         self.0.is_for_one_call.store(true, SeqCst);
         self.raise(AUTHENTICATED);
+        // A second call may have been counted before the flag was set.
         if has_more_calls() {
             self.close();
         }
@@ -330,16 +337,16 @@ impl Caller {
 
     /// Makes all further reads and writes of the connection fail.
     pub fn close(&self) {
-        self.enter(CLOSED);
+        self.enter(Phase::Closed);
     }
 
     /// Asks the connection's server to end it in the way of its protocol.
     pub(crate) fn expire(&self) {
-        self.enter(EXPIRED);
+        self.enter(Phase::Expired);
     }
 
-    fn enter(&self, phase: u8) {
-        self.0.phase.fetch_max(phase, SeqCst);
+    fn enter(&self, phase: Phase) {
+        self.0.phase.fetch_max(phase as u8, SeqCst);
         self.0.phase_changed.notify_waiters();
         self.wake();
     }
@@ -347,23 +354,23 @@ impl Caller {
     /// Whether the connection was [closed](Caller::close).
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.0.phase.load(SeqCst) == CLOSED
+        self.0.phase.load(SeqCst) == Phase::Closed as u8
     }
 
     /// Waits until the connection is [closed](Caller::close).
     pub async fn closed(&self) {
-        self.reaches(CLOSED).await;
+        self.reaches(Phase::Closed).await;
     }
 
     /// Waits until the connection has not authenticated in time, or is closed.
     pub async fn expired(&self) {
-        self.reaches(EXPIRED).await;
+        self.reaches(Phase::Expired).await;
     }
 
-    async fn reaches(&self, phase: u8) {
+    async fn reaches(&self, phase: Phase) {
         loop {
             let changed = self.0.phase_changed.notified();
-            if self.0.phase.load(SeqCst) >= phase {
+            if self.0.phase.load(SeqCst) >= phase as u8 {
                 return;
             }
             changed.await;

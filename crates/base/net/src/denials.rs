@@ -101,6 +101,7 @@ impl DenialLog {
     /// Logs a denial, or counts it.
     pub fn log(&self, mut denial: Denial<'_>) {
         // A client that confuses its two fields sends its token as the name.
+        // Our tokens begin with `qt_`, and a JWT with `{"` in base64.
         let is_token = denial.user.contains("qt_") || denial.user.starts_with("eyJ");
         if denial.kind == DenialKind::Login && is_token {
             denial.user = "(a token)";

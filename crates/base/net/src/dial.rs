@@ -102,8 +102,8 @@ impl Service<Uri> for Dial {
             let name = name?;
             let tcp = connecting.await?.into_inner();
             let began = Instant::now();
-            let handshake_time = TlsConnector::from(config).connect(name, tcp).await;
-            let accepted = match handshake_time {
+            let handshake = TlsConnector::from(config).connect(name, tcp).await;
+            let accepted = match handshake {
                 Ok(stream) => {
                     Dialled::once_accepted(stream, FIRST_BYTES_TIMEOUT + began.elapsed()).await
                 }

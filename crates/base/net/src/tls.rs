@@ -68,6 +68,7 @@ struct Purpose {
     hosts: Vec<String>,
     /// A name that the other side's certificate must be valid for, whatever its address.
     name: Option<ServerName<'static>>,
+    /// Whether this is the listener for peers, whose certificate also serves outgoing connections.
     mutual: bool,
     /// Whether callers without a certificate are accepted although there are CAs.
     is_optional: bool,
@@ -106,7 +107,14 @@ struct Configs {
 
 /// Changes when a file does: its device, inode, size, and the time of its last change. Unlike the
 /// modification time, that time cannot be preserved by a copy, and includes changes of the mode.
-type Stamp = (u64, u64, u64, i64, i64);
+#[derive(Debug, PartialEq)]
+struct Stamp {
+    device: u64,
+    inode: u64,
+    size: u64,
+    ctime: i64,
+    ctime_nsec: i64,
+}
 
 impl Tls {
     /// Loads the certificates of a listener for clients, which connect to `hosts` (DNS names or IP
@@ -328,6 +336,7 @@ impl Tls {
             tracing::error!(listener, %error, "new certificates are invalid, keeping the old ones");
             meter.certificates_reloaded(listener, false);
         }
+        // The new files do not work together. Try the certificate alone, and then the CAs alone.
         let old = self.current.load_full();
         if own
             .is_ok_and(|own| own != old.own && self.replace(own, old.trusted.clone(), now).is_ok())
@@ -400,7 +409,13 @@ fn check_apart(peers: &Tls, ours: &Configs, clients: &Tls, theirs: &Configs) -> 
 fn stamps(files: &TlsFiles) -> Vec<Option<Stamp>> {
     let stamp = |path| {
         let data = fs::metadata(path).ok()?;
-        Some((data.dev(), data.ino(), data.size(), data.ctime(), data.ctime_nsec()))
+        Some(Stamp {
+            device: data.dev(),
+            inode: data.ino(),
+            size: data.size(),
+            ctime: data.ctime(),
+            ctime_nsec: data.ctime_nsec(),
+        })
     };
     files.paths().map(stamp).collect()
 }

@@ -80,6 +80,7 @@ impl History {
         }
         for Committed { entry, membership, .. } in self.committed.values() {
             let has = |id| views.iter().any(|view| view.id == id && view.synced.has(entry));
+            // Once a disk has lost a synced entry, a quorum cannot be required, but one copy can.
             let is_durable = if views.iter().any(|view| view.has_lost_end) {
                 views.iter().any(|view| has(view.id))
             } else {

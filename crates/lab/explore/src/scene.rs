@@ -69,6 +69,7 @@ impl Failure {
                 text += &format!(" n{at} commits i{}.", node.commit);
             }
             add(step, What::Node(node));
+            // The packets that are in flight after sending, but not in the next state, were lost.
             let mut kept = next.packets().iter().peekable();
             for packet in sent.packets().iter().filter(|packet| kept.next_if_eq(packet).is_none()) {
                 add(step, What::Message(message(&world.packets[(*packet).into()], true)));

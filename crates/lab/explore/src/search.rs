@@ -15,6 +15,15 @@ use crate::{
 use quorate_raft::RoleKind;
 use quorate_types::{Planted, Planting};
 
+/// How the search reached a state.
+#[derive(Clone, Copy)]
+struct Origin {
+    /// The number of the previous state; the first state is 0.
+    parent: u32,
+    /// The index among the parent's moves.
+    choice: u32,
+}
+
 /// The result of a search that found no failure.
 #[derive(Debug)]
 pub struct Report {
@@ -48,11 +57,12 @@ pub fn explore(bounds: &Configuration, bug: Option<Planted>) -> Result<Report, F
     Err(Failure::new(&world, new, &path, scripted, bug))
 }
 
+/// Returns the number of states, or the moves to the first violation.
 fn search(world: &mut World, first: State) -> Result<usize, Vec<Move>> {
     let mut encoder = Encoder::default();
     let mut seen = Map::from_iter([(encoder.encode(&first).finish(), ())]);
-    // For each state, in the order of the search: its parent, and which of the parent's moves it was.
-    let mut origins = vec![(0_u32, 0_u32)];
+    // The origin of each state, in the order of the search. That of the first is never read.
+    let mut origins = vec![Origin { parent: 0, choice: 0 }];
     let mut queue = VecDeque::from([first]);
     let mut moves = Vec::new();
     let mut number = 0;
@@ -60,10 +70,10 @@ fn search(world: &mut World, first: State) -> Result<usize, Vec<Move>> {
         world.moves(&state, &mut moves);
         for (choice, found) in (0..).zip(moves.drain(..)) {
             if found.violation.is_some() {
-                return Err(retrace(world, first, &origins, (number, choice)));
+                return Err(retrace(world, first, &origins, Origin { parent: number, choice }));
             }
             if seen.insert(encoder.encode(&found.next).finish(), ()).is_none() {
-                origins.push((number, choice));
+                origins.push(Origin { parent: number, choice });
                 queue.push_back(found.next);
             }
         }
@@ -72,11 +82,11 @@ fn search(world: &mut World, first: State) -> Result<usize, Vec<Move>> {
     Ok(origins.len())
 }
 
-fn retrace(world: &mut World, first: State, origins: &[(u32, u32)], last: (u32, u32)) -> Vec<Move> {
-    let earlier = |&(parent, _): &(u32, u32)| (parent > 0).then(|| origins[parent as usize]);
+fn retrace(world: &mut World, first: State, origins: &[Origin], last: Origin) -> Vec<Move> {
+    let earlier = |&Origin { parent, .. }: &Origin| (parent > 0).then(|| origins[parent as usize]);
     let choices = Vec::from_iter(std::iter::successors(Some(last), earlier));
     let mut path: Vec<Move> = Vec::new();
-    for &(_, choice) in choices.iter().rev() {
+    for &Origin { choice, .. } in choices.iter().rev() {
         let mut moves = Vec::new();
         world.moves(path.last().map_or(&first, |last| &last.next), &mut moves);
         path.push(moves.swap_remove(choice as usize));

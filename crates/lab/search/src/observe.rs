@@ -13,6 +13,32 @@ use quorate_proto::shard::v1::DescribeRequest;
 use quorate_state_machine::{View, catch_refusal};
 use quorate_types::{NodeId, Rng, SessionId};
 
+/// A part of the state to read.
+#[derive(Clone, Copy)]
+enum Subject {
+    Instances,
+    Shards,
+    DefinitionsAndUsers,
+    Session,
+    Purge,
+    KafkaGroup,
+    Head,
+}
+
+/// The subjects to draw from. Shards have twice the weight.
+const SUBJECTS: [Subject; 8] = [
+    Subject::Instances,
+    Subject::Shards,
+    Subject::Shards,
+    Subject::DefinitionsAndUsers,
+    Subject::Session,
+    Subject::Purge,
+    Subject::KafkaGroup,
+    Subject::Head,
+];
+/// How many instances or shards are learned at once.
+const ROWS_MAX: usize = 6;
+
 /// Learns what the owners of queries read before a commit.
 pub(crate) fn observe_queries(
     view: &View,
@@ -38,24 +64,25 @@ pub(crate) fn observe_queries(
 pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> Result<(), Error> {
     let head = view.head()?;
     let name = pick(rng, &NAMES);
+    // Facts inherit the texts of their request. This request only supplies the name.
     let mut learn = |message: &str, encoded: Vec<u8>| {
         let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
         let request = ("quorate.shard.v1.DescribeRequest", &request.encode_to_vec()[..]);
         generator.learn(request, (message, &encoded));
     };
-    match rng.below(8) {
-        0 => {
-            for instance in view.instances()?.iter().take(6) {
+    match SUBJECTS[rng.below(SUBJECTS.len() as u64) as usize] {
+        Subject::Instances => {
+            for instance in view.instances()?.iter().take(ROWS_MAX) {
                 learn("quorate.discovery.v1.Instance", instance.encode_to_vec());
             }
         }
-        1 | 2 => {
+        Subject::Shards => {
             let request = DescribeRequest { name: name.to_owned(), ..Default::default() };
             for shard in catch_refusal(view.describe_shards(&request))?
                 .unwrap_or_default()
                 .shards
                 .iter()
-                .take(6)
+                .take(ROWS_MAX)
             {
                 generator.note([
                     ("name", name.into()),
@@ -65,14 +92,14 @@ pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> 
                 ]);
             }
         }
-        3 => {
+        Subject::DefinitionsAndUsers => {
             let definitions =
                 catch_refusal(view.definitions(&Default::default()))?.unwrap_or_default();
             learn("quorate.sql.v1.ListDefinitionsResponse", definitions.encode_to_vec());
             let users = view.users(&Default::default())?;
             learn("quorate.auth.v1.ListUsersResponse", users.encode_to_vec());
         }
-        4 => {
+        Subject::Session => {
             let sessions = view.sessions()?;
             if let Some(session) = sessions.get(rng.below(sessions.len() as u64 + 1) as usize) {
                 let id = session.session.value().into();
@@ -81,19 +108,19 @@ pub(crate) fn observe(view: &View, generator: &mut Generator, rng: &mut Rng) -> 
                 generator.note([("session_id", id), ("epoch", epoch), ("term", term)]);
             }
         }
-        5 => {
+        Subject::Purge => {
             let node_id = 1 + rng.below(3);
             if let Some(purge) = view.purge_due(node_id)? {
                 generator.note([("node_id", node_id.into()), ("purge", purge.into())]);
             }
         }
-        6 => {
+        Subject::KafkaGroup => {
             if let Some((group, revision)) = view.kafka_group(name)? {
                 let generation = ("generation", u64::from(group.generation).into());
                 generator.note([("name", name.into()), generation, ("revision", revision.into())]);
             }
         }
-        _ => generator.note([
+        Subject::Head => generator.note([
             ("revision", pick(rng, &[head.revision, head.kv_revision()]).value().into()),
             ("ms", (head.time_offset.as_millis() as u64).into()),
         ]),

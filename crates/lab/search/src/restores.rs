@@ -16,6 +16,9 @@ use quorate_state_machine::{Applied, ChangeKind, Keyspace, Table, View, catch_re
 use quorate_store::Store as _;
 use quorate_types::{Duration, LogTime};
 
+/// The shortest wait for locks after a restore that sets none.
+const LOCK_WAIT_DEFAULT_MS: u64 = 60_000;
+
 /// Checks that a restore has left no member in a Kafka group, which would keep its lost offsets.
 pub(crate) fn check_members(restored: State) -> Result<(), Error> {
     let groups = View::new(HashedStore::new(restored).snapshot()).occupied_kafka_groups(1)?;
@@ -32,6 +35,7 @@ pub(crate) struct Holds {
     wait: Option<Duration>,
     /// No lock is granted before this time.
     until: LogTime,
+    /// Whether deletions by age are suspended.
     retention: bool,
     /// For each name, the first version of its stream, unless that has a limit of size.
     firsts: [Option<u64>; NAMES.len()],
@@ -42,7 +46,7 @@ impl Holds {
     pub(crate) fn check_locks(&mut self, step: &Step, applied: &Applied) -> Result<(), Error> {
         let now = applied.head.time;
         if step.restores {
-            let wait = Duration::from_millis(step.lock_wait_ms.unwrap_or(60_000));
+            let wait = Duration::from_millis(step.lock_wait_ms.unwrap_or(LOCK_WAIT_DEFAULT_MS));
             *self = Self { wait: Some(wait), retention: true, ..Self::default() };
         }
         if let Some(wait) = self.wait.take_if(|_| applied.leapt) {

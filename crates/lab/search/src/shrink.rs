@@ -18,6 +18,7 @@ pub fn shrink(mut log: Log, mut failure: Failure) -> (Log, Failure) {
         let mut has_shrunk = false;
         for removed in used.chunks(chunk) {
             let mut smaller = log.clone();
+            // An earlier success in this pass may have truncated the log.
             for &at in removed.iter().filter(|at| **at < log.steps.len()) {
                 smaller.steps[at] = log.steps[at].emptied();
             }
@@ -31,6 +32,7 @@ pub fn shrink(mut log: Log, mut failure: Failure) -> (Log, Failure) {
                 has_shrunk = true;
             }
         }
+        // Single steps are tried until none can be removed, since one removal may allow another.
         chunk = if chunk == 1 && has_shrunk { 1 } else { chunk / 2 };
     }
     (log, failure)

@@ -50,7 +50,8 @@ impl State {
         Box::new(core::iter::from_fn(move || {
             let mut rows = self.rows.range::<Bytes, _>((start.as_ref(), end.as_ref()));
             let (key, value) = if backwards { rows.next_back() } else { rows.next() }?;
-            *if backwards { &mut end } else { &mut start } = Bound::Excluded(key.clone());
+            let visited = if backwards { &mut end } else { &mut start };
+            *visited = Bound::Excluded(key.clone());
             Some(Ok((key.clone(), value.clone())))
         }))
     }

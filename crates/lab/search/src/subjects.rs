@@ -38,6 +38,7 @@ pub(crate) fn identity(view: &View, tenant: usize) -> Option<JwtIdentity> {
     let row = view.issuer_rows().ok()?.into_iter().find(|row| row.issuer.name == ISSUER)?;
     let head = view.head().ok()?;
     Some(JwtIdentity {
+        // The top bit is set, as by the real verifier. The rest is unique per issuer and tenant.
         user_id: 1 << 63 | row.created << 1 | tenant as u64,
         issuer: row.issuer.name,
         issuer_epoch: row.epoch,

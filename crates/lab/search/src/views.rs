@@ -18,6 +18,7 @@ use quorate_types::{NodeId, Rng, SessionId};
 
 /// What a client or an owner does next. `offers` has the sessions of the nodes.
 pub(crate) fn next(view: &View, offers: &BTreeMap<u64, u64>, rng: &mut Rng) -> Result<Op, Error> {
+    // Node 1 plays the owner of all views.
     let session = SessionId::new(offers.get(&1).copied().unwrap_or_default());
     let mut share = view.query_share(NodeId::new(1), session)?;
     share.queries.retain(Assignment::is_view);
@@ -27,6 +28,7 @@ pub(crate) fn next(view: &View, offers: &BTreeMap<u64, u64>, rng: &mut Rng) -> R
     let name = pick(rng, &NAMES);
     let kind = ObjectKind::MaterializedView.into();
     let request_id = String::new();
+    // Without a view, only the first three arms are drawn. With one, most commands are commits.
     match rng.below(if share.queries.is_empty() { 4 } else { 30 }) {
         0 => Ok(DropDefinition { name: name.into(), kind, if_exists: true, request_id }.into()),
         1 => Ok(AssignQueries { node_id: 1, ..Default::default() }.into()),

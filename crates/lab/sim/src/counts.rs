@@ -26,6 +26,7 @@ impl Counts {
         }
     }
 
+    /// Raises the count of an event to `count`, for a caller that knows a total.
     pub(crate) fn at_least(&mut self, what: &'static str, count: u64) {
         if count > 0 {
             let known = self.events.entry(what).or_default();

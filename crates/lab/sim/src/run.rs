@@ -14,6 +14,10 @@ use crate::{
 use quorate_timeline::{Event, FORMAT, Start, What};
 use quorate_types::{Duration, Planted, Planting};
 
+/// The limits of the texts that are taken from a panic.
+const PANIC_RULE_CHARS_MAX: usize = 80;
+const PANIC_MESSAGE_CHARS_MAX: usize = 600;
+
 /// The maximum number of steps of the black-box checker per history.
 const BLACK_BOX_STEPS: u64 = 50_000;
 
@@ -112,16 +116,19 @@ fn violation(finding: &Finding) -> Broken {
     Broken { op: finding.op, ..Broken::new(finding.rule, finding.message.clone()) }
 }
 
-/// The rule of a panic is its message up to the first colon or digit.
+/// Turns a panic into a violation. The rule is the message up to the first colon or line break,
+/// without digits, so that it stays the same while a plan is shrunk.
 fn panicked(panic: &(dyn core::any::Any + Send)) -> Broken {
     let message = panic
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("a panic without a message");
+    // Skip the prefix that `assert_eq!` puts before its message.
     let printed = message.split_once("` failed: ").map_or(message, |(_, printed)| printed);
     let rule = printed.split([':', '\n']).next().unwrap_or(printed);
-    let rule: String = rule.chars().filter(|c| !c.is_ascii_digit()).take(80).collect();
-    let message: String = message.chars().take(600).collect();
+    let rule: String =
+        rule.chars().filter(|c| !c.is_ascii_digit()).take(PANIC_RULE_CHARS_MAX).collect();
+    let message: String = message.chars().take(PANIC_MESSAGE_CHARS_MAX).collect();
     Broken { rule: format!("panic, {}", rule.trim()), message, op: None }
 }

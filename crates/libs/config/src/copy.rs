@@ -70,6 +70,8 @@ impl LocalCopy {
                 if is_accepted {
                     *documents = layers.iter().filter_map(saved).collect();
                 } else {
+                    // A rejected version changes the copy only by its deletions. An entry that
+                    // records an absent optional document stays true.
                     let deleted: Vec<_> = layers.iter().filter_map(missing).collect();
                     documents.retain(|name, document| {
                         document.version == 0 || !deleted.contains(&&**name)

@@ -86,13 +86,18 @@ impl Format {
 /// The TOML parser limits dotted keys and brackets separately. Together they reach thousands of
 /// levels, which would overflow the stack.
 fn check_toml_nesting(text: &str) -> Result<(), String> {
+    // For each open bracket, the token that closes it and the number of dots before it.
     let mut open = Vec::new();
-    let mut level = 0;
+    let mut dots = 0;
     let mut is_key = true;
     let mut tables = 0;
     for token in toml_parser::Source::new(text).lex() {
+        // Count the tables. A dot or a square bracket makes one only within a key.
         match (token.kind(), open.last()) {
-            (TokenKind::LeftCurlyBracket, _) => (is_key, tables) = (true, tables + 1),
+            (TokenKind::LeftCurlyBracket, _) => {
+                is_key = true;
+                tables += 1;
+            }
             (TokenKind::Dot | TokenKind::LeftSquareBracket, _) if is_key => tables += 1,
             (TokenKind::Equals, _) => is_key = false,
             (TokenKind::Comma, Some((closing, _))) => {
@@ -104,16 +109,17 @@ fn check_toml_nesting(text: &str) -> Result<(), String> {
         if tables > TOML_TABLES_MAX {
             return Err(format!("it has more than {TOML_TABLES_MAX} tables and dots in keys"));
         }
+        // Track the depth. A comma or a new line ends a key, and with it the levels of its dots.
         match (token.kind(), open.last().copied()) {
-            (TokenKind::Dot, _) => level += 1,
-            (TokenKind::LeftCurlyBracket, _) => open.push((TokenKind::RightCurlyBracket, level)),
-            (TokenKind::LeftSquareBracket, _) => open.push((TokenKind::RightSquareBracket, level)),
+            (TokenKind::Dot, _) => dots += 1,
+            (TokenKind::LeftCurlyBracket, _) => open.push((TokenKind::RightCurlyBracket, dots)),
+            (TokenKind::LeftSquareBracket, _) => open.push((TokenKind::RightSquareBracket, dots)),
             (kind, Some((closing, _))) if kind == closing => drop(open.pop()),
-            (TokenKind::Comma, Some((_, outer))) => level = outer,
-            (TokenKind::Newline, None) => level = 0,
+            (TokenKind::Comma, Some((_, outer))) => dots = outer,
+            (TokenKind::Newline, None) => dots = 0,
             _ => {}
         }
-        if level + open.len() > DEPTH_MAX {
+        if dots + open.len() > DEPTH_MAX {
             return Err(too_deep());
         }
     }

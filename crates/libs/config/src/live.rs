@@ -226,7 +226,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Shared<T> {
         for (index, layer) in new {
             layers[index] = layer;
         }
-        // A rejected value is dropped in there.
+        // `resolve` drops a value that a rule rejects, and the program's `Drop` may panic.
         let resolved = catch_panic("`Drop`", || resolve(layers.clone(), rules))
             .unwrap_or_else(|fault| Err(Error { layer: None, fault }));
         if let Some(record) = &self.recorder {
@@ -234,6 +234,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Shared<T> {
         }
         match resolved {
             Ok(good) => {
+                // The previous state is swapped out, so that its `Drop` runs outside the channel's lock.
                 let mut other = State::accepted(good, layers);
                 self.state.send_modify(|state| {
                     other.stopped = state.stopped.take();

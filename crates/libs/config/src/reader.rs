@@ -50,7 +50,10 @@ impl<'a> Node<'a> {
 
     /// Replaces the value at a path of keys and indexes, if it exists.
     pub(crate) fn replace(&mut self, path: &[String], new: Self) {
-        let Some((key, rest)) = path.split_first() else { return *self = new };
+        let Some((key, rest)) = path.split_first() else {
+            *self = new;
+            return;
+        };
         *self = mem::replace(self, Self::Invalid).expand();
         let child = match self {
             Self::Table(entries) => {
@@ -100,6 +103,7 @@ pub(crate) struct Trace {
 impl Trace {
     /// The errors about [`Node::Invalid`]. There is one if the type has a field in its place.
     pub(crate) fn refusals(&self) -> Vec<&str> {
+        // serde calls the bytes a "byte array", or quotes them lossily as an unknown variant.
         let is_refusal =
             |line: &&str| line.contains(": byte array, ") || line.contains("\u{fffd}probe");
         self.errors.iter().map(String::as_str).filter(is_refusal).collect()
@@ -124,6 +128,7 @@ pub(crate) struct Failure {
 
 /// Deserializes a `T`. A panic is a failure.
 pub(crate) fn read<T: DeserializeOwned>(node: Node<'_>) -> (Result<T, Failure>, Trace) {
+    // The program's `Deserialize` may itself load a configuration, so reads can nest.
     let outer = TRACE.take();
     let result = match catch_panic("`Deserialize`", || serde_path_to_error::deserialize(node)) {
         Ok(Ok(value)) => Ok(value),
@@ -268,8 +273,10 @@ impl<'de> Deserializer<'de> for Node<'de> {
                 Err(ReadError::invalid_value(Unexpected::Map, &"map with a single key"))
             }
             Self::Probed(_) => {
-                TRACE
-                    .with_borrow_mut(|trace| (trace.names, trace.is_enum) = (Some(variants), true));
+                TRACE.with_borrow_mut(|trace| {
+                    trace.names = Some(variants);
+                    trace.is_enum = true;
+                });
                 Err(ReadError::custom("the probe has ended"))
             }
             other => other.deserialize_any(visitor),

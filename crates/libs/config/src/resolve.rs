@@ -128,8 +128,13 @@ impl Draft {
         self.merged = merge_all(self.layers.iter());
     }
 
-    /// Reads one refused value in its other way, if there is one.
+    /// Gives one refused value its other meaning, and returns whether there was one.
     fn reinterpret(&mut self, failure: Option<&Failure>, trace: &Trace) -> bool {
+        self.reinterpret_as_text(failure, trace) || self.reinterpret_as_float(trace)
+    }
+
+    /// Reads a variable such as `8` as a string, if its field has refused it as JSON.
+    fn reinterpret_as_text(&mut self, failure: Option<&Failure>, trace: &Trace) -> bool {
         let needs_text = |(_, variable, keys): &(usize, &Variable, Vec<String>)| {
             let reason = failure
                 .filter(|failure| failure.keys == *keys)
@@ -140,10 +145,14 @@ impl Draft {
                     || self.refusal(keys, &variable.value, trace).is_some_and(is_mismatch))
         };
         let variable = self.effective().find(needs_text).map(|(index, ..)| index);
-        if let Some(index) = variable {
-            self.change(index, |variable| variable.value = variable.text.clone());
-            return true;
-        }
+        let Some(index) = variable else { return false };
+        self.change(index, |variable| variable.value = variable.text.clone());
+        true
+    }
+
+    /// Reads a string such as `inf` as a float, if its field has refused the string.
+    fn reinterpret_as_float(&mut self, trace: &Trace) -> bool {
+        // serde's message ends with "expected f32" or "expected f64".
         if !trace.has(", expected f") {
             return false;
         }
@@ -171,7 +180,9 @@ impl Draft {
         let starts = ["type", "value"].map(|kind| mismatch(kind, value));
         let is_about_value = |error: &&String| starts.iter().any(|start| error.starts_with(start));
         let errors: Vec<_> = trace.errors.iter().filter(is_about_value).collect();
-        errors.first()?;
+        if errors.is_empty() {
+            return None;
+        }
         let probed = self.probe_at(path);
         let refusals = probed.refusals().into_iter().map(|refusal| {
             let (_, expected) = refusal.split_once(", expected")?;

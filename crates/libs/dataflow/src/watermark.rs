@@ -134,6 +134,7 @@ where
             this.quiet = None;
             return Poll::Ready(next);
         }
+        // The clock is read when the source becomes quiet, and then at each tick.
         if !this.poll_ticks(context) && this.quiet.is_some() {
             return Poll::Pending;
         }
@@ -141,6 +142,7 @@ where
         this.quiet = (this.now)()
             .map(|now| Quiet { since: before.map_or(now, |quiet| quiet.since), until: now });
         let watermarks = &mut this.watermarks;
+        // The previous reading takes effect now, unless the source has fallen behind since.
         if let (Some(Quiet { since, until }), Some(_)) = (before, this.quiet)
             && until.saturating_sub(since) >= this.timeout
         {

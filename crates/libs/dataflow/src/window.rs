@@ -69,6 +69,7 @@ impl Windows {
         let step = millis(slide);
         let size = millis(size);
         assert!(step > 0 && size > 0, "the size and step of a window must be at least 1 ms");
+        // A pane is the greatest common divisor of size and step (Euclid's algorithm).
         let mut pane = size;
         let mut rest = step;
         while rest > 0 {
@@ -235,6 +236,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
         }
     }
 
+    /// Merges the panes of a window into its first one.
     fn fold(&mut self, key: &K, window: Window) {
         let panes = span(key, window.start, window.end);
         let Some((place, mut all)) = self.panes.pop_in(panes.clone()) else { return };
@@ -271,6 +273,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for WindowAggregate<K, V, A> {
     fn event(&mut self, event: Self::In, out: &mut Vec<Self::Out>) -> Result<(), Late<Self::In>> {
         let time = clamp(event.time);
         let (mut first, last) = self.windows.ends(time);
+        // The event lies in a gap between hopping windows.
         if first > last {
             return Ok(());
         }
@@ -278,6 +281,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for WindowAggregate<K, V, A> {
             return Err(Late(event));
         }
         let Record { key, value, .. } = event;
+        // Closed windows within the allowed lateness need their old results, to retract them below.
         let mut emitted = Vec::new();
         if closed(first, self.watermark) {
             let oldest = first.max(self.windows.end_after(self.watermark + 1 - self.lateness));

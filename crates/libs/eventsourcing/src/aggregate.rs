@@ -156,7 +156,7 @@ pub(crate) fn encode<A: Aggregate>(
     let (kind, data) = codec::encode(event)?;
     let stored = RecordedEvent {
         stream: stream.to_owned(),
-        // `upcast` may recognize old events by these.
+        // `upcast` may recognize old events by version, position or time, so this one looks new.
         version: u64::MAX,
         position: u64::MAX,
         record_time: Some(clock::now().into()),

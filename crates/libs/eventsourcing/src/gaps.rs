@@ -78,11 +78,12 @@ impl Removal {
         if stream.is_empty() { Gap::Unnamed } else { Gap::Stream { stream, version } }
     }
 
-    /// Whether one of the events may have had a later position.
+    /// Whether a removed event may have had a position after `floor`.
     pub(crate) async fn is_after(&self, store: &dyn Store, floor: u64) -> Result<bool, StoreError> {
         if self.bound <= floor || floor == 0 || self.is_exact || self.stream.is_empty() {
             return Ok(self.bound > floor);
         }
+        // The bound is inexact. The first retained event, or else the stream's end, gives a closer one.
         let request = ReadRequest { stream: self.stream.clone(), ..ReadRequest::default() };
         if let Some(first) = first_event(store, request).await? {
             return Ok(first.version <= self.version || first.position - 1 > floor);
@@ -148,6 +149,7 @@ async fn deleted(
         notices = store.deletions(prefix, floor).await;
     }
     let notices = match notices {
+        // The store has forgotten some deletions. Assume the worst: any stream, at any position.
         Err(StoreError::Trimmed(_)) => vec![Deletion { position: u64::MAX, ..Deletion::default() }],
         notices => notices?,
     };

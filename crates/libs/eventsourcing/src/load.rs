@@ -153,6 +153,7 @@ impl Source<'_> {
         };
         let version = folded.loaded.version;
         // The snapshot's last event is read again, which shows that both have the same history.
+        // `fits` is `None` until that event has been compared.
         let mut fits = None;
         let continued = self.each(version, None, |event| match fits {
             None => {
@@ -163,6 +164,7 @@ impl Source<'_> {
             Some(false) => Ok(()),
         });
         match continued.await {
+            // The snapshot's last event was trimmed, but all later ones are retained.
             Err(Error::Gap(_)) if fits.is_none() && self.was_trimmed_after(&folded).await? => {
                 self.each(version + 1, None, |event| folded.evolve_next(event)).await?;
             }

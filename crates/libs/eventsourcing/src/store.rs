@@ -214,6 +214,7 @@ impl Store for Client {
                 tags: Vec::new(),
             }],
             deletions: true,
+            // From the very first notice, if the caller has seen no event.
             from_deletion: u64::from(after == 0),
             ..SubscribeRequest::default()
         };

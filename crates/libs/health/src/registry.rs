@@ -263,6 +263,7 @@ impl Reporter {
             status.changes += u64::from(change.is_some());
             change.is_some()
         });
+        // Sending fails only if there is no observer.
         change.inspect(|change| drop(self.changes.send(change.clone())))
     }
 }

@@ -111,8 +111,9 @@ impl Cancellations {
                 Err(_) => break,
             }
         }
+        // At most `WAITING_MAX` entries are current, so pruning at twice that frees half of the map.
         if sagas.waiting.len() >= 2 * WAITING_MAX {
-            // Other runners have taken these up.
+            // The expired entries are of sagas that other runners have received.
             sagas.waiting.retain(|_, until| *until > now);
         }
         if delay > SOON && sagas.waiting.len() < 2 * WAITING_MAX {

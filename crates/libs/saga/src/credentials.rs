@@ -47,8 +47,13 @@ pub struct Credentials {
     certificate: Option<(PathBuf, PathBuf)>,
 }
 
-/// The contents of the files for TLS: the CAs, and the certificate with its key.
-type Pem = (Option<Vec<u8>>, Option<(Vec<u8>, Vec<u8>)>);
+/// The contents of the files for TLS.
+#[derive(PartialEq)]
+struct Pem {
+    ca: Option<Vec<u8>>,
+    /// The client certificate and its key.
+    own: Option<(Vec<u8>, Vec<u8>)>,
+}
 
 impl Credentials {
     /// Sends `Authorization: Bearer` with the token in this file.
@@ -109,11 +114,12 @@ impl Credentials {
         let pem = |path: &PathBuf| read(path, PEM_BYTES_MAX);
         let own = self.certificate.as_ref().map(|(cert, key)| Ok((pem(cert)?, pem(key)?)));
         let own: Result<_, String> = own.transpose();
-        Ok((self.ca.as_ref().map(pem).transpose()?, own?))
+        Ok(Pem { ca: self.ca.as_ref().map(pem).transpose()?, own: own? })
     }
 
     /// The messages of the parsers are omitted, because they may quote a key.
-    fn tls(&self, (ca, own): &Pem, usual: Option<&ClientConfig>) -> Result<ClientConfig, String> {
+    fn tls(&self, files: &Pem, usual: Option<&ClientConfig>) -> Result<ClientConfig, String> {
+        let Pem { ca, own } = files;
         let mut config = match (ca.as_ref().zip(self.ca.as_ref()), usual) {
             (Some((pem, path)), _) => probe_config(ProbeTrust::Cas(&String::from_utf8_lossy(pem)))
                 .map(Arc::unwrap_or_clone)
@@ -209,11 +215,13 @@ impl Authenticated {
             return Err("a CA or a certificate needs https or grpcs".to_owned());
         }
         let connections = Connections { scheme, credentials, usual_tls, current: Mutex::default() };
+        // Loads once, so that a wrong file is reported at the start and not at the first call.
         connections.load()?;
         Ok(Self(Arc::new(connections)))
     }
 
     async fn exchange(&self, request: Request) -> Result<Outcome, String> {
+        // Without credentials, `load` reads no file and so cannot block.
         let (remote, headers) = if self.0.credentials == Credentials::default() {
             self.0.load()?
         } else {

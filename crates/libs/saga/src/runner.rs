@@ -182,24 +182,7 @@ impl Runner {
         if !(Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(&limit) {
             return Err(Invalid(format!("the ack timeout is {limit:?}; use 1s to 24h")));
         }
-        let mut routes = Routes::new(sagas.div_ceil(2));
-        for (name, participant) in &self.local {
-            routes.add(format!("local://{name}").parse()?, Arc::clone(participant));
-        }
-        for (at, (prefix, credentials)) in self.allowed.iter().enumerate() {
-            let same = self.allowed[..at].iter().filter(|(other, _)| other.is_same_prefix(prefix));
-            let is_plain = *credentials == Credentials::default();
-            let mut earlier = same.map(|(_, earlier)| earlier).peekable();
-            if is_plain && earlier.peek().is_some() {
-                continue;
-            }
-            if earlier.any(|earlier| *earlier != Credentials::default()) {
-                return Err(Invalid(format!("{prefix} has credentials twice; keep one entry")));
-            }
-            let participant = self.participant(prefix, credentials);
-            let invalid = |why| Invalid(format!("cannot call {prefix}: {why}"));
-            routes.add(prefix.clone(), participant.map_err(invalid)?);
-        }
+        let routes = self.routes()?;
         Ok(Shared {
             client: self.client.clone(),
             queue: self.queue.clone(),
@@ -210,6 +193,30 @@ impl Runner {
             is_stopping: AtomicBool::new(false),
             counts: self.counts(),
         })
+    }
+
+    /// The routes to the local participants and to the allowed URLs.
+    fn routes(&self) -> Result<Routes, Invalid> {
+        let mut routes = Routes::new(self.concurrency.div_ceil(2));
+        for (name, participant) in &self.local {
+            routes.add(format!("local://{name}").parse()?, Arc::clone(participant));
+        }
+        for (at, (prefix, credentials)) in self.allowed.iter().enumerate() {
+            let same = self.allowed[..at].iter().filter(|(other, _)| other.is_same_prefix(prefix));
+            let is_plain = *credentials == Credentials::default();
+            let mut earlier = same.map(|(_, earlier)| earlier).peekable();
+            // If a URL is allowed twice, the entry with credentials wins, in either order.
+            if is_plain && earlier.peek().is_some() {
+                continue;
+            }
+            if earlier.any(|earlier| *earlier != Credentials::default()) {
+                return Err(Invalid(format!("{prefix} has credentials twice; keep one entry")));
+            }
+            let participant = self.participant(prefix, credentials);
+            let invalid = |why| Invalid(format!("cannot call {prefix}: {why}"));
+            routes.add(prefix.clone(), participant.map_err(invalid)?);
+        }
+        Ok(routes)
     }
 
     fn participant(

@@ -75,6 +75,7 @@ impl Reading {
         match (self.state_by_history(), &self.stored) {
             (None, Some(stored)) => {
                 let mut found = Found::stored(stored)?;
+                // The event that would wake a runner may have been removed from the stream.
                 let wake_ups = [EventType::SagaStarted, EventType::SagaRetried];
                 found.has_wake_up &=
                     self.history.iter().any(|entry| wake_ups.contains(&entry.kind));
@@ -122,6 +123,7 @@ impl Sagas {
             Err(error) if error.reason() != Some(Reason::EventIdExists) => return Err(error.into()),
             _ => {}
         }
+        // The id was used. That is a repetition only if the definitions are equal.
         let earlier = match self.open(id).await? {
             Some(saga) => Some(saga.definition),
             None => {

@@ -22,7 +22,7 @@ use quorate_health::{Health, Probe, Snapshot};
 use quorate_proto::discovery::v1;
 
 /// How long the last statuses may take to reach the callers.
-const FLUSH: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before a failed report of the health is repeated.
 const REPORT_AGAIN: Duration = Duration::from_secs(1);
@@ -70,7 +70,8 @@ pub(crate) struct Lifecycle {
     pub(crate) servers: TaskTracker,
     /// Each task returns its registration when the drain begins.
     registrations: Mutex<Vec<AbortOnDropHandle<Registration>>>,
-    task: Mutex<Option<AbortOnDropHandle<()>>>,
+    /// Cancels `expired` later, if the drain has found the server idle before its timeout.
+    expiry_timer: Mutex<Option<AbortOnDropHandle<()>>>,
     result: OnceCell<watch::Receiver<Option<Result<Drained, Error>>>>,
 }
 
@@ -92,7 +93,7 @@ impl Lifecycle {
             calls: TaskTracker::new(),
             servers: TaskTracker::new(),
             registrations: Mutex::default(),
-            task: Mutex::default(),
+            expiry_timer: Mutex::default(),
             result: OnceCell::new(),
         }
     }
@@ -124,6 +125,7 @@ impl Lifecycle {
     }
 
     pub(crate) async fn drain(self: &Arc<Self>) -> Result<Drained, Error> {
+        // The first call starts the drain in a task, so that it continues if the caller is cancelled.
         let start = async || {
             let (sender, result) = watch::channel(None);
             let this = Arc::clone(self);
@@ -174,7 +176,7 @@ impl Lifecycle {
         let expired = self.expired.clone();
         if timeout(limit, idle()).await.is_ok() {
             // A server of the user may still receive a stream that was sent before it closed.
-            *lock(&self.task) = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            *lock(&self.expiry_timer) = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                 pause(limit).await;
                 expired.cancel();
             })));
@@ -183,7 +185,7 @@ impl Lifecycle {
         let ended = self.calls.len();
         tracing::warn!(calls = ended, "drain timed out, ending the remaining calls");
         expired.cancel();
-        let _flushed = timeout(FLUSH, idle()).await;
+        let _flushed = timeout(FLUSH_TIMEOUT, idle()).await;
         self.aborted.cancel();
         self.servers.wait().await;
         ended

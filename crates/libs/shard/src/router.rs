@@ -72,6 +72,7 @@ struct Members(watch::Receiver<Vec<Endpoint>>);
 impl Resolver for Members {
     async fn next(&mut self) -> Result<Vec<Endpoint>, quorate_balance::Error> {
         if self.0.changed().await.is_err() {
+            // No further change can come, so the balancer keeps the last endpoints.
             std::future::pending::<()>().await;
         }
         Ok(self.0.borrow_and_update().clone())
@@ -245,12 +246,12 @@ impl Router {
             }
             let body = kept.as_ref().map(Replay::body).or_else(|| once.take());
             let request = Request::from_parts(head.clone(), body.expect("it is kept or is new"));
-            let (failure, newest) = match picked.for_attempt(attempt).call(request).await {
+            let (failure, has_newer_grant) = match picked.for_attempt(attempt).call(request).await {
                 Ok(response) => match refusal_in(&response) {
-                    Some(refusal) => refusal,
+                    Some((status, newest)) => (status, newest > token),
                     None => return Ok(response),
                 },
-                Err(status) if may_repeat(&head, &status) => (status, 0),
+                Err(status) if may_repeat(&head, &status) => (status, false),
                 Err(status) => return Err(status),
             };
             if kept.is_none() {
@@ -258,7 +259,7 @@ impl Router {
             }
             let pause = backoff::doubled(PAUSE_FIRST, attempt - 1, PAUSE_MAX);
             // A member that knows a newer grant will not serve this one again.
-            let wait = if newest > token { PAUSE_MAX } else { pause };
+            let wait = if has_newer_grant { PAUSE_MAX } else { pause };
             last = Some(failure);
             if timeout_at(limit, self.moved(hash, token, wait)).await.is_err() {
                 break;

@@ -85,7 +85,8 @@ impl Decimal {
         }
     }
 
-    /// Reads a number with an optional exponent, and rounds it once. `half_away` is otherwise towards zero.
+    /// Reads a number with an optional exponent, and rounds it once. It rounds half away from zero if
+    /// `half_away`, and else towards zero.
     pub(crate) fn parse(text: &str, scale: u8, half_away: bool) -> Result<Self, Unreadable> {
         let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let exponent: i32 = exponent.parse().map_err(|_| Unreadable::Malformed)?;

@@ -32,6 +32,7 @@ impl Query {
         let mut open = vec![(&self.plan, 1)];
         while let Some((plan, depth)) = open.pop() {
             text.extend(["\n", &"  ".repeat(depth), &line(plan)]);
+            // A single range without bounds reads the whole view, and is no lookup.
             if let Step::View(view) = &plan.step
                 && let Some(input) = views.iter().find(|input| input.id == view.id)
                 && input.ranges != [(Vec::new(), None)]
@@ -58,7 +59,7 @@ pub(crate) fn duration(millis: i64) -> String {
     format!("{}{name}", millis / size)
 }
 
-/// Nothing if there are no items.
+/// Formats ` label[a, b]`, or nothing if there are no items.
 fn list(label: &str, items: impl Iterator<Item = String>) -> String {
     let items = items.collect::<Vec<_>>().join(", ");
     if items.is_empty() { items } else { format!(" {label}[{items}]") }
@@ -119,7 +120,7 @@ fn line(plan: &Plan) -> String {
             let items = times.iter().zip(edges).map(|(time, edge)| {
                 let sign = if edge.shift < 0 { '-' } else { '+' };
                 let shift = duration(edge.shift.abs());
-                format!("{} {} NOW() {sign} {shift}", time.label(input), edge.operator)
+                format!("{} {} NOW() {sign} {shift}", time.label(input), edge.operator.symbol())
             });
             format!("Slide{}", list("", items))
         }
@@ -164,7 +165,7 @@ fn line(plan: &Plan) -> String {
                 + &order(keys, input)
                 + if *numbered { " numbered" } else { "" }
         }
-        Step::Match(pattern) => recognize(pattern),
+        Step::Match(pattern) => match_line(pattern),
         Step::Over { time, ties, partition, frame, calls } => {
             let time = SortKey { column: *time, descending: false, nulls_first: true };
             let (unit, extent) = match frame {
@@ -182,7 +183,7 @@ fn line(plan: &Plan) -> String {
                 column.name.insert_str(0, if index < input.len() { "l." } else { "r." });
             }
             let (left, right) = both.split_at(input.len());
-            let (name, times) = timed(*timing, left, right);
+            let (name, times) = join_labels(*timing, left, right);
             let keys = keys.iter().map(|(l, r)| format!("{} = {}", left[*l].name, right[*r].name));
             format!("{name} {}", format!("{kind:?}").to_lowercase())
                 + &list("keys=", keys)
@@ -192,7 +193,7 @@ fn line(plan: &Plan) -> String {
     }
 }
 
-fn recognize(pattern: &Pattern) -> String {
+fn match_line(pattern: &Pattern) -> String {
     let Pattern { automaton, columns, .. } = pattern;
     let name = |n: &usize| columns[*n].name.clone();
     let time = SortKey { column: pattern.time, descending: false, nulls_first: true };
@@ -212,7 +213,11 @@ fn recognize(pattern: &Pattern) -> String {
 }
 
 /// The name of a join, and its condition on time.
-fn timed(timing: Timing, left: &[Column], right: &[Column]) -> (&'static str, Option<String>) {
+fn join_labels(
+    timing: Timing,
+    left: &[Column],
+    right: &[Column],
+) -> (&'static str, Option<String>) {
     let pair = |(l, r): (usize, usize), sign| format!("{} {sign} {}", right[r].name, left[l].name);
     match timing {
         Timing::Always => ("Join", None),

@@ -98,7 +98,7 @@ pub struct ViewInput {
     pub id: u64,
     /// Its name.
     pub name: String,
-    /// The keys that the query needs, as sorted and disjoint ranges without their ends. None has no end.
+    /// The keys that the query needs, as sorted and disjoint ranges. An end is exclusive; None is unbounded.
     pub ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
@@ -142,6 +142,7 @@ fn needed(view: &View, columns: &[Column], condition: Option<&Expr>) -> Ranges {
             own.iter().map(move |(start, end)| (joined(start), joined(end)))
         });
         ranges = pairs.collect();
+        // The next column narrows the keys only if each range of this one is a single value.
         if !own.iter().all(|(start, end)| !start.is_empty() && *end == above(start)) {
             break;
         }
@@ -182,6 +183,7 @@ fn intersection(a: &Ranges, b: &Ranges) -> Ranges {
 
 /// The values of a column in the rows that meet a condition, sorted. None if it may have any.
 fn allowed(condition: &Expr, column: usize, ty: &Type) -> Option<Ranges> {
+    // DECIMAL(19, 0) holds every integer, so that cast changes no value.
     let is_column = |expr: &Expr| match (expr.as_call(), &expr.ty) {
         (Some(("CAST", [inner])), Type::Decimal(19, 0)) => {
             inner.as_column() == Some(column) && ty.is_integer()
@@ -233,6 +235,7 @@ fn compared(operator: &str, constant: &Expr, ty: &Type) -> Option<Ranges> {
     let lowest = above(&encode_values(&[Value::Null]));
     let range = match (operator, is_exact) {
         ("=", true) => (at, after),
+        // No value of the type equals the constant. `merged` drops this inverted range.
         ("=", false) => (after, at),
         ("<", true) => (lowest, at),
         ("<" | "<=", _) => (lowest, after),

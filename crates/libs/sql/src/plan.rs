@@ -167,7 +167,8 @@ pub(crate) enum Step {
     View(Arc<View>),
     Values(Vec<Row>),
     Filter(Expr),
-    /// Has each row while all of these times of it compare with the current time as their edges demand.
+    /// A filter on the current time: a row is in the result while each of these times satisfies the
+    /// edge at the same index.
     Slide(Vec<Expr>, Vec<Edge>),
     Project(Vec<Expr>),
     /// UNION ALL of any number of inputs.
@@ -262,11 +263,50 @@ pub(crate) enum Step {
     },
 }
 
-/// The rest of `time operator NOW() + shift`. The operator is `<`, `<=`, `>` or `>=`.
+/// The comparison `time operator NOW() + shift`, without its `time`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Edge {
-    pub(crate) operator: &'static str,
+    pub(crate) operator: Inequality,
     pub(crate) shift: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Inequality {
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+impl Inequality {
+    pub(crate) fn from_symbol(symbol: &str) -> Option<Self> {
+        let all = [Self::Less, Self::LessOrEqual, Self::Greater, Self::GreaterOrEqual];
+        all.into_iter().find(|operator| operator.symbol() == symbol)
+    }
+
+    pub(crate) const fn symbol(self) -> &'static str {
+        match self {
+            Self::Less => "<",
+            Self::LessOrEqual => "<=",
+            Self::Greater => ">",
+            Self::GreaterOrEqual => ">=",
+        }
+    }
+
+    /// The operator that means the same with swapped operands.
+    pub(crate) const fn swapped(self) -> Self {
+        match self {
+            Self::Less => Self::Greater,
+            Self::LessOrEqual => Self::GreaterOrEqual,
+            Self::Greater => Self::Less,
+            Self::GreaterOrEqual => Self::LessOrEqual,
+        }
+    }
+
+    /// Whether `time operator NOW()` turns false as time passes. Otherwise it turns true.
+    pub(crate) const fn expires(self) -> bool {
+        matches!(self, Self::Greater | Self::GreaterOrEqual)
+    }
 }
 
 /// A materialized view as an input.
@@ -280,7 +320,7 @@ pub(crate) struct View {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Stamp {
     LogTime,
-    /// That of the input; NULL before the first.
+    /// The watermark of the input; NULL before the first.
     Watermark,
 }
 

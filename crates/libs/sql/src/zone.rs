@@ -88,9 +88,14 @@ impl Zone {
         if self.offset(after) == offset {
             return utc + offset;
         }
+        // Searches for the instant at which the offset changes.
         while after - before > 1 {
             let middle = before.midpoint(after);
-            *(if self.offset(middle) == offset { &mut before } else { &mut after }) = middle;
+            if self.offset(middle) == offset {
+                before = middle;
+            } else {
+                after = middle;
+            }
         }
         self.local(after)
     }
@@ -123,7 +128,7 @@ impl Zones {
         }
         let mut pinned = self.pinned.borrow_mut();
         pinned.update(key.clone(), |known| {
-            known.map_or_else(|| built_in(&key), |_| None).map(Vec::from)
+            if known.is_some() { None } else { built_in(&key).map(Vec::from) }
         });
         let data = pinned.get(&key).ok_or_else(|| {
             format!("unknown time zone {name:?}; use a name such as 'Europe/Berlin', or '+01:00'")

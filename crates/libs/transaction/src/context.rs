@@ -47,6 +47,7 @@ impl Session {
 
     /// Whether a transaction can begin. The session may outlive a restore, but the cluster's id does not.
     fn is_usable(&self, client: &Client) -> bool {
+        // After a restore the client has two ids with a comma between them; the last one is current.
         let latest = client.cluster_id().and_then(|ids| ClusterId::parse(ids.rsplit(',').next()?));
         self.guard.is_alive() && latest.is_none_or(|id| id == self.cluster)
     }

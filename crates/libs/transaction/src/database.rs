@@ -59,7 +59,8 @@ impl Database {
         }
         let mut connection = self.connect(STATEMENT_TIMEOUT).await?;
         let found = self.inspect(&mut *connection, STATEMENT_TIMEOUT).await?;
-        let change = match found.rows.as_slice() {
+        // The id to store, if any. `identify` below reports all that is wrong with the database.
+        let new_id = match found.rows.as_slice() {
             _ if !found.problems.is_empty() => None,
             [] => Some(quorate_runtime::random()),
             [[id, stored, origin]] if adopt && *origin != found.origin => {
@@ -68,8 +69,8 @@ impl Database {
             }
             _ => None,
         };
-        if let Some(id) = change {
-            self.may_take_name(client, id).await?;
+        if let Some(id) = new_id {
+            self.check_name_available(client, id).await?;
             let stored = connection.store(id, name, !found.rows.is_empty());
             within(STATEMENT_TIMEOUT, stored)
                 .await
@@ -84,7 +85,7 @@ impl Database {
     }
 
     /// Refuses before the database is changed if the name is taken, or if the original is still needed.
-    async fn may_take_name(&self, client: &Client, id: Uuid) -> Result<(), Error> {
+    async fn check_name_available(&self, client: &Client, id: Uuid) -> Result<(), Error> {
         let resource = Resource { database: self.clone(), id };
         match resource.verdicts(client, Vec::new()).await {
             Err(error) if error.reason() == Some(Reason::ResourceNotFound) => return Ok(()),
@@ -321,6 +322,7 @@ impl Resource {
         Ok(prepared.iter().filter(|xid| xid.resource == self.id).map(Xid::branch_id).collect())
     }
 
+    /// Asks for the verdicts of no branches, which the cluster refuses unless name and id are registered.
     pub(crate) async fn check_registration(&self, client: &Client) -> Result<(), Error> {
         let checked = self.verdicts(client, Vec::new()).await;
         checked.map(drop).map_err(|error| self.database.explain(error))

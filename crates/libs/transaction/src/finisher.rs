@@ -78,9 +78,10 @@ async fn run(
     mut queue: mpsc::Receiver<Message>,
     error: watch::Sender<Option<Error>>,
 ) {
-    let mut is_behind = false;
+    let mut is_batch_full = false;
     while let Some(first) = queue.recv().await {
-        if !is_behind && matches!(first, Message::Finish { .. }) {
+        // After a full batch, more reports are likely to be queued already.
+        if !is_batch_full && matches!(first, Message::Finish { .. }) {
             sleep(LINGER).await;
         }
         let mut batch = Batch::default();
@@ -91,8 +92,8 @@ async fn run(
                 Message::Finish { transaction_id, branches } => batch.add(transaction_id, branches),
                 Message::Flush(done) => flush = Some(done),
             }
-            is_behind = batch.count + BRANCHES_MAX > CALL_BRANCHES_MAX;
-            if flush.is_none() && !is_behind {
+            is_batch_full = batch.count + BRANCHES_MAX > CALL_BRANCHES_MAX;
+            if flush.is_none() && !is_batch_full {
                 next = queue.try_recv().ok();
             }
         }

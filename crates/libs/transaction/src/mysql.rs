@@ -254,7 +254,7 @@ impl Connection for MySqlBranch {
         let Err(error) = self.send(&sql).await else { return Ok(()) };
         match (operation, number(&error)) {
             // MariaDB ends a branch without writes in this way once its connection has closed.
-            (Operation::Commit | Operation::Rollback, XAER_NOTA | XA_RBROLLBACK) => {
+            (Operation::Commit | Operation::Rollback, Some(XAER_NOTA | XA_RBROLLBACK)) => {
                 Err(DatabaseError::UnknownXid)
             }
             _ => Err(failed(error)),
@@ -295,8 +295,8 @@ impl Connection for MySqlBranch {
         }
         let sql = "SELECT resource_id, name, origin FROM quorate_resource LIMIT 2";
         let rows = match self.rows::<3>(sql).await {
-            Err(error) if number(&error) == NO_SUCH_TABLE => Vec::new(),
-            Err(error) if number(&error) == TABLE_ACCESS_DENIED => {
+            Err(error) if number(&error) == Some(NO_SUCH_TABLE) => Vec::new(),
+            Err(error) if number(&error) == Some(TABLE_ACCESS_DENIED) => {
                 let problem = "the user may not read its resource's id; run GRANT SELECT ON \
                                quorate_resource";
                 problems.push(problem.into());
@@ -383,11 +383,11 @@ fn literal(xid: &Xid) -> String {
     format!("'{}','{}',{FORMAT}", xid.transaction, xid.qualifier())
 }
 
-/// The server's number of an error; 0 if it is not the server's.
-fn number(error: &sqlx::Error) -> u16 {
+/// The server's number of an error; `None` if it is not the server's.
+fn number(error: &sqlx::Error) -> Option<u16> {
     let error =
         error.as_database_error().and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>());
-    error.map_or(0, MySqlDatabaseError::number)
+    error.map(MySqlDatabaseError::number)
 }
 
 /// Older servers roll back a prepared branch when its connection closes.

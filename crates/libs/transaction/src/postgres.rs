@@ -29,6 +29,14 @@ const GUARD: &str = "SELECT (CASE current_setting('quorate.branch', true) WHEN '
 const ORIGIN: &str =
     "(SELECT system_identifier FROM pg_control_system()) || '/' || current_database()";
 
+/// The server's SQLSTATEs.
+const INVALID_TEXT_REPRESENTATION: &str = "22P02";
+const IN_FAILED_SQL_TRANSACTION: &str = "25P02";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+const UNDEFINED_OBJECT: &str = "42704";
+const OUT_OF_MEMORY: &str = "53200";
+const OBJECT_BUSY: &str = "55000";
+
 /// A PostgreSQL database that takes part in transactions. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Postgres(Resource);
@@ -135,16 +143,21 @@ impl Connection for PostgresConnection {
         };
         let Err(error) = self.pooled.get().execute(sql.as_str()).await else { return Ok(()) };
         let refused = |why: &str| DatabaseError::Refused(why.to_owned());
-        Err(match (operation, code(&error).as_str()) {
-            (Operation::Prepare, "25P02") => refused("a statement of the branch has failed"),
-            (Operation::Prepare, "22P02") if error.to_string().contains("quorate: ended") => {
+        Err(match (operation, code(&error).as_deref()) {
+            (Operation::Prepare, Some(IN_FAILED_SQL_TRANSACTION)) => {
+                refused("a statement of the branch has failed")
+            }
+            // PostgreSQL quotes the text that `GUARD` has failed to convert.
+            (Operation::Prepare, Some(INVALID_TEXT_REPRESENTATION))
+                if error.to_string().contains("quorate: ended") =>
+            {
                 refused("the application sent COMMIT or ROLLBACK in the branch; remove it")
             }
-            (Operation::Prepare, "53200") => {
+            (Operation::Prepare, Some(OUT_OF_MEMORY)) => {
                 refused(&format!("{}; raise max_prepared_transactions", failed(error)))
             }
-            // The second means that another connection is completing it.
-            (Operation::Commit | Operation::Rollback, "42704" | "55000") => {
+            // A branch is busy while another connection is completing it.
+            (Operation::Commit | Operation::Rollback, Some(UNDEFINED_OBJECT | OBJECT_BUSY)) => {
                 DatabaseError::UnknownXid
             }
             _ => failed(error),
@@ -192,7 +205,7 @@ impl Connection for PostgresConnection {
         if !table.is_empty() {
             let sql = "SELECT resource_id, name, origin FROM quorate_resource LIMIT 2";
             rows = match self.rows::<3>(sql).await {
-                Err(error) if code(&error) == "42501" => {
+                Err(error) if code(&error).as_deref() == Some(INSUFFICIENT_PRIVILEGE) => {
                     let problem = "the role may not read its resource's id; run GRANT SELECT ON \
                                    quorate_resource";
                     problems.push(problem.to_owned());
@@ -265,7 +278,7 @@ impl Connection for PostgresConnection {
     }
 }
 
-/// The SQLSTATE of an error; empty if it is not the database's.
-fn code(error: &sqlx::Error) -> String {
-    error.as_database_error().and_then(|error| error.code()).unwrap_or_default().into_owned()
+/// The SQLSTATE of an error; `None` if it is not the database's.
+fn code(error: &sqlx::Error) -> Option<String> {
+    Some(error.as_database_error()?.code()?.into_owned())
 }

@@ -83,6 +83,7 @@ impl Run {
     pub(crate) async fn drive(&mut self, mut protocol: Commit, mut input: Input) -> Outcome {
         loop {
             let action = protocol.step(input);
+            // `drop` needs the protocol if this future is cancelled during the action.
             self.protocol = Some(protocol);
             input = match action {
                 Action::Execute(operations) => Input::Executed(self.execute(&operations).await),
@@ -143,6 +144,7 @@ impl Run {
     }
 }
 
+/// Aborts a cancelled commit in the background, so that no prepared branch stays undecided.
 impl Drop for Run {
     fn drop(&mut self) {
         self.branches.clear();

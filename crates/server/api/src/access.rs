@@ -106,11 +106,16 @@ impl Api {
         let mut authorization = self.auth.authorize(&view, &rights, permission)?;
         drop(view);
         let is_unknown = !rights.is_known() && call.principal.has_token();
-        let is_early = |rights: &Rights| self.requires_auth && rights.head().version == 0;
-        if is_unknown || is_early(&rights) || matches!(authorization, Authorization::Denied(_)) {
+        // The permissions have version 0 until the first administrator is created.
+        let awaits_administrator =
+            |rights: &Rights| self.requires_auth && rights.head().version == 0;
+        if is_unknown
+            || awaits_administrator(&rights)
+            || matches!(authorization, Authorization::Denied(_))
+        {
             (rights, authorization) = boxed(self.authorize_current(call, permission)).await?;
         }
-        if is_early(&rights) {
+        if awaits_administrator(&rights) {
             let message =
                 "this node serves no client until the cluster has its first administrator";
             return Err(refusal(Reason::NoQuorum, message));
@@ -124,7 +129,7 @@ impl Api {
         {
             self.auth.enforce(&rights, authorization, what)?;
         }
-        call.admit_proven(self.tenants.of(&rights)?)?;
+        call.assign_tenant(self.tenants.of(&rights)?)?;
         call.principal.keep_verified(&rights);
         call.rights = Some(rights);
         Ok(())
@@ -143,6 +148,7 @@ impl Api {
         mut call: Call,
     ) -> Result<Login, Refusal> {
         call.login = Some(user.unwrap_or_default().into());
+        // A cluster without users has no token to expose, so it reports that it has no users.
         call.principal = if call.is_confidential() {
             Principal::of_token(token.as_bytes(), call.connection.as_ref())
         } else if self.rights_of(&Principal::Anonymous, call.deadline).await?.head().version == 0 {

@@ -26,7 +26,7 @@ const RECORDING_DURATION: Duration = Duration::from_secs(10);
 const SAMPLES_MAX: usize = 16;
 
 /// In each window, this many successful requests are sampled, and as many failed ones.
-const SAMPLES_PER_WINDOW: usize = 2;
+const SAMPLES_PER_WINDOW: u64 = 2;
 const SAMPLE_WINDOW: Duration = Duration::from_millis(200);
 
 /// The recent activity of a node.
@@ -37,18 +37,31 @@ pub struct Activity {
     counts: Mutex<Counts>,
 }
 
+/// A number of requests for each outcome.
+#[derive(Debug, Default)]
+struct ByOutcome {
+    answered: u64,
+    failed: u64,
+}
+
+impl ByOutcome {
+    const fn of(&mut self, failed: bool) -> &mut u64 {
+        if failed { &mut self.failed } else { &mut self.answered }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Counts {
     until: Instant,
     /// Message counts by sender, receiver, kind, and whether the message was lost.
     messages: BTreeMap<(NodeId, NodeId, MessageKind, bool), u64>,
     /// The numbers of successful and failed requests.
-    requests: [u64; 2],
+    requests: ByOutcome,
     latencies: BTreeMap<u64, u64>,
     samples: VecDeque<ObservedRequest>,
     window_end: Instant,
     /// Successful and failed requests that were sampled in this window.
-    sampled: [usize; 2],
+    sampled: ByOutcome,
 }
 
 impl Activity {
@@ -72,19 +85,18 @@ impl Activity {
         sample: impl FnOnce() -> Option<ObservedRequest>,
     ) {
         let Some((mut counts, now)) = self.recording() else { return };
-        let class = usize::from(failed);
-        counts.requests[class] += 1;
+        *counts.requests.of(failed) += 1;
         if let Some(latency) = latency {
             *counts.latencies.entry(bucket(latency)).or_default() += 1;
         }
         if now >= counts.window_end {
             counts.window_end = now.after(SAMPLE_WINDOW);
-            counts.sampled = [0; 2];
+            counts.sampled = ByOutcome::default();
         }
-        if counts.sampled[class] < SAMPLES_PER_WINDOW
+        if *counts.sampled.of(failed) < SAMPLES_PER_WINDOW
             && let Some(sample) = sample()
         {
-            counts.sampled[class] += 1;
+            *counts.sampled.of(failed) += 1;
             if counts.samples.len() == SAMPLES_MAX {
                 counts.samples.pop_front();
             }
@@ -100,7 +112,8 @@ impl Activity {
         counts.until = now.after(RECORDING_DURATION);
         self.is_observed.store(true, Relaxed);
         into.uptime_us = now.as_nanos().div_ceil(1_000);
-        [into.answered, into.failed] = counts.requests;
+        into.answered = counts.requests.answered;
+        into.failed = counts.requests.failed;
         into.latencies.extend(&counts.latencies);
         into.requests.extend(counts.samples.iter().cloned());
         into.messages.extend(counts.messages.iter().map(|(&(from, to, kind, lost), &count)| {

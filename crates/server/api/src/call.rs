@@ -1,8 +1,14 @@
 //! A call: who makes it, until when, and what it holds of the node's resources.
 //!
 //! It is an [`AdmittedCall`] before its caller is authenticated, and a [`Call`] afterwards.
+//!
+//! Callers without a valid credential share a separate budget, so that they cannot use up the limits
+//! of the tenants. [`Call::assign_tenant`] moves a call from that budget to its tenant's share.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::IpAddr,
+    sync::{Arc, Mutex},
+};
 
 use tokio::time::Instant;
 
@@ -17,10 +23,13 @@ use crate::{
 use quorate_metrics::Subject;
 use quorate_net::{Caller, Permit, Share, Tenant};
 use quorate_proto::command::v1::Refusal;
-use quorate_state_machine::Rights;
+use quorate_state_machine::{Rights, View};
 
 /// The longest list of clusters that a request may name.
 const ORIGINS_BYTES_MAX: usize = 1024;
+
+/// Receives the state right after a write. Empty until this node has applied the write.
+pub(crate) type ViewSlot = Arc<Mutex<Option<View>>>;
 
 /// A call that [`Admission`](crate::Admission) has admitted. The request layer does nothing for it
 /// until [`Api::authenticate`](crate::Api::authenticate) has made a [`Call`] of it:
@@ -66,7 +75,8 @@ pub struct Call {
     pub(crate) deadline: Option<Instant>,
     /// The permit for this kind of call; a stream holds it until it ends.
     pub(crate) permit: Option<Arc<Permit>>,
-    /// Whether the call was admitted before its caller was known, and holds no permit of the tenants.
+    /// Whether the permit is from the budget of unauthenticated callers, and not from a tenant's
+    /// share.
     pub(crate) is_unproven: bool,
     /// The client's connection, which has quotas of its own.
     pub(crate) connection: Option<Caller>,
@@ -79,13 +89,16 @@ pub struct Call {
     pub(crate) tenant: Tenant,
     /// For a watch, the guard that ends it when its caller loses permission.
     pub(crate) guard: Option<Arc<CallGuard>>,
-    /// For a write that may return many keys, the state from which they are read.
-    pub(crate) outline_view: Option<Arc<std::sync::Mutex<Option<quorate_state_machine::View>>>>,
+    /// Set for a write that may return many keys. A large result comes as an outline without its
+    /// keys. They are read from this view, because the next entry may compact them.
+    pub(crate) outline_view: Option<ViewSlot>,
     /// For a login, the name that the client has sent.
     pub(crate) login: Option<Arc<str>>,
-    /// The clusters from which the request has its versions and positions, separated by commas.
+    /// The ids of the clusters that issued the request's versions and positions, separated by
+    /// commas. They reveal numbers that a restore has discarded (`read/restored.rs`).
     pub(crate) origins: Option<Arc<str>>,
-    /// Whether the request has the metadata [`quorate_proto::BASE_KEY`].
+    /// Whether the requested backup is the base snapshot of a log archive, as marked by
+    /// [`quorate_proto::BASE_KEY`]. An erasure aborts such a backup, but waits for any other.
     pub is_base: bool,
     /// Whether SQL is refused unless it only reads and its result ends.
     pub only_queries: bool,
@@ -135,20 +148,25 @@ impl Call {
         Some(self.connection.as_ref()?.address()?.to_canonical())
     }
 
-    /// Counts the call against the share of its tenant. A call that was admitted before its caller was known
-    /// gets the permit of its kind. A guest's call stays in the budget of its connection.
-    pub(crate) fn admit_proven(&mut self, tenant: Tenant) -> Result<(), Refusal> {
+    /// Counts an authenticated call against the share of its tenant.
+    pub(crate) fn assign_tenant(&mut self, tenant: Tenant) -> Result<(), Refusal> {
         self.tenant = tenant;
         let connection = self.connection.as_ref();
         if connection.is_some_and(Caller::is_budgeted) {
+            // The connection has shown no credential of its own, so no tenant pays for its calls.
             return Ok(());
         }
-        connection.iter().for_each(|connection| connection.set_tenant(tenant));
+        if let Some(connection) = connection {
+            connection.set_tenant(tenant);
+        }
         if self.is_unproven {
             self.permit = Some(self.another_permit()?);
             self.is_unproven = false;
         }
-        self.permit.iter().try_for_each(|permit| self.quotas.assign(permit, self.operation, tenant))
+        match &self.permit {
+            Some(permit) => self.quotas.assign(permit, self.operation, tenant),
+            None => Ok(()),
+        }
     }
 
     /// A permit for one more call of this kind.
@@ -164,7 +182,12 @@ impl Call {
         waits: bool,
         run: impl FnOnce(Self) -> F,
     ) -> Result<T, Refusal> {
-        let slot = self.classify(waits)?.zip(self.overload.clone());
+        let slot = if waits {
+            self.admit_as_waiting()?;
+            None
+        } else {
+            self.admit_as_change()?.zip(self.overload.clone())
+        };
         let allowed = self.deadline.map(|at| at.saturating_duration_since(Instant::now()));
         let result = run(self).await;
         if let Some((slot, overload)) = slot {
@@ -179,18 +202,19 @@ impl Call {
     /// # Errors
     /// `OVERLOADED` if too many calls wait.
     pub fn into_waiting(mut self) -> Result<Self, Refusal> {
-        self.classify(true)?;
+        self.admit_as_waiting()?;
         Ok(Self { overload: None, ..self })
     }
 
-    /// Classifies a call of a kind that may wait, once its request has been read. Takes the permit
-    /// for a call that waits, or for one that returns immediately. The latter gets a slot in the
-    /// adaptive limit if there is one.
-    fn classify(&mut self, waits: bool) -> Result<Option<Slot>, Refusal> {
-        if waits {
-            self.permit = Some(self.quotas.wait(self.connection.as_ref(), self.tenant)?);
-            return Ok(None);
-        }
+    /// Exchanges the call's permit for one of the waiting calls.
+    fn admit_as_waiting(&mut self) -> Result<(), Refusal> {
+        self.permit = Some(self.quotas.wait(self.connection.as_ref(), self.tenant)?);
+        Ok(())
+    }
+
+    /// Exchanges the call's permit for a slot in the adaptive limit, which is returned. Without
+    /// overload control, the call takes a permit of the fixed limit for changes.
+    fn admit_as_change(&mut self) -> Result<Option<Slot>, Refusal> {
         let class = self.operation.class;
         if let Some(overload) = &self.overload {
             let slot =

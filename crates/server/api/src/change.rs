@@ -174,6 +174,7 @@ impl Api {
     /// Delays a write that visits more keys than an ordinary entry. Damaged rows make no delay: the
     /// applier waits for their repair.
     async fn pace_scans(&self, scans: Scans, rights: &Rights, call: &Call) -> Result<(), Refusal> {
+        // The count stops at its limit, so a smaller result means a small write.
         if !scans.work(&self.node.view(), INLINE_WORK_MAX).is_ok_and(|work| work == INLINE_WORK_MAX)
         {
             return Ok(());

@@ -17,6 +17,7 @@ pub fn is_catching_up(directory: &Directory) -> bool {
         // The node's registration follows its join in the log.
         Some(MemberState::Learner) => !directory.is_registered(),
         Some(_) => true,
+        // The state does not name this node yet. Only a founder has nothing to catch up on then.
         None => !directory.is_removed(me) && !directory.identity(me).voters.contains(&me.value()),
     }
 }

@@ -245,6 +245,7 @@ impl Api {
             } else {
                 return Err(refusal);
             };
+            // Damage and a lagging view can follow each other. The same reason twice is final.
             match result {
                 Err(next) if next.reason() != reason => refusal = next,
                 result => return result,

@@ -142,6 +142,7 @@ fn generate_id(time_ms: u64) -> Uuid {
     static NEXT: LazyLock<AtomicU64> =
         LazyLock::new(|| AtomicU64::new(Uuid::new_v4().as_u64_pair().1));
     let number = NEXT.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> 2);
+    // 48 bits of time and version 7, then the two bits of the variant and 62 of the counter.
     Uuid::from_u64_pair((time_ms << 16) | 0x7000, (0b10 << 62) | number)
 }
 

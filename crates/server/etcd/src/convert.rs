@@ -179,7 +179,8 @@ fn comparison(compare: pb::Compare) -> Result<kv::Compare, EtcdError> {
 /// etcd rejects no condition: a value of another target counts as 0, an unknown operator holds, and
 /// an unknown target is equal.
 fn condition(result: i32, target: i32, given: Option<TargetUnion>) -> (Operator, Target) {
-    // These two still name the key, so that its permission is checked.
+    // A comparison that always or never holds. It still names the key, so that its permission is
+    // checked.
     let constant = |holds| {
         let (operator, version) =
             if holds { (Operator::NotEqual, u64::MAX) } else { (Operator::Less, 0) };

@@ -32,6 +32,7 @@ include!("../generated/methods.rs");
 
 /// The names of the services for applications and operators: all but the exempt ones.
 pub fn services() -> impl Iterator<Item = &'static str> {
+    // The rows are ordered by service, so a comparison with the last name removes repetitions.
     let mut last = "";
     METHODS
         .iter()

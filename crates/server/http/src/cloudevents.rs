@@ -50,6 +50,7 @@ pub(crate) async fn post(
     };
     let count = events.len();
     let plain = plain_name(&stream);
+    // A name that looks mistyped may append to an existing stream, but creates none.
     let expected = if plain == stream { ExpectedState::Unspecified } else { ExpectedState::Exists };
     let appended = api.append_missing(&stream, expected, events, &call).await.map_err(|why| {
         if why.reason() != Reason::WrongExpectedVersion {
@@ -110,7 +111,10 @@ fn parse(request: &Request<Bytes>) -> Result<Vec<Event>, Refusal> {
     };
     events.map_err(|fault| {
         let refusal = invalid(fault.to_string()).with("attribute", &fault.attribute);
-        fault.index.into_iter().fold(refusal, |refusal, index| refusal.with("index", index))
+        match fault.index {
+            Some(index) => refusal.with("index", index),
+            None => refusal,
+        }
     })
 }
 

@@ -289,6 +289,7 @@ impl Answer {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
         if !self.is_csv {
             facts["notes"] = self.notes.into();
+            // Close `rows`, and continue the same object with the facts, without their `{`.
             self.body.extend(["],", &facts.to_string()[1..], "\n"]);
         }
         self.body.shrink_to_fit();

@@ -19,6 +19,8 @@ const KEY_ID_BYTES_MAX: usize = 256;
 
 /// For how many skipped keys the reason is reported.
 const SKIPPED_MAX: usize = 4;
+/// The first byte of an uncompressed point of a curve (SEC 1 §2.3.3).
+const UNCOMPRESSED_POINT: u8 = 4;
 
 /// The only algorithms, each with the type of its keys. None has a shared secret.
 pub(crate) const ALGORITHMS: [(&str, Algorithm, &str); 9] = [
@@ -75,7 +77,8 @@ pub fn read_keys(set: &[u8]) -> Result<KeySet, KeySetError> {
     }
     let set: Value = serde_json::from_slice(set).unwrap_or_default();
     let all = set["keys"].as_array().ok_or(KeySetError::Malformed)?;
-    // Some libraries write each field that a key lacks as `null` or as an empty text.
+    // `d` is a private key, and `k` a shared one. Some libraries write each field that a key lacks
+    // as `null` or as an empty text.
     if all.iter().flat_map(|key| [&key["d"], &key["k"]]).any(|part| !part.is_null() && part != "") {
         return Err(KeySetError::PrivateKey);
     }
@@ -118,7 +121,8 @@ fn read_key(key: &Value) -> Result<PublicKey, String> {
         return Err(format!("has an id of more than {KEY_ID_BYTES_MAX} bytes"));
     }
     let point = |size| -> Result<_, String> {
-        Ok([vec![4], coordinate(key, "x", size)?, coordinate(key, "y", size)?].concat())
+        Ok([vec![UNCOMPRESSED_POINT], coordinate(key, "x", size)?, coordinate(key, "y", size)?]
+            .concat())
     };
     let (key_type, material, exponent) = match (text("kty"), text("crv")) {
         ("RSA", _) => ("RSA", integer(key, "n", 256..=1_024)?, integer(key, "e", 1..=8)?),
@@ -130,7 +134,11 @@ fn read_key(key: &Value) -> Result<PublicKey, String> {
             return Err(format!("has the type {name}, not RSA, P-256, P-384 or Ed25519"));
         }
     };
-    if !ALGORITHMS.iter().any(|row| row.2 == key_type && ["", row.0].contains(&algorithm)) {
+    // A key without `alg` may be used with any algorithm of its type.
+    if !ALGORITHMS
+        .iter()
+        .any(|&(name, _, kind)| kind == key_type && ["", name].contains(&algorithm))
+    {
         let name = quoted(algorithm);
         return Err(format!("has the `alg` {name}, which is not allowed for {key_type}"));
     }

@@ -98,8 +98,8 @@ impl<'a> Jwt<'a> {
         if name.eq_ignore_ascii_case("none") || signature.is_none_or(<[u8]>::is_empty) {
             return Err(refused("is unsigned"));
         }
-        let Some(algorithm) = ALGORITHMS.into_iter().find(|row| row.0 == name) else {
-            let allowed = ALGORITHMS.map(|row| row.0).join(", ");
+        let Some(algorithm) = ALGORITHMS.into_iter().find(|(known, ..)| *known == name) else {
+            let allowed = ALGORITHMS.map(|(known, ..)| known).join(", ");
             let name = quoted(name);
             return Err(refused(format_args!("has the algorithm {name}; allowed are {allowed}")));
         };
@@ -178,6 +178,7 @@ impl<'a> Jwt<'a> {
         let id = self.key_id();
         let (name, _, key_type) = self.algorithm;
         let is_named = issuer.keys.iter().any(|key| !id.is_empty() && key.key_id == id);
+        // If no key has the token's id, only the keys without an id are candidates.
         let wanted = if is_named { id } else { "" };
         let keys = issuer.keys.iter().filter(|key| id.is_empty() || key.key_id == wanted);
         let fits =
@@ -201,7 +202,8 @@ impl<'a> Jwt<'a> {
             "Ed25519" => DecodingKey::from_ed_der(&key.material),
             _ => DecodingKey::from_ec_der(&key.material),
         };
-        let mut validation = Validation::new(self.algorithm.1);
+        let (_, algorithm, _) = self.algorithm;
+        let mut validation = Validation::new(algorithm);
         validation.set_issuer(&[&issuer.url]);
         validation.set_audience(&issuer.audiences);
         validation.set_required_spec_claims(&["iss", "aud", "exp"]);

@@ -43,6 +43,10 @@ const CODEC_AT: usize = 22;
 
 /// The offset of the number of records.
 const COUNT_AT: usize = 57;
+/// The size of the producer's id, epoch and first sequence number, which precede that number.
+const PRODUCER_BYTES: usize = 14;
+/// The size of the first offset and the length. The length does not count them.
+const PREFIX_BYTES: usize = 12;
 
 /// The timestamp of a record that has none.
 const NO_TIMESTAMP: i64 = -1;
@@ -89,7 +93,7 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
             format!("the records have format {format}: use a client for Kafka 0.11 or later");
         return Err(Failure::new(Code::UNSUPPORTED_FOR_MESSAGE_FORMAT, message));
     }
-    if usize::try_from(length) != Ok(whole.len() - 12) {
+    if usize::try_from(length) != Ok(whole.len() - PREFIX_BYTES) {
         return Err(Malformed::new("a partition must have exactly one").into());
     }
     if batch.i32()?.cast_unsigned() != crc32c::crc32c(batch.rest()) {
@@ -131,7 +135,7 @@ pub(crate) fn is_compressed(whole: &[u8]) -> bool {
     codec(whole) != 0
 }
 
-/// The codec that such a batch names, by Kafka's number; 0 is none.
+/// The codec of a batch that is not decoded yet, by Kafka's number; 0 is none.
 pub(crate) fn codec(whole: &[u8]) -> u32 {
     whole.get(CODEC_AT).map_or(0, |byte| u32::from(*byte) & CODEC_MASK as u32)
 }
@@ -145,7 +149,7 @@ pub(crate) fn stated_count(whole: &[u8]) -> usize {
 /// The id with the epoch of the producer of a batch that is not decoded yet, and its first sequence
 /// number. `None` if the producer is not idempotent.
 pub(crate) fn stated_sequence(whole: &[u8]) -> Option<([u8; 10], u32)> {
-    let (producer, sequence) = whole.get(COUNT_AT - 14..)?.split_first_chunk::<10>()?;
+    let (producer, sequence) = whole.get(COUNT_AT - PRODUCER_BYTES..)?.split_first_chunk::<10>()?;
     let sequence = u32::from_be_bytes(*sequence.first_chunk()?);
     (producer[0].cast_signed() >= 0).then_some((*producer, sequence))
 }
@@ -225,7 +229,6 @@ fn type_in(header: &Header) -> Option<&str> {
 }
 
 /// Writes events of one partition as batches, with a codec if that gains.
-///
 pub(crate) fn encode(
     mut events: &[StoredEvent],
     partition: &Partition,
@@ -248,6 +251,7 @@ pub(crate) fn encode(
         // No leader epoch, and the format.
         out.i32(-1);
         out.i8(2);
+        // The checksum, like the latest timestamp below, is filled in after the records.
         out.i32(0);
         let checked = out.buffer.len();
         out.i16(if first_stamp.is_some() { APPEND_TIME } else { 0 });
@@ -258,14 +262,14 @@ pub(crate) fn encode(
         let mut latest_ms = base_time_ms;
         out.i64(0);
         // No producer, epoch and sequence.
-        out.buffer.extend_from_slice(&[0xff; 14]);
+        out.buffer.extend_from_slice(&[0xff; PRODUCER_BYTES]);
         out.i32(batch.len() as i32);
         let records_at = out.buffer.len();
         for event in batch {
             let offset_delta = (event.version - first.version).cast_signed();
             let time_ms = event.time_ms();
             latest_ms = latest_ms.max(time_ms);
-            record(event, [time_ms - base_time_ms, offset_delta], out);
+            record(event, time_ms - base_time_ms, offset_delta, out);
         }
         out.buffer[latest_at..latest_at + 8].copy_from_slice(&latest_ms.to_be_bytes());
         if let Some(compressed) = compress(codec, &out.buffer[records_at..]) {
@@ -279,7 +283,7 @@ pub(crate) fn encode(
     }
 }
 
-fn record(event: &StoredEvent, deltas: [i64; 2], out: &mut Writer) {
+fn record(event: &StoredEvent, time_delta: i64, offset_delta: i64, out: &mut Writer) {
     let key = event.key();
     let data = event.data();
     let kind = event.kind();
@@ -290,11 +294,11 @@ fn record(event: &StoredEvent, deltas: [i64; 2], out: &mut Writer) {
         count += 1;
         size += field_size(Some(name)) + field_size(value);
     }
-    size += varint_size(deltas[0]) + varint_size(deltas[1]) + varint_size(count);
+    size += varint_size(time_delta) + varint_size(offset_delta) + varint_size(count);
     out.varint(size as i64);
     out.i8(0);
-    out.varint(deltas[0]);
-    out.varint(deltas[1]);
+    out.varint(time_delta);
+    out.varint(offset_delta);
     write_field(key, out);
     write_field(data, out);
     out.varint(count);

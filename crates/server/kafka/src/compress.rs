@@ -41,6 +41,7 @@ fn gzip(input: &[u8]) -> Vec<u8> {
     let body = miniz_oxide::deflate::compress_to_vec(input, 2);
     let checksum = crc32fast::hash(input);
     let length = input.len() as u32;
+    // The magic, the method deflate, no flags, no time, and an unknown system.
     let head = b"\x1f\x8b\x08\0\0\0\0\0\0\xff";
     [&head[..], &body, &checksum.to_le_bytes(), &length.to_le_bytes()].concat()
 }
@@ -62,11 +63,13 @@ fn lz4(input: &[u8]) -> Vec<u8> {
     let mut output = b"\x04\x22\x4d\x18\x60\x40\x82".to_vec();
     for part in input.chunks(BLOCK_BYTES) {
         let block = lz4_flex::block::compress(part);
+        // The highest bit of the length marks a block that is not compressed.
         let (block, stored) =
             if block.len() < part.len() { (&block[..], 0) } else { (part, 1 << 31) };
         output.extend((block.len() as u32 | stored).to_le_bytes());
         output.extend_from_slice(block);
     }
+    // A length of 0 ends the frame.
     output.extend([0; 4]);
     output
 }

@@ -19,6 +19,8 @@ const SNAPPY_RATIO_MAX: usize = 22;
 
 /// No byte of LZ4's input yields more bytes than this.
 const LZ4_RATIO_MAX: usize = 255;
+/// The bit of an LZ4 block's length that marks it as not compressed.
+const LZ4_STORED_BIT: u32 = 1 << 31;
 
 /// Why there is no output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +58,7 @@ fn gzip(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
         let length = u16::from_le_bytes(fixed(&mut input)?);
         take(&mut input, length.into())?;
     }
+    // The name and the comment each end with a zero byte.
     for _ in 0..u8::from(has_name) + u8::from(has_comment) {
         let end = input.iter().position(|byte| *byte == 0).ok_or(Error::Corrupt)?;
         take(&mut input, end + 1)?;
@@ -119,6 +122,7 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
     };
     let [has_dictionary, has_size, has_checksums] =
         [1, 8, 16].map(|bit| usize::from(flags & bit != 0));
+    // Skip the optional content size and dictionary id, and the header's checksum.
     take(&mut input, 8 * has_size + 4 * has_dictionary + 1)?;
     let mut output = Vec::new();
     let mut filled = 0;
@@ -128,8 +132,8 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
             output.truncate(filled);
             return Ok(output);
         }
-        let is_stored = head >> 31 == 1;
-        let block = take(&mut input, (head << 1 >> 1) as usize)?;
+        let is_stored = head & LZ4_STORED_BIT != 0;
+        let block = take(&mut input, (head & !LZ4_STORED_BIT) as usize)?;
         take(&mut input, 4 * has_checksums)?;
         let max = (filled + block.len() * LZ4_RATIO_MAX).min(limit);
         let mut size = (filled + block.len() * 4).min(max);
@@ -156,6 +160,7 @@ fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
 
 /// Frames. Unlike a streaming decoder, this one does not allocate the window that they state.
 fn zstd(input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    // Zstandard returns an error as its negated code.
     let is_short =
         |code: usize| code.wrapping_neg() == ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize;
     let mut size = input.len() * 12 + 64;

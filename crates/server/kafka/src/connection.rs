@@ -95,6 +95,7 @@ pub(crate) async fn serve(
         if let Some(Err(reason)) = ended {
             log_end(reason);
         }
+        // The writer ends the connection, once it has sent the queued responses.
         std::future::pending::<()>().await;
     };
     tokio::select! {
@@ -266,7 +267,7 @@ impl Requests<'_> {
                 let pending = Arc::clone(&self.pending);
                 let turn = ProposalPermit { window, pending, _proposed: proposed };
                 let task = tokio::spawn(propose(request, turn));
-                // The sender is only ever dropped.
+                // The task drops the sender when it has proposed its batches.
                 let _proposed = next.await;
                 Box::pin(async {
                     task.await.unwrap_or(Err(Malformed::new("a request has failed")))

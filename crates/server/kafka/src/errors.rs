@@ -156,22 +156,42 @@ impl Code {
 
     /// A reason that leads to this code, under whose gRPC code the metrics count a request.
     pub(crate) const fn reason(self) -> Option<Reason> {
-        Some(match self.0 {
-            0 => return None,
-            1 => Reason::Trimmed,
-            3 | 25 | 69 | 100 => Reason::TopicNotFound,
-            5 | 6 | 14..=16 | 41 | 74 | 75 => Reason::NotLeader,
-            7 => Reason::DeadlineExceeded,
-            22 | 27 | 45 | 47 | 59 | 79 => Reason::WrongGeneration,
-            29..=31 => Reason::PermissionDenied,
-            36 => Reason::TopicExists,
-            44 | 56 | 89 => Reason::QuotaExceeded,
-            58 => Reason::Unauthenticated,
+        Some(match self {
+            Self::NONE => return None,
+            Self::OFFSET_OUT_OF_RANGE => Reason::Trimmed,
+            Self::UNKNOWN_TOPIC_OR_PARTITION
+            | Self::UNKNOWN_MEMBER_ID
+            | Self::GROUP_ID_NOT_FOUND
+            | Self::UNKNOWN_TOPIC_ID => Reason::TopicNotFound,
+            Self::LEADER_NOT_AVAILABLE
+            | Self::NOT_LEADER_OR_FOLLOWER
+            | Self::COORDINATOR_LOAD_IN_PROGRESS
+            | Self::COORDINATOR_NOT_AVAILABLE
+            | Self::NOT_COORDINATOR
+            | Self::NOT_CONTROLLER
+            | Self::FENCED_LEADER_EPOCH
+            | Self::UNKNOWN_LEADER_EPOCH => Reason::NotLeader,
+            Self::REQUEST_TIMED_OUT => Reason::DeadlineExceeded,
+            Self::ILLEGAL_GENERATION
+            | Self::REBALANCE_IN_PROGRESS
+            | Self::OUT_OF_ORDER_SEQUENCE_NUMBER
+            | Self::INVALID_PRODUCER_EPOCH
+            | Self::UNKNOWN_PRODUCER_ID
+            | Self::MEMBER_ID_REQUIRED => Reason::WrongGeneration,
+            Self::TOPIC_AUTHORIZATION_FAILED
+            | Self::GROUP_AUTHORIZATION_FAILED
+            | Self::CLUSTER_AUTHORIZATION_FAILED => Reason::PermissionDenied,
+            Self::TOPIC_ALREADY_EXISTS => Reason::TopicExists,
+            Self::POLICY_VIOLATION
+            | Self::KAFKA_STORAGE_ERROR
+            | Self::THROTTLING_QUOTA_EXCEEDED => Reason::QuotaExceeded,
+            Self::SASL_AUTHENTICATION_FAILED => Reason::Unauthenticated,
             _ => Reason::InvalidArgument,
         })
     }
 
-    /// The code of a refused read of a group, or request of a member. Only one makes all clients retry.
+    /// The code of a refused read of a group, or request of a member. Only
+    /// `COORDINATOR_NOT_AVAILABLE` makes all clients retry.
     pub(crate) fn of_coordinator(refusal: &Refusal) -> Self {
         match Self::of_group(refusal) {
             Self::REQUEST_TIMED_OUT | Self::COORDINATOR_LOAD_IN_PROGRESS => {

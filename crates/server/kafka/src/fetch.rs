@@ -132,7 +132,9 @@ impl<'a> Request<'a> {
                 let topic = Code::check_epoch(epoch, epochs.current()).and_then(|()| name.clone());
                 let topic_id = key.id();
                 let partition = index.cast_unsigned();
-                if let (Ok(topic), true) = (&topic, (0..epochs.of_restore()).contains(&last_epoch))
+                // A consumer whose last record precedes the restore may have read lost records.
+                if let Ok(topic) = &topic
+                    && (0..epochs.of_restore()).contains(&last_epoch)
                 {
                     let topic = topic.clone();
                     let epoch = Some(last_epoch);
@@ -143,7 +145,9 @@ impl<'a> Request<'a> {
                 wanted.push(topic.map(from).map_err(Omitted::Refused));
             }
         }
-        if let (Ok(call), false) = (&context.admitted, positions.is_empty()) {
+        if let Ok(call) = &context.admitted
+            && !positions.is_empty()
+        {
             let lost = Box::pin(context.api.kafka().lost_positions(positions, call)).await;
             for (suspect, index) in suspects.into_iter().enumerate() {
                 match lost.as_ref().map(|each| each[suspect]) {
@@ -187,6 +191,7 @@ pub(crate) async fn handle(
     if context.version >= 7 {
         let has_session = request.has_session;
         response.code(if has_session { Code::FETCH_SESSION_ID_NOT_FOUND } else { Code::NONE });
+        // The session id 0 means that no session was created.
         response.i32(0);
     }
     if request.has_session {
@@ -290,6 +295,7 @@ fn write_records(version: i16, fetched: &Fetched, epochs: &Epochs, response: &mu
     for events in events.chunk_by(|event, next| epoch_of(event) == epoch_of(next)) {
         let mut start = response.buffer.len();
         batch::encode(events, partition, codec, response);
+        // Set the epoch in each batch just written. The 4 bytes before it have the batch's length.
         while let Some(head) = response.buffer.get_mut(start..start + EPOCH_AT + 4) {
             head[EPOCH_AT..].copy_from_slice(&epoch_of(&events[0]).to_be_bytes());
             start += EPOCH_AT + u32::from_be_bytes([head[8], head[9], head[10], head[11]]) as usize;

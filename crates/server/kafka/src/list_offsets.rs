@@ -8,6 +8,14 @@ use crate::{
 };
 use quorate_api::kafka::{Epochs, FoundOffset, OffsetAt};
 
+/// The timestamps that stand for other queries, by Kafka's names.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
 /// A partition, the leader epoch that the client knows, and the requested offset.
 type Wanted = (i32, i32, OffsetAt);
 
@@ -20,7 +28,10 @@ fn topics<'a>(
 ) -> Decoded<Request<'a>> {
     request.array(|topic| {
         let name = topic.string()?;
-        let partitions = topic.array(|fields| Ok((partition(fields)?, fields.tags()?).0))?;
+        let partitions = topic.array(|fields| {
+            let wanted = partition(fields)?;
+            fields.tags().map(|()| wanted)
+        })?;
         topic.tags().map(|()| (name, partitions))
     })
 }
@@ -31,11 +42,11 @@ pub(crate) fn decode(version: i16, mut request: Reader<'_>) -> Decoded<Request<'
         let index = request.i32()?;
         let epoch = if version >= 4 { request.i32()? } else { Epochs::NONE };
         let at = match (request.i64()?, version) {
-            (-1, _) => OffsetAt::End,
+            (LATEST, _) => OffsetAt::End,
             // Every record is local.
-            (-2, _) | (-4, 8..) => OffsetAt::Start,
-            (-3, 7..) => OffsetAt::LatestTime,
-            (-5, 9..) | (-6, 11..) => OffsetAt::Tiered,
+            (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => OffsetAt::Start,
+            (MAX_TIMESTAMP, 7..) => OffsetAt::LatestTime,
+            (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => OffsetAt::Tiered,
             (time_ms, _) => OffsetAt::Time(time_ms),
         };
         Ok((index, epoch, at))
@@ -99,7 +110,7 @@ async fn respond(
 ) {
     let mut places = Vec::new();
     for (topic, partitions) in &topics {
-        // No topic has an empty name.
+        // An illegal name becomes the empty one, which no topic has.
         let topic = context.topic(topic).unwrap_or_default();
         places.extend(
             partitions.iter().map(|(index, _, at)| (topic.clone(), index.cast_unsigned(), *at)),
@@ -114,7 +125,7 @@ async fn respond(
         response.string(topic);
         response.array(partitions, |response, &(index, epoch, at)| {
             let found = match (&found, at) {
-                // These stand for queries of later versions.
+                // Other negative timestamps stand for queries of later versions.
                 (_, OffsetAt::Time(..0)) => Err(Code::UNSUPPORTED_VERSION),
                 (Err(refusal), _) => Err(Code::of_read(refusal)),
                 (Ok((each, epochs)), _) => Code::check_epoch(epoch, epochs.current())

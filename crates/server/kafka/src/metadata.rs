@@ -89,6 +89,7 @@ pub(crate) fn decode(
             _ => TopicKey::Id(id),
         })
     })?;
+    // Version 0 has no null array: an empty one asks for all topics.
     let mut keys = keys.filter(|keys| version > 0 || !keys.is_empty());
     if let Some(keys) = &mut keys {
         keys.sort_unstable();

@@ -124,7 +124,8 @@ pub(crate) struct Request<'a> {
 impl<'a> Request<'a> {
     pub(crate) fn decode(version: i16, mut request: Reader<'a>) -> Decoded<Self> {
         if version >= 3 {
-            // The batches of a transaction are marked, and refused.
+            // Skip the transactional id. The batches of a transaction are marked, and
+            // `batch::decode` refuses them.
             request.nullable_string()?;
         }
         let acks = request.i16()?;
@@ -287,6 +288,7 @@ pub(crate) async fn handle(
             batches.outcomes.push(proposed.map(|()| ProduceResponse::default()));
         }
     }
+    // All batches are proposed, so the connection may start its next request.
     drop(turn);
     batches.await_outcomes().await;
     let sent = topics.iter().flat_map(|(key, all)| all.iter().map(|batch| sender_of(*key, batch)));

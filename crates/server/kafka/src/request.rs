@@ -34,6 +34,9 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How much of a client's id is logged, in bytes.
 const LOGGED_ID_BYTES_MAX: usize = 128;
+/// How many unsupported requests are logged each second, and at once.
+const UNSERVED_LINES_PER_SECOND: u32 = 1;
+const UNSERVED_LINES_BURST: u32 = 20;
 
 /// The gRPC code of a request that got no response.
 const CANCELLED: usize = 1;
@@ -50,7 +53,8 @@ pub(crate) struct ListenerShared {
     /// The metrics of each row of [`APIS`].
     metrics: Vec<MethodMetrics>,
     /// Limits the log of requests that are not served.
-    unserved: (LogLimit, Clock),
+    unserved: LogLimit,
+    clock: Clock,
     pub(crate) refusals: Arc<RefusalLog>,
 }
 
@@ -59,9 +63,10 @@ impl ListenerShared {
         let name = |row: &'static Row| row.operation.name.trim_start_matches("/kafka/");
         let metrics = APIS.iter().map(|row| api.metrics().method("kafka", name(row))).collect();
         let groups = Groups::new(Arc::clone(&api));
-        let unserved = (LogLimit::new(1, 20), Clock::start());
+        let unserved = LogLimit::new(UNSERVED_LINES_PER_SECOND, UNSERVED_LINES_BURST);
+        let clock = Clock::start();
         let refusals = Arc::new(RefusalLog::new());
-        Self { api, groups, address: address.into(), metrics, unserved, refusals }
+        Self { api, groups, address: address.into(), metrics, unserved, clock, refusals }
     }
 
     /// Logs a request whose API or version is not served. Its client only sees the connection end.
@@ -72,7 +77,7 @@ impl ListenerShared {
         };
         let row = APIS.iter().find(|row| row.key == key);
         if !row.is_some_and(|row| row.versions.contains(&version))
-            && let Some(omitted) = self.unserved.0.pass(self.unserved.1.now())
+            && let Some(omitted) = self.unserved.pass(self.clock.now())
         {
             let client_id = reader.nullable_string().ok().flatten().unwrap_or_default();
             tracing::warn!(

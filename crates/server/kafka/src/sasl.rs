@@ -243,16 +243,17 @@ impl Login {
 /// Makes a request SaslAuthenticate of version 0 from a bare message.
 pub(crate) fn wrap(frame: Frame) -> Frame {
     let mut request = Writer::default();
+    // The header: API key 36, version 0, correlation id 0, and a null client id.
     request.buffer.extend_from_slice(b"\0\x24\0\0\0\0\0\0\xff\xff");
     request.bytes(&frame.bytes);
     Frame { bytes: request.buffer.into(), held: frame.held }
 }
 
-/// The bare message in the response to that. A failure has none.
+/// The bare message in the response to a request from [`wrap`]. A failure has none.
 pub(crate) fn bare(response: Vec<u8>) -> Decoded<Vec<u8>> {
     let response = Bytes::from(response);
     let mut reader = Reader::new(&response, false);
-    reader.take(8)?;
+    let _size_and_correlation_id = reader.take(8)?;
     if (reader.i16()?, reader.nullable_string()?) != (0, None) {
         return Err(Malformed::new("the login has failed"));
     }

@@ -64,6 +64,7 @@ impl Split {
     pub(crate) async fn begin(input: &mut (impl AsyncRead + Unpin), size: usize) -> Decoded<Self> {
         let mut split = Self { bytes_left: size, elements_left: ELEMENTS_MAX, ..Self::default() };
         let header: [u8; 8] = split.fixed(input).await?;
+        // Only Produce, whose API key is 0, can be split. Key and version have two bytes each.
         let [0, 0, 0, version @ 3..=13, correlation_id @ ..] = header else {
             return Err(Malformed::beyond_limit("a request is too large"));
         };
@@ -74,10 +75,12 @@ impl Split {
         split.tags(input).await?;
         let _transaction = split.string(input).await?;
         let acks_and_timeout: [u8; 6] = split.fixed(input).await?;
+        // The smaller requests have a null client id and a null transactional id.
         let mut head = split.writer([&header[..], &[0xff; 2]].concat());
         head.tags();
         head.nullable_string(None);
         split.head = [&head.buffer[..], &acks_and_timeout].concat();
+        // A request with acks=0 gets no response.
         split.has_response = acks_and_timeout[..2] != [0, 0];
         split.topics_left = split.count(input).await?;
         split.response.begin_sized();

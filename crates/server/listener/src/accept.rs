@@ -48,7 +48,7 @@ impl Gate {
 
     /// Waits until the gate is open, or until it is closed.
     async fn wait_until(&self, is_open: bool) {
-        // The gate's registry has the sender.
+        // The wait cannot fail, because `self.health` keeps the sender alive.
         let _ = self.health.watch().wait_for(|now| self.is_open_in(now) == is_open).await;
     }
 }
@@ -111,6 +111,7 @@ impl Listener {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => break,
+                    // The gate has changed: a closed one has opened, or an open one has closed.
                     () = gate.wait_until(closed.is_some()) => {
                         closed = closed.is_none().then(|| (Instant::now(), FIRST_RECONNECT));
                         if has_sticky_clients && closed.is_some() {

@@ -126,7 +126,8 @@ pub(crate) struct Incoming {
     received: Option<Bytes>,
     /// Whether the body had a large message.
     large: bool,
-    /// What the next poll returns, after the task has yielded its thread.
+    /// The result of the next poll, after the task has yielded its thread. `Some(None)` is the end
+    /// of the body.
     delayed: Option<Option<Bytes>>,
 }
 
@@ -282,6 +283,7 @@ impl Outgoing {
         else {
             return Poll::Ready(Some(Ok(large)));
         };
+        // From its first large frame on, the body is wrapped, and sent in counted pieces.
         let due = buffers.due;
         let kind = buffers.kind;
         let next = large.into_data().ok();

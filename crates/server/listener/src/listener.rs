@@ -71,10 +71,11 @@ impl Server {
     async fn serve_http1(&self, connection: Connection, stop: impl Future) -> hyper::Result<()> {
         let caller = connection.caller().clone();
         let state = self.admission.connection_memory().state(&caller);
+        // The buffer for a request's head counts against the quota until the connection ends.
         let _head = state.count(self.limits.header_bytes_max as usize);
         // HTTP/1.1 has no pings, and an idle watch of a client that has vanished must end.
         connection.keep_alive(&self.limits);
-        let service = ConnectionService(caller, Arc::clone(&self.handler));
+        let service = ConnectionService { caller, handler: Arc::clone(&self.handler) };
         let mut served = pin!(self.http1().serve_connection(TokioIo::new(connection), service));
         tokio::select! {
             biased;
@@ -97,7 +98,10 @@ impl Server {
 }
 
 /// The service of one connection.
-struct ConnectionService(Caller, Arc<dyn Handler>);
+struct ConnectionService {
+    caller: Caller,
+    handler: Arc<dyn Handler>,
+}
 
 impl hyper::service::Service<Request<hyper::body::Incoming>> for ConnectionService {
     type Response = Response<Body>;
@@ -105,6 +109,6 @@ impl hyper::service::Service<Request<hyper::body::Incoming>> for ConnectionServi
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<hyper::body::Incoming>) -> Self::Future {
-        self.1.call(self.0.clone(), request.map(Body::new))
+        self.handler.call(self.caller.clone(), request.map(Body::new))
     }
 }

@@ -128,6 +128,7 @@ impl Pieces {
     /// # Errors
     /// If they exceed the gap.
     pub fn advance(&mut self, encode: impl FnOnce(u32) -> Vec<u8>) -> Result<Bytes, Refusal> {
+        // A piece without a gap has the tag 0, which protobuf cannot encode.
         let mut data = encode(self.0.front().map_or(1, |piece| piece.tag.max(1)));
         let mut keys = data.len() as u64;
         while let Some(Piece { data: before, gap, .. }) =

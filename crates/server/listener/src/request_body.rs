@@ -28,6 +28,7 @@ const CHUNK_BYTES: usize = 12 << 10;
 
 /// The body of a request, and its inbox unless it has arrived whole.
 pub(crate) fn split(mut stream: RecvStream, headers: &HeaderMap) -> (Body, Option<Inbox>) {
+    // Only look at what has arrived already. `Inbox::fill` registers the real waker.
     let context = &mut Context::from_waker(Waker::noop());
     let mut queue = Queue::default();
     match stream.poll_data(context) {
@@ -214,6 +215,7 @@ impl HttpBody for Arriving {
             queue.reader = Some(context.waker().clone());
             return Poll::Pending;
         };
+        // An error is returned once; later polls see an ordinary end.
         Poll::Ready(mem::replace(end, Ok(())).err().map(Err))
     }
 

@@ -164,7 +164,8 @@ impl Requests {
         let operation = measured.method;
         let principal = self.principal(request.headers(), &connection);
         if let Some(api) = &self.api {
-            // So the first calls of a user count as a user's, and a token counts on a public call.
+            // Recognize the caller before admission, so that a user's first calls count as that
+            // user's, and a token also counts on a public call.
             api.recognize(&principal, &connection);
         }
         let principal = match request.extensions().get::<Principal>() {
@@ -347,15 +348,16 @@ impl OpenRequest {
             Kind::Read if *code == Code::Cancelled => return,
             Kind::Read | Kind::Change => true,
             Kind::Wait => !trace.waited && trace.settled.is_some(),
-            // Its calls are observed.
+            // Each call of a batch is observed by itself.
             Kind::Stream if method.name == ExchangeRequest::METHOD.path => return,
             // A cancellation is the normal end of a watch.
             Kind::Stream if *code != Code::Cancelled => false,
             Kind::Stream | Kind::Exempt | Kind::HealthWatch => return,
         };
-        let is_open = matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unknown);
-        let failed =
-            is_open || matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::Internal);
+        let is_outcome_unknown =
+            matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unknown);
+        let failed = is_outcome_unknown
+            || matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::Internal);
         self.reporters.activity.request(failed, is_timed.then_some(total), || {
             // Supervisors poll these, which would hide the requests of applications.
             let is_poll = matches!(names(method).1, "Status" | "ListMembers");
@@ -366,7 +368,7 @@ impl OpenRequest {
                     duration_us: total.as_micros() as u64,
                     text: format!("{}: {status}", call.trim_end()),
                     ok: *code == Code::Ok,
-                    unknown: is_open && matches!(method.kind, Kind::Change | Kind::Wait),
+                    unknown: is_outcome_unknown && matches!(method.kind, Kind::Change | Kind::Wait),
                     ..ObservedRequest::default()
                 }
             })

@@ -45,6 +45,13 @@ const FIELDS_MAX: usize = 1 << 20;
 
 /// The most bytes in a text. Refusals quote texts, and escaping multiplies them.
 const TEXT_BYTES_MAX: usize = 1 << 20;
+/// The longest varint, in bytes.
+const VARINT_BYTES_MAX: u32 = 10;
+/// Protobuf's wire types, which are the low three bits of a field's key.
+const WIRE_VARINT: u64 = 0;
+const WIRE_FIXED_64: u64 = 1;
+const WIRE_LENGTH: u64 = 2;
+const WIRE_FIXED_32: u64 = 5;
 
 /// Follows the messages in the body of one call.
 #[derive(Debug)]
@@ -167,10 +174,9 @@ impl HttpBody for Scanned {
 #[derive(Debug)]
 struct MessageWalk {
     schema: &'static Schema,
-    /// The open messages from the outermost, the offsets of their ends, and the lengths of the lists of
-    /// a transaction.
-    open: Vec<(&'static Shape, usize, [usize; 3])>,
-    /// The sum of those lengths in all transactions.
+    /// The open messages, from the outermost.
+    open: Vec<OpenMessage>,
+    /// The elements of the lists of all transactions.
     nested_elements: usize,
     offset: usize,
     next: Expected,
@@ -180,6 +186,16 @@ struct MessageWalk {
     /// The elements of each list that has occurred. They are counted for the whole request, because
     /// a decoder joins the parts of a message that occurs several times.
     elements: Vec<(&'static Field, usize)>,
+}
+
+/// A message whose end has not arrived yet.
+#[derive(Debug)]
+struct OpenMessage {
+    shape: &'static Shape,
+    /// The offset of its end.
+    end: usize,
+    /// In a transaction: the lengths of `compare`, `success` and `failure` so far.
+    lengths: [usize; 3],
 }
 
 /// What the next bytes are.
@@ -194,7 +210,8 @@ enum Expected {
 
 impl MessageWalk {
     fn new(schema: &'static Schema, path: &str, length: usize) -> Self {
-        let open = vec![(schema.request_of(path), length, [0; 3])];
+        let open =
+            vec![OpenMessage { shape: schema.request_of(path), end: length, lengths: [0; 3] }];
         let elements = Vec::new();
         Self {
             schema,
@@ -213,6 +230,7 @@ impl MessageWalk {
             if let Expected::Until(end, list) = self.next {
                 let (content, rest) = data.split_at(data.len().min(end - self.offset));
                 if let Some(list) = list {
+                    // Each varint ends with its only byte below 0x80.
                     self.count(list, content.iter().filter(|byte| **byte < 0x80).count())?;
                 }
                 self.offset += content.len();
@@ -223,11 +241,11 @@ impl MessageWalk {
                 continue;
             }
             if matches!((self.next, self.varint), (Expected::Key, (_, 0))) {
-                while self.open.pop_if(|(_, end, _)| *end == self.offset).is_some() {}
+                while self.open.pop_if(|message| message.end == self.offset).is_some() {}
             }
-            let &(shape, end, _) = self.open.last().ok_or_else(malformed)?;
+            let &OpenMessage { shape, end, .. } = self.open.last().ok_or_else(malformed)?;
             let (value, bytes) = self.varint;
-            if self.offset == end || bytes == 10 {
+            if self.offset == end || bytes == VARINT_BYTES_MAX {
                 return Err(malformed());
             }
             let value = value | u64::from(byte & 0x7f) << (7 * bytes);
@@ -267,11 +285,11 @@ impl MessageWalk {
         // prost takes the entry of a map for a message whatever its key says.
         let is_message = field.is_some_and(|field| matches!(field.content, Content::Message(_)));
         match key & 7 {
-            2 => Ok(Expected::Length(field)),
+            WIRE_LENGTH => Ok(Expected::Length(field)),
             _ if is_message => Err(malformed()),
-            0 => Ok(Expected::Number),
-            1 => Ok(Expected::Until(self.offset_after(8, end)?, None)),
-            5 => Ok(Expected::Until(self.offset_after(4, end)?, None)),
+            WIRE_VARINT => Ok(Expected::Number),
+            WIRE_FIXED_64 => Ok(Expected::Until(self.offset_after(8, end)?, None)),
+            WIRE_FIXED_32 => Ok(Expected::Until(self.offset_after(4, end)?, None)),
             // Groups, which could nest without a limit, are not part of proto3.
             _ => Err(malformed()),
         }
@@ -291,7 +309,8 @@ impl MessageWalk {
                 return Err(too_large(message, DEPTH_MAX));
             }
             Content::Message(index) => {
-                self.open.push((&self.schema.shapes[index], until, [0; 3]));
+                let shape = &self.schema.shapes[index];
+                self.open.push(OpenMessage { shape, end: until, lengths: [0; 3] });
                 Expected::Key
             }
             Content::Text if until - self.offset > TEXT_BYTES_MAX => {
@@ -314,10 +333,9 @@ impl MessageWalk {
 
     fn count(&mut self, field: &'static Field, elements: usize) -> Result<(), Refusal> {
         let Some(max) = field.elements_max else { return Ok(()) };
-        let count = if let Some((list, (.., lengths))) = field.nested_list.zip(self.open.last_mut())
-        {
+        let count = if let Some((list, message)) = field.nested_list.zip(self.open.last_mut()) {
             self.nested_elements += elements;
-            &mut lengths[list]
+            &mut message.lengths[list]
         } else {
             let known = self.elements.iter().position(|(known, _)| std::ptr::eq(*known, field));
             let index = known.unwrap_or_else(|| {

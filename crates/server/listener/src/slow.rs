@@ -123,12 +123,12 @@ impl SlowLog {
         if threshold.is_zero() || ended.total < threshold {
             return;
         }
-        let long = match ended.kind {
+        let is_slow_by_design = match ended.kind {
             Kind::Read | Kind::Change | Kind::Exempt => false,
             Kind::Wait => ended.trace.waited || ended.trace.settled.is_none(),
             Kind::Stream | Kind::HealthWatch => true,
         };
-        if long {
+        if is_slow_by_design {
             return;
         }
         if let Some(left_out) = self.lines.pass(self.clock.now()) {

@@ -70,10 +70,11 @@ pub(crate) async fn find(
     let mut callbacks = link.callbacks.subscribe();
     let port = port_of_name(&attempts.name);
     let last_good = lock(&shared.last_good).get(&link.peer).copied();
+    // Only a DNS name needs the remembered address. A literal one cannot fail to resolve.
     attempts.dial(if port.is_some() { last_good } else { None });
     let began = Instant::now();
     let mut falls_back = false;
-    let mut has_asked = false;
+    let mut has_requested_tunnel = false;
     loop {
         let answer = answers.borrow_and_update().clone();
         attempts.dial(answer.addresses.iter().copied());
@@ -83,9 +84,9 @@ pub(crate) async fn find(
         if falls_back {
             let source = *lock(&link.source);
             attempts.dial(source.zip(port).map(SocketAddr::from));
-            if !has_asked && callbacks.borrow_and_update().is_some() {
+            if !has_requested_tunnel && callbacks.borrow_and_update().is_some() {
                 attempts.spawn(None);
-                has_asked = true;
+                has_requested_tunnel = true;
             }
         }
         if attempts.running.is_empty() && !awaits_lookup {
@@ -101,7 +102,7 @@ pub(crate) async fn find(
                 }
             }
             _ = answers.changed() => {}
-            _ = callbacks.changed(), if falls_back => has_asked = false,
+            _ = callbacks.changed(), if falls_back => has_requested_tunnel = false,
             () = sleep_until(next), if !falls_back || awaits_lookup => {}
         }
     }
@@ -134,7 +135,9 @@ pub(crate) async fn check(
 
 /// The port of a `host:port`, unless the host is a literal address.
 fn port_of_name(name: &str) -> Option<u16> {
-    name.parse::<SocketAddr>().err()?;
+    if name.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
     name.rsplit_once(':')?.1.parse().ok()
 }
 
@@ -175,6 +178,7 @@ impl Attempts {
         }
     }
 
+    /// Starts an attempt at an address. Without one, it asks the peer to dial back.
     fn spawn(&mut self, address: Option<SocketAddr>) {
         let shared = Arc::clone(&self.shared);
         let inbox = Arc::clone(&self.inbox);

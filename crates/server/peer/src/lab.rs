@@ -137,6 +137,7 @@ impl LinkLab {
                 drop(state);
                 return delivery();
             }
+            // The message must not overtake those of its path that are still held.
             Action::Deliver => (vec![now], true),
             Action::Held { copies, in_order } => (copies, in_order),
         };
@@ -243,7 +244,7 @@ impl LinkLab {
             drop(state);
             (held.delivery)();
             if held.in_order {
-                lock(&self.state).left(held.path);
+                lock(&self.state).release(held.path);
             }
         }
     }
@@ -262,7 +263,7 @@ impl LabState {
         self.held.insert((due, self.sequence), held);
     }
 
-    fn left(&mut self, path: MessagePath) {
+    fn release(&mut self, path: MessagePath) {
         if let Some(waiting) = self.waiting.get_mut(&path) {
             *waiting -= 1;
             if *waiting == 0 {

@@ -42,7 +42,7 @@ use crate::{
     inbox::Inbox,
     lanes::trouble::{REPORT_DELAY, Report, Trouble},
     link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link},
-    responses::numbers,
+    responses::short_identity,
     shared::TransportShared,
 };
 
@@ -255,7 +255,7 @@ impl LaneTask {
         let mut introduced = false;
         ReceiverStream::new(queue).filter_map(move |message| {
             let identity =
-                if introduced { numbers(own_id, peer) } else { directory.identity(peer) };
+                if introduced { short_identity(own_id, peer) } else { directory.identity(peer) };
             introduced = true;
             match &message {
                 Message::Heartbeat(heartbeat) => {

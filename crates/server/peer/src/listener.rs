@@ -32,7 +32,7 @@ pub fn serve(
             if let Some(caller) = request.extensions().get::<Caller>() {
                 caller.count_call(call_bytes(request.uri().path()));
                 if caller.is_closed() {
-                    // No service must work for a connection that has ended.
+                    // The empty path matches no route, so no service works for a closed connection.
                     *request.uri_mut() = http::Uri::default();
                 }
             }

@@ -82,8 +82,11 @@ impl ResponseStreams {
     ) -> bool {
         let mut streams = lock(&self.appends);
         let Some(stream) = streams.get_mut(&(to, kind)) else { return false };
-        let identity =
-            if stream.introduced { numbers(directory.node_id, to) } else { directory.identity(to) };
+        let identity = if stream.introduced {
+            short_identity(directory.node_id, to)
+        } else {
+            directory.identity(to)
+        };
         let sent = stream.sender.try_send(Ok(answer(identity))).is_ok();
         stream.introduced |= sent;
         sent
@@ -126,7 +129,7 @@ impl ResponseStreams {
 }
 
 /// The short identity for later messages of a stream.
-pub(crate) fn numbers(from: NodeId, to: NodeId) -> Identity {
+pub(crate) fn short_identity(from: NodeId, to: NodeId) -> Identity {
     Identity { from_node: from.value(), to_node: to.value(), ..Default::default() }
 }
 

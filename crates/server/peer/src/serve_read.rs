@@ -13,6 +13,9 @@ use quorate_proto::raft::v1::{
 };
 use quorate_types::{Duration, NodeId};
 
+/// The largest response that is returned to the forwarding node, in bytes.
+const RESPONSE_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 4;
+
 /// The response for the client.
 pub(crate) async fn answer(
     shared: &TransportShared,
@@ -24,6 +27,7 @@ pub(crate) async fn answer(
         return Err(Status::unavailable("the node does not serve clients"));
     };
     let limit = Duration::from_millis(request.timeout_ms.max(1).into());
+    // The sender sets the fields of at most one kind of credential, and leaves the others empty.
     let client = match <[u8; 32]>::try_from(&*request.token_sha256) {
         Ok(sha256) => Principal::Token(sha256),
         Err(_) if !request.jwt.is_empty() => {
@@ -45,7 +49,7 @@ pub(crate) async fn answer(
     });
     let read = AbortOnDropHandle::new(read).await;
     Ok(match read.map_err(|_| Status::unavailable("the read was aborted"))? {
-        Ok(message) if message.len() > MESSAGE_BYTES_MAX / 4 => {
+        Ok(message) if message.len() > RESPONSE_BYTES_MAX => {
             let bytes = message.len();
             let message = format!("a response of {bytes} bytes is too large to forward");
             return Err(Status::resource_exhausted(message));

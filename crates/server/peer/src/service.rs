@@ -86,6 +86,22 @@ impl PeerService {
         }
     }
 
+    /// Logs a rejection. Its status names this cluster, because a caller stops at once only if its own
+    /// cluster rejects it.
+    fn reject_handshake(&self, identity: &Identity, reason: String) -> Status {
+        let directory = &self.shared.directory;
+        let me = directory.node_id;
+        if self.shared.should_log(identity.from_node, &reason) {
+            warn!(node = %me, peer = identity.from_node, reason, "handshake rejected");
+        }
+        let mut refusal = Status::failed_precondition(reason);
+        if let Some(cluster) = directory.cluster_id() {
+            let value = cluster.to_string().parse().expect("a UUID is plain ASCII");
+            refusal.metadata_mut().insert(CLUSTER_ID_METADATA, value);
+        }
+        refusal
+    }
+
     async fn vote(
         &self,
         inbox: &Arc<dyn Inbox>,
@@ -309,23 +325,15 @@ impl RaftService for PeerService {
             Ok(from) if from == me => Err(format!("node id {me} is already used by this node")),
             checked => checked,
         };
-        let from = checked.map_err(|reason| {
-            if self.shared.should_log(identity.from_node, &reason) {
-                warn!(node = %me, peer = identity.from_node, reason, "handshake rejected");
-            }
-            let mut refusal = Status::failed_precondition(reason);
-            if let Some(cluster) = directory.cluster_id() {
-                let value = cluster.to_string().parse().expect("a UUID is plain ASCII");
-                refusal.metadata_mut().insert(CLUSTER_ID_METADATA, value);
-            }
-            refusal
-        })?;
+        let from = checked.map_err(|reason| self.reject_handshake(&identity, reason))?;
         let kept = self.shared.hold(MessagePath::from(from, Kind::Control)).await;
         if !kept || self.shared.rejects(from, Flow::From) {
             return Err(cut());
         }
         directory.record_handshake_address(from, &request.peer_address);
         if let Some(link) = self.shared.link(from) {
+            // The count and the lock keep `introduce` from overwriting these levels with older
+            // ones.
             let mut announcements = lock(&link.announcements);
             *announcements += 1;
             inbox.announced(from, support);

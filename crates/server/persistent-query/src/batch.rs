@@ -72,6 +72,7 @@ impl ViewUpdate {
     pub fn advance(&self, cursors: &mut Vec<ViewCursor>) {
         let Self { view_id, number, .. } = *self;
         if self.is_copy {
+            // A key followed by a zero byte is the smallest key after it.
             let backfill_from = Some(Bytes::from([&self.change.key[..], &[0]].concat()));
             cursors.retain(|cursor| cursor.view_id != view_id);
             cursors.push(ViewCursor { view_id, next_change: number, backfill_from });
@@ -242,6 +243,7 @@ impl ViewReader {
         }
         let mut through =
             if self.is_copying() { after } else { batch.position.min(limit).max(after) };
+        // Reads a page of each changelog. The batch must end where the first incomplete page does.
         let bytes_max = bytes_max.div_ceil(self.inputs.len());
         let mut changes = Vec::new();
         let mut unread_from = None::<u64>;
@@ -260,6 +262,7 @@ impl ViewReader {
             batch.more = true;
             batch.is_split = !is_ahead;
         }
+        // Takes the changes up to that end. Keys that are yet to be copied need none.
         for ((cursor, input), page) in next.cursors.iter_mut().zip(&*self.inputs).zip(changes) {
             for change in page.into_iter().take_while(|change| change.position <= through) {
                 let view_id = cursor.view_id;
@@ -350,6 +353,7 @@ fn has_rows_left(cursor: &ViewCursor) -> bool {
     cursor.backfill_from.as_ref().is_some_and(|from| !from.is_empty())
 }
 
+/// Whether the first copy of the view has passed this key.
 fn is_copied(cursor: &ViewCursor, key: &[u8]) -> bool {
     cursor.backfill_from.as_ref().is_none_or(|from| from.is_empty() || key < &from[..])
 }

@@ -52,7 +52,7 @@ impl Definitions {
                 break;
             }
         }
-        read.all.iter().for_each(|definition| insert(&mut read.catalog, definition));
+        read.all.iter().for_each(|definition| add_to_catalog(&mut read.catalog, definition));
         Ok(read)
     }
 
@@ -224,12 +224,12 @@ impl Definitions {
                 }
             }
             Statement::Insert { name, .. } | Statement::CreateMaterialized { name, .. } => {
-                let create = self.insert(sql, sql, name, statement)?;
+                let create = self.create_query(sql, sql, name, statement)?;
                 Op::CreateDefinition(CreateDefinition { request_id, ..create })
             }
             Statement::Set(inserts) => {
                 let member = |(name, text): &(String, String)| {
-                    self.insert(sql, text, name, &self.statement(text)?)
+                    self.create_query(sql, text, name, &self.statement(text)?)
                 };
                 let members = inserts.iter().map(member).collect::<Result<_, _>>()?;
                 Op::CreateDefinitions(CreateDefinitions { members, request_id, or_replace: false })
@@ -281,7 +281,7 @@ impl Definitions {
     }
 
     /// The query of an INSERT, or a materialized view. `sql` is its text, which is all or a part of `whole`.
-    fn insert(
+    fn create_query(
         &self,
         whole: &str,
         sql: &str,
@@ -293,6 +293,7 @@ impl Definitions {
                 (Object::Query, if_not_exists, stream.as_str(), options, query, uses)
             }
             Statement::CreateMaterialized { if_not_exists, options, query, uses, .. } => {
+                // A view has no output stream, which the protocol writes as an empty name.
                 (Object::MaterializedView, if_not_exists, "", options, query, uses)
             }
             _ => return Err(invalid_sql(at_start("expected INSERT".into()))),
@@ -333,7 +334,7 @@ impl Definitions {
         let mut stored =
             Self { all: self.all.clone(), local: Vec::new(), catalog: self.catalog.clone() };
         for hidden in self.local.iter().filter_map(|local| self.get(&local.name)) {
-            insert(&mut stored.catalog, hidden);
+            add_to_catalog(&mut stored.catalog, hidden);
         }
         stored.catalog.insert(name, sql);
         let mut members = vec![new];
@@ -394,7 +395,7 @@ impl Definitions {
     }
 }
 
-fn insert(catalog: &mut Catalog, definition: &Definition) {
+fn add_to_catalog(catalog: &mut Catalog, definition: &Definition) {
     match definition.kind() {
         ObjectKind::Query => {}
         ObjectKind::MaterializedView => {
@@ -447,6 +448,7 @@ pub fn message(
     CatalogChanged { changed, replaced }: CatalogChanged,
     view: &View,
 ) -> String {
+    // The kind only words the message, so a failed read falls back to "query".
     let kind_of =
         |name| view.definition(name).ok().flatten().map_or(ObjectKind::Query, |of| of.kind());
     let (kind, name, done, unchanged) = match op {

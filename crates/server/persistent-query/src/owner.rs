@@ -112,40 +112,18 @@ impl Owner {
         if let Err(mut failure) = worked {
             // The changes of a view can fail without a later position.
             if last.is_some_and(|last| failure.after >= last) {
-                failure.after = 0;
+                failure.after = Failure::AT_LAST_COMMIT;
             }
             self.run = None;
             self.failure = Some(failure);
             return Ok(OwnerStep::Continue);
         }
-        let has_changes = !run.outbox.is_empty()
-            || run.engine.counts().events != row.progress.events
-            || run.views.cursors() != row.cursors;
-        let is_news = has_changes || (run.caught_up && !row.progress.caught_up);
-        let is_prompt = self.of.is_view() && run.is_drained;
-        let interval = if run.loading.is_some() {
+        if run.loading.is_some() {
             return Ok(OwnerStep::Continue);
-        } else if run.open.is_some() || run.engine.is_sliding() {
-            None
-        } else if last == Some(run.position) || (has_changes && run.is_full(self.size)) {
-            Some(Duration::ZERO)
-        } else if is_news {
-            Some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
-        } else if run.position == row.progress.position {
-            None
-        } else if self.of.is_view() {
-            // Without a commit, the view includes everything before the next event of its streams.
-            let state = view.view_state(self.of.id)?;
-            let is_behind = state.is_some_and(|of| !of.is_ready || of.position < run.position);
-            is_behind.then_some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
-        } else if view.query_trimmed(self.of.id)? > row.progress.position
-            || run.lacks_tombstone(row.removed_tombstone, row.progress.position)
-        {
-            // The next owner could not know that the deleted events were of other types.
-            Some(COMMIT_INTERVAL)
-        } else {
-            Some(IDLE_COMMIT_INTERVAL)
-        };
+        }
+        let must_commit =
+            last == Some(run.position) || (has_changes(run, &row) && run.is_full(self.size));
+        let interval = commit_interval(&self.of, run, &row, view, must_commit)?;
         let until = interval.map(|interval| self.committed_at.map_or(now, |at| at.after(interval)));
         if until.is_some_and(|due| due <= now) {
             self.committing = Some(run.checkpoint(&row, self.size));
@@ -213,10 +191,12 @@ impl Owner {
 
     /// The command with the state's sequence number, unless the last commit is complete.
     fn next_part(&mut self, row: &QueryRow) -> Option<CommitQuery> {
+        // A part is done once the state shows a later sequence number.
         self.proposed.take_if(|part| part.sequence < row.sequence);
         if self.proposed.is_none() {
             let mut part = CommitQuery::default();
             if !row.has_pending_output() {
+                // The outbox is proposed only during a commit.
                 self.committing.as_ref()?;
                 let outbox = &mut self.run.as_mut()?.outbox;
                 part = outbox.take_part(self.size);
@@ -237,18 +217,60 @@ impl Owner {
         let definition = view.definition_of_query(&self.of)?.unwrap_or_default();
         if definition.semantics != SEMANTICS {
             let reason = other_semantics(&self.of, definition.semantics);
-            self.failure = Some(Failure { after: 0, reason });
+            self.failure = Some(Failure { after: Failure::AT_LAST_COMMIT, reason });
             return Ok(());
         }
         match Definitions::read(view)?.paced(self.pace.clone()).into_query(definition) {
             Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
             Err(error) => {
                 let reason = format!("this version of Quorate cannot run the statement: {error}");
-                self.failure = Some(Failure { after: 0, reason });
+                self.failure = Some(Failure { after: Failure::AT_LAST_COMMIT, reason });
             }
         }
         Ok(())
     }
+}
+
+/// Whether the run has output, or has processed input, since the commit that `row` shows.
+fn has_changes(run: &Run, row: &QueryRow) -> bool {
+    !run.outbox.is_empty()
+        || run.engine.counts().events != row.progress.events
+        || run.views.cursors() != row.cursors
+}
+
+/// How long after the last commit the next one is due. None if none is needed, or none is possible
+/// because a position or an instant is processed only in part.
+fn commit_interval(
+    query: &Assignment,
+    run: &Run,
+    row: &QueryRow,
+    view: &View,
+    must_commit: bool,
+) -> Result<Option<Duration>, StoreError> {
+    let is_news = has_changes(run, row) || (run.caught_up && !row.progress.caught_up);
+    let is_prompt = query.is_view() && run.is_drained;
+    let interval = if run.open.is_some() || run.engine.is_sliding() {
+        None
+    } else if must_commit {
+        Some(Duration::ZERO)
+    } else if is_news {
+        Some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
+    } else if run.position == row.progress.position {
+        None
+    } else if query.is_view() {
+        // Without a commit, the view includes everything before the next event of its streams.
+        let state = view.view_state(query.id)?;
+        let is_behind = state.is_some_and(|of| !of.is_ready || of.position < run.position);
+        is_behind.then_some(if is_prompt { Duration::ZERO } else { COMMIT_INTERVAL })
+    } else if view.query_trimmed(query.id)? > row.progress.position
+        || run.lacks_tombstone(row.removed_tombstone, row.progress.position)
+    {
+        // The next owner could not know that the deleted events were of other types.
+        Some(COMMIT_INTERVAL)
+    } else {
+        Some(IDLE_COMMIT_INTERVAL)
+    };
+    Ok(interval)
 }
 
 /// The reason to pause a query of other semantics, with the statements that rebuild it.

@@ -29,6 +29,11 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
 }
 
+impl Failure {
+    /// The value of `after` with which the query pauses at its last commit.
+    pub(crate) const AT_LAST_COMMIT: u64 = 0;
+}
+
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) query: Query,
@@ -109,7 +114,10 @@ impl Run {
     /// run stays usable.
     pub(crate) fn accept(&mut self, batch: Batch) -> Result<(), Failure> {
         if let Some(gap) = &batch.gap {
-            return Err(Failure { after: 0, reason: format!("{gap}; {}", self.again("the same")) });
+            return Err(Failure {
+                after: Failure::AT_LAST_COMMIT,
+                reason: format!("{gap}; {}", self.recreate_advice("the same")),
+            });
         }
         if let Some(now) = batch.time_max {
             self.engine.limit_time(now);
@@ -119,7 +127,10 @@ impl Run {
         if self.engine.is_future(self.engine.log_time().max(self.query.began().unwrap_or(0))) {
             let why =
                 "log time was repaired, and the query has already followed it into the future";
-            return Err(Failure { after: 0, reason: format!("{why}; {}", self.again("the same")) });
+            return Err(Failure {
+                after: Failure::AT_LAST_COMMIT,
+                reason: format!("{why}; {}", self.recreate_advice("the same")),
+            });
         }
         // A query that copies the rows of a view has not begun with its events.
         let has_started = self.has_started && (self.position > 0 || !self.views.is_partial());
@@ -130,9 +141,12 @@ impl Run {
                  continue without them, run {} ('on-trimmed' = 'skip')",
                 batch.trimmed,
                 self.position,
-                self.resume()
+                self.resume_statement()
             );
-            return Err(Failure { after: self.open.map_or(self.position, |_| 0), reason });
+            return Err(Failure {
+                after: self.open.map_or(self.position, |_| Failure::AT_LAST_COMMIT),
+                reason,
+            });
         }
         if needs_all && self.lacks_tombstone(batch.removed_tombstone, self.position) {
             let reason = format!(
@@ -141,10 +155,13 @@ impl Run {
                  'skip')",
                 batch.removed_tombstone,
                 self.position,
-                self.again("the same"),
-                self.resume()
+                self.recreate_advice("the same"),
+                self.resume_statement()
             );
-            return Err(Failure { after: self.open.map_or(self.position, |_| 0), reason });
+            return Err(Failure {
+                after: self.open.map_or(self.position, |_| Failure::AT_LAST_COMMIT),
+                reason,
+            });
         }
         self.has_started = true;
         self.batch = Some(batch);
@@ -164,9 +181,11 @@ impl Run {
         let Some(mut batch) = self.batch.take() else { return Ok(()) };
         let last = until.unwrap_or(u64::MAX);
         let changes = batch.changes.len();
+        // The extra round only completes the position of the last item.
         for step in 0..=EVENTS_PER_STEP {
             let split = batch.is_split.then_some(batch.position);
             let next = batch.next_position();
+            // The open position is complete once neither this batch nor the next has an item of it.
             if let Some(position) = self.open.take_if(|open| next.or(split) != Some(*open)) {
                 // The changes of a view cannot be skipped.
                 self.take_output(position, self.views.is_empty().then_some(position))?;
@@ -280,9 +299,15 @@ impl Run {
 
     /// Moves the output of the engine to the outbox. `cause` is the position of the event to blame.
     fn take_output(&mut self, position: u64, cause: Option<u64>) -> Result<(), Failure> {
-        if !self.of.is_view() {
-            return self.take_results(position).map_err(|error| self.failure(&error, cause));
+        if self.of.is_view() {
+            self.take_view_changes(position, cause)
+        } else {
+            self.take_results(position).map_err(|error| self.failure(&error, cause))
         }
+    }
+
+    /// Moves the output of a materialized view to the outbox, as at most one change for each key.
+    fn take_view_changes(&mut self, position: u64, cause: Option<u64>) -> Result<(), Failure> {
         let changes = Vec::from_iter(core::iter::from_fn(|| self.engine.pop()));
         let columns = self.query.columns();
         let key = self.query.key().unwrap_or_default();
@@ -295,9 +320,13 @@ impl Run {
         };
         let unfit = |run: &Self, what: String, instead: &str| {
             let skip = cause.map_or_else(String::new, |at| {
-                format!("; to skip the event, run {} ('skip-position' = '{at}')", run.resume())
+                format!(
+                    "; to skip the event, run {} ('skip-position' = '{at}')",
+                    run.resume_statement()
+                )
             });
-            let reason = format!("at position {position}: {what}; {}{skip}", run.again(instead));
+            let reason =
+                format!("at position {position}: {what}; {}{skip}", run.recreate_advice(instead));
             Failure { after: run.position, reason }
         };
         let netted = crate::keyed::net(columns, key, changes).map_err(|duplicate| {
@@ -385,7 +414,7 @@ impl Run {
 
     /// Describes an error, which the event at a position may have caused.
     fn failure(&self, error: &RunError, position: Option<u64>) -> Failure {
-        let resume = self.resume();
+        let resume = self.resume_statement();
         let join = self.query.keyless_join().map(|join| join + "; ").unwrap_or_default();
         let raise = |option| format!("{join}to raise the limit, run {resume} ('{option}' = '...')");
         let advice = match (error, position) {
@@ -393,20 +422,20 @@ impl Run {
             (RunError::MemoryLimit { .. } | RunError::WorkLimit { .. }, _) => raise("max-memory"),
             (RunError::Evaluation { by_watermark: true, .. }, _) => format!(
                 "this is a result of earlier events, so skipping does not help: {}",
-                self.again("a corrected")
+                self.recreate_advice("a corrected")
             ),
             (RunError::InvalidEvent { position, .. }, _) => format!(
                 "to skip all such events, resume with ('on-error' = 'skip'); to skip this one, run \
                  {resume} ('skip-position' = '{position}')"
             ),
             (_, Some(at)) => format!("to skip the event, run {resume} ('skip-position' = '{at}')"),
-            (_, None) => self.again("a corrected"),
+            (_, None) => self.recreate_advice("a corrected"),
         };
         Failure { after: self.position, reason: format!("{:.300}; {advice}", error.to_string()) }
     }
 
     /// The advice to start again with `which` statement.
-    fn again(&self, which: &str) -> String {
+    fn recreate_advice(&self, which: &str) -> String {
         if self.of.is_view() {
             format!("use CREATE OR REPLACE MATERIALIZED VIEW with {which} statement")
         } else {
@@ -414,7 +443,7 @@ impl Run {
         }
     }
 
-    fn resume(&self) -> String {
+    fn resume_statement(&self) -> String {
         let kind = if self.of.is_view() { "MATERIALIZED VIEW" } else { "QUERY" };
         format!("RESUME {kind} `{}` WITH", self.of.name.replace('`', "``"))
     }

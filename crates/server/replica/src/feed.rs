@@ -38,6 +38,8 @@ const BYTES_MAX: usize = 8 << 20;
 const UNREAD_BYTES_MAX: usize = 1 << 20;
 /// A batch with more changes is sorted by key for its readers.
 const SCANNED_MAX: usize = 256;
+/// The approximate memory of a change, a block of events or a range beside its data, in bytes.
+const ITEM_OVERHEAD_BYTES: usize = 128;
 
 /// The changes of one applied batch.
 #[derive(Debug, Default)]
@@ -89,6 +91,7 @@ impl Published {
             let start = (filter.keyspace, &filter.range.start);
             let rest = &sorted[sorted.partition_point(|at| index_of(at) < start)..];
             let count = rest.partition_point(|at| filter.matches(index_of(at).0, index_of(at).1));
+            // The matches must be sorted back into their order, which pays only if they are few.
             if count < scanned.len() / 8 {
                 found = rest[..count].to_vec();
                 scanned = &[];
@@ -118,11 +121,13 @@ impl Published {
     }
 
     fn bytes(&self) -> usize {
-        let row = |kv: &KeyValue| 128 + kv.key.len() + kv.value.len();
+        let row = |kv: &KeyValue| ITEM_OVERHEAD_BYTES + kv.key.len() + kv.value.len();
         let changes = self.changes.iter().map(|change| row(&change.kv));
-        let events = self.events.iter().map(|block| 128 + block.stored_bytes());
+        let events = self.events.iter().map(|block| ITEM_OVERHEAD_BYTES + block.stored_bytes());
         let ranges = self.deletions.iter().map(|(_, range)| {
-            128 + range.start.len() + range.end.as_ref().map_or(0, bytes::Bytes::len)
+            ITEM_OVERHEAD_BYTES
+                + range.start.len()
+                + range.end.as_ref().map_or(0, bytes::Bytes::len)
         });
         ranges.sum::<usize>() + changes.sum::<usize>() + events.sum::<usize>()
     }
@@ -384,6 +389,7 @@ impl Feed {
 
     /// Wakes the readers of a batch's keys and streams, and of the streams with a notice.
     fn wake_readers(&self, batch: &Published, noticed: &[String]) {
+        // A large deletion does not list its keys, so it may concern any reader.
         if !batch.deletions.is_empty() {
             self.unread_bytes.store(0, Relaxed);
             return self.sleepers.wake_all(self.head().counters());

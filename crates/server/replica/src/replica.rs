@@ -204,7 +204,7 @@ impl Replica {
                 self.on_abandoned(now, sequence, cancellation);
             }
             Event::Unconfirmed { sequence, cancellation } => {
-                self.leave(now, sequence);
+                self.reserve_for_retry(now, sequence);
                 self.on_abandoned(now, sequence, cancellation);
             }
             Event::Forwarded { from, request } => {

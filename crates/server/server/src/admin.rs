@@ -132,7 +132,7 @@ pub(crate) async fn serve_waiting(
     serve_pages(listener, options, pages, "the node waits for a repair").await;
 }
 
-/// `hint` is for a client of gRPC.
+/// Serves the pages over HTTP/1.1. A gRPC client gets an error that ends with `hint`.
 async fn serve_pages(listener: TcpListener, options: ListenOptions, pages: Router, hint: &str) {
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
@@ -239,6 +239,7 @@ async fn metrics(
             api.metrics().set_decisions(counts.commits, counts.aborts);
             api.metrics().set_in_doubt(counts.in_doubt, oldest, scan);
         }
+        // A scrape needs no permission: the check only authenticates, and returns the rights.
         let nothing = Vec::<RequiredAccess<'_>>::new();
         let check = |principal| api.check(&principal, &nothing, "metrics", caller.address());
         let rights = principal.map(check).transpose()?;

@@ -17,6 +17,7 @@ impl Certificates {
     pub(crate) fn read(config: &ValidConfig) -> Result<Self, Error> {
         let mut hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
         for adapter in &config.adapters {
+            // Only the host is used, so any port will do.
             hosts.extend(dialled_hosts(adapter.address(0).as_deref(), adapter.listen));
         }
         hosts.sort_unstable();

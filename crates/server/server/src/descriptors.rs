@@ -53,10 +53,12 @@ fn raise(needed: usize) -> usize {
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
     // macOS reports no maximum, but refuses to lift the limit entirely.
     if set(maximum).is_err() {
-        let _kept = [needed as u64, MACOS_OPEN_MAX]
-            .into_iter()
-            .take_while(|limit| current.is_some_and(|current| current < *limit))
-            .any(|limit| set(Some(limit)).is_ok());
+        for limit in [needed as u64, MACOS_OPEN_MAX] {
+            let is_reached = current.is_none_or(|current| current >= limit);
+            if is_reached || set(Some(limit)).is_ok() {
+                break;
+            }
+        }
     }
     let allowed = getrlimit(Resource::Nofile).current;
     allowed.and_then(|allowed| allowed.try_into().ok()).unwrap_or(usize::MAX)

@@ -240,6 +240,7 @@ async fn request_join(
     channel: Channel,
 ) -> Result<JoinReply, String> {
     let mut peer = RaftServiceClient::new(channel.clone());
+    // An empty check only asks for the member's feature level.
     let joined = match peer.check_founder(CheckFounderRequest::default()).await {
         // Its cluster would add this node as a member, and could then never talk to it.
         Ok(response) if response.get_ref().supported_level < FIRST_LEVEL => {
@@ -262,6 +263,7 @@ async fn request_join(
     if status.code() != Code::Unimplemented {
         return Err(format!("{address}: {}", text(&status)));
     }
+    // The address has no service for peers, so it may be a member's address for clients.
     match ClusterServiceClient::new(channel).list_members(ListMembersRequest { stale: true }).await
     {
         Ok(list) => Ok(JoinReply::Peers(

@@ -182,6 +182,7 @@ impl PersistentQueries {
         };
         let reason = format!("node {}: {}; {next}", self.node.directory().node_id, refusal.message);
         let pause = Owner::pause(&query, &reason, needed.unwrap_or(0) as u64);
+        // Repeat until the pause is applied or refused. `propose` delays each attempt.
         while matches!(self.propose(tenant, pause.clone()).await, Ok(false)) {}
     }
 
@@ -277,6 +278,7 @@ impl PersistentQueries {
                         lease.set_memory(owner.memory_bytes())?;
                         reserved = 0;
                     }
+                    // Discard an input that no longer matches the owner.
                     input.take_if(|input: &mut Input| input.position() != after || is_loaded_again);
                     let input = input.get_or_insert_with(|| {
                         let of = owner.selections();
@@ -345,7 +347,14 @@ impl PersistentQueries {
         let outcome = self.node.propose(op, Some(began + ATTEMPT_TIMEOUT)).await;
         let yields = (is_part || bytes >= LARGE_BYTES) && index() > before + BUSY_ENTRIES;
         let hurries = is_view && bytes < LARGE_BYTES && index() <= before + IDLE_ENTRIES;
-        let delay = began.elapsed() * if yields { BUSY_DELAY_FACTOR } else { u32::from(!hurries) };
+        let factor = if yields {
+            BUSY_DELAY_FACTOR
+        } else if hurries {
+            0
+        } else {
+            1
+        };
+        let delay = began.elapsed() * factor;
         let delay = if outcome.is_ok() { delay.min(COMMIT_DELAY_MAX) } else { RETRY_INTERVAL };
         *lock(&self.next_commit) = Instant::now() + delay;
         match (outcome.map(|outcome| outcome.result), pause) {

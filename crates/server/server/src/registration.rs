@@ -72,7 +72,10 @@ impl Registration {
 
     /// Registers the node again with this zone and weight.
     pub(crate) fn set_zone_and_weight(&self, zone: &str, weight: u32) {
-        self.instance.send_modify(|own| (own.zone, own.weight) = (zone.to_owned(), weight));
+        self.instance.send_modify(|own| {
+            zone.clone_into(&mut own.zone);
+            own.weight = weight;
+        });
     }
 
     /// Registers and renews as long as it is polled.
@@ -100,6 +103,7 @@ impl Registration {
                     RETRY_INTERVAL
                 }
             };
+            // A new zone or weight needs a new registration.
             if timeout(pause, instance.changed()).await.is_ok() {
                 session = None;
             }

@@ -57,7 +57,8 @@ pub(crate) struct Reloader {
 impl Reloader {
     /// Starts to follow the sources, and returns the configuration to start the node with.
     pub(crate) async fn start(sources: &Sources) -> Result<(Self, Config), ConfigError> {
-        // The start itself reports more about these files.
+        // Only a reload checks that the named files exist. The start reads them, and has more
+        // specific errors.
         let is_reload = AtomicBool::new(false);
         let layers = sources.layers()?.validate(move |file| {
             let config = file.node.clone().over_defaults();
@@ -154,6 +155,7 @@ fn settings(snapshot: &Snapshot<File>) -> Vec<Setting> {
     let setting = |(name, value): (String, Value)| {
         let field = snapshot.fields.get(&format!("node.{name}"));
         let source = match field.map(|field| &field.source) {
+            // No layer has set this value, so it was derived from the limit of memory.
             None | Some(Source::Default) if defaults.get(&name) != Some(&value) => {
                 if name == "memory_limit" { "container" } else { "memory_limit" }.to_owned()
             }

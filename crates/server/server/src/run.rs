@@ -52,7 +52,8 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
             return Err(storage::Error::OtherNode { path: path.clone(), found, wanted }.into());
         }
         (Some(found), None) => format!("continues as node {found}"),
-        // The state has the backup's digest, and a running node holds it.
+        // The backup cannot be compared here: its digest is in the state, which a running node may
+        // have open.
         (Some(found), Some(file)) => {
             format!("continues as node {found}, if that was restored from {}", file.display())
         }
@@ -126,14 +127,14 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
             _ = signals.stop() => {}
         }
     }
-    let whole = tokio::select! {
-        whole = server.stop(scope) => whole,
+    let is_drained = tokio::select! {
+        is_drained = server.stop(scope) => is_drained,
         _ = signals.stop() => false,
     };
     if removed {
         tracing::warn!(%node, "this node was removed from its cluster; its data directory can be deleted");
     }
-    if !whole {
+    if !is_drained {
         tracing::warn!("stopped before draining completed");
         // Threads that are blocked on the disk would delay the exit.
         telemetry::drain();

@@ -40,7 +40,8 @@ pub(crate) struct Signals {
 impl Signals {
     /// Installs the signal handlers.
     pub(crate) fn take(watch_stdin: bool) -> io::Result<Self> {
-        // A write beyond `ulimit -f` then fails with an error. By default, it ends the process without a word.
+        // Tokio keeps a handler after its stream is dropped. With one for SIGXFSZ, a write beyond
+        // `ulimit -f` fails with an error instead of ending the process silently.
         drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,

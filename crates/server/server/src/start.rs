@@ -35,6 +35,7 @@ pub(crate) fn start(
                 tracing::warn!(damage = damage.without_advice(), "repaired a small file");
                 count_repair(&metrics, &config.given.data_dir, "file");
             }
+            // `assemble` sets these addresses before it opens the log, so a repair can use them.
             let mut advertised = Default::default();
             let damage = match Server::assemble(config.clone(), &metrics, &mut advertised).await {
                 Err(Error::Node(error)) => error,

@@ -28,7 +28,8 @@ pub(crate) fn started(health: &Health) -> Option<AbortOnDropHandle<()>> {
     }
     notify(NotifyState::Ready);
 
-    let mut ticks = interval(sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())? / 2);
+    let watchdog_timeout = sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero())?;
+    let mut ticks = interval(watchdog_timeout / 2);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let health = health.clone();
     Some(AbortOnDropHandle::new(tokio::spawn(boxed(async move {

@@ -22,9 +22,15 @@ const CHUNK_BYTES_MAX: u32 = 16 << 20;
 pub struct ChunkFile {
     path: PathBuf,
     file: File,
-    /// Offset and length, and the checksum at the first read: later reads must return the bytes
-    /// that were verified.
-    chunks: Vec<(u64, u32, OnceLock<u32>)>,
+    chunks: Vec<Chunk>,
+}
+
+#[derive(Debug)]
+struct Chunk {
+    offset: u64,
+    length: u32,
+    /// The checksum at the first read: later reads must return the bytes that were verified.
+    first_checksum: OnceLock<u32>,
 }
 
 impl ChunkFile {
@@ -45,7 +51,7 @@ impl ChunkFile {
                 if !(1..=CHUNK_BYTES_MAX).contains(&length) {
                     return Err(io::Error::other(format!("a chunk claims {length} bytes")));
                 }
-                chunks.push((offset + 4, length, OnceLock::new()));
+                chunks.push(Chunk { offset: offset + 4, length, first_checksum: OnceLock::new() });
                 offset += 4 + u64::from(length);
             }
             Ok(Self { path: path.into(), file, chunks })
@@ -56,7 +62,7 @@ impl ChunkFile {
     /// Frees the disk space of a chunk and of those before it, if the file system can do that. They
     /// cannot be read afterwards.
     pub fn release_through(&self, number: usize) {
-        let (offset, length, _) = &self.chunks[number];
+        let Chunk { offset, length, .. } = &self.chunks[number];
         let file = File::options().write(true).open(&self.path);
         // If this fails, the caller sees that less space is free.
         let _ = file.and_then(|file| blocks::release(&file, 0, offset + u64::from(*length)));
@@ -71,11 +77,11 @@ impl Chunks for ChunkFile {
     fn read(&self, number: usize) -> Result<Bytes, StoreError> {
         let failed =
             |why| StoreError::Failed(format!("{}: chunk {number}: {why}", self.path.display()));
-        let (offset, length, first) = &self.chunks[number];
+        let Chunk { offset, length, first_checksum } = &self.chunks[number];
         let mut chunk = vec![0; *length as usize];
         self.file.read_exact_at(&mut chunk, *offset).map_err(|error| failed(error.to_string()))?;
         let checksum = crc32c::crc32c(&chunk);
-        if *first.get_or_init(|| checksum) != checksum {
+        if *first_checksum.get_or_init(|| checksum) != checksum {
             return Err(failed("it has changed on the disk".to_owned()));
         }
         Ok(chunk.into())

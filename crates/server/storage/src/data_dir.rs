@@ -363,7 +363,7 @@ impl DataDir {
     /// Whether the file system can free a part of a file, as [`crate::ChunkFile::release_through`] asks.
     #[must_use]
     pub fn can_release_blocks(&self) -> bool {
-        // The file is far shorter, so it does not change.
+        // Try it on the lock file, far beyond its end, so that nothing changes.
         blocks::release(&self.inner.lock.0, 1 << 20, 1 << 12).is_ok()
     }
 

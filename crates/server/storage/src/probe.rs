@@ -89,6 +89,7 @@ impl StorageProbe {
                 "its files are close to the process's limit of {limit} bytes (ulimit -f)"
             )));
         }
+        // Each file only tests the creation, and disappears when it is dropped.
         for directory in [&state, &self.path] {
             unnamed_file(directory)
                 .map_err(|error| failed("create a file in", directory, &error))?;

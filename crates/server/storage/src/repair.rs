@@ -174,6 +174,7 @@ fn set_aside(from: &Path, to: &Path, inner: &Path) -> io::Result<()> {
             fs::rename(entry.path(), inner.join(entry.file_name()))?;
         }
     }
+    // Sync `from/damaged/ID`, `from/damaged` and `from`.
     inner.ancestors().take(3).try_for_each(sync_directory)
 }
 

@@ -73,6 +73,7 @@ struct Node {
 struct Slot {
     /// The comparison prefix of the key, after the node's common bytes.
     prefix: u128,
+    /// The offset of the key in the node's `data`.
     at: u32,
     key_len: u32,
     place: Place,
@@ -113,7 +114,7 @@ impl Changes {
         self.root.slots.is_empty()
     }
 
-    /// The change of a key, if it has one.
+    /// The change of a key: `None` if it has none, and `Some(None)` if it is deleted.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let mut node = &self.root;
@@ -246,6 +247,7 @@ impl Node {
             if slot.prefix != prefix {
                 Ordering::Greater
             } else if key.len().max(slot.key_len as usize) <= self.common + PREFIX_BYTES {
+                // Both keys fit into equal prefixes, so they differ only in trailing zeroes.
                 (slot.key_len as usize).cmp(&key.len())
             } else {
                 self.key(slot).cmp(key)
@@ -301,6 +303,7 @@ impl Node {
     }
 
     fn adopt(&mut self, index: usize, child: Self) {
+        // The slot of a branch has only a key; `Deleted` stores no value.
         let slot = self.store(child.key(&child.slots[0]), Value::Deleted);
         self.slots.insert(index, slot);
         self.children.insert(index, Arc::new(child));
@@ -392,6 +395,7 @@ impl Node {
     }
 
     fn release(&mut self, slot: &Slot) {
+        // Dropping the result frees a large value at once.
         self.take(slot);
         self.stale += 1;
         self.repack_if_wasteful();

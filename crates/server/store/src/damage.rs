@@ -20,6 +20,7 @@ pub fn scan_readable<'a>(
     reader: &'a dyn Reader,
     range: &KeyRange,
 ) -> impl Iterator<Item = Result<Found, StoreError>> + use<'a> {
+    // A stack: damage splits the rest of a range into three steps, which are pushed in reverse.
     let mut steps = vec![Step::Scan(range.clone())];
     let mut scan = None::<(Rows<'a>, KeyRange)>;
     let mut last = None::<Bytes>;

@@ -15,7 +15,7 @@ const ROW_BYTES: usize = 64;
 /// A store that never writes to its base, and makes nothing durable.
 pub struct Overlay {
     base: Arc<dyn Reader>,
-    /// With their approximate size.
+    /// The changes, and their approximate size in bytes.
     changes: Mutex<(Changes, usize)>,
 }
 
@@ -48,6 +48,8 @@ impl Overlay {
                 let key = changes.change().map(|change| change.0);
                 let key = key
                     .filter(|key| **key >= *start && end.as_deref().is_none_or(|end| *key < end));
+                // Whether the change precedes or replaces the base's next item, in the scan's
+                // direction.
                 let comes_first = key.is_some_and(|key| match rows.peek() {
                     None => true,
                     Some(Ok((other, _))) => *key == **other || (*key < **other) != back,
@@ -59,6 +61,7 @@ impl Overlay {
                     Some(key) if comes_first => Bytes::copy_from_slice(key),
                     _ => return rows.next().inspect(|row| has_failed = row.is_err()),
                 };
+                // The change hides the base's row with the same key.
                 rows.next_if(|row| row.as_ref().is_ok_and(|row| row.0 == key));
                 let value = changes.value();
                 changes.advance();

@@ -20,6 +20,13 @@ const HEALTHY: i32 = 1;
 /// recognizes a tier by this name when its priority changes.
 const TIERS: [&str; 7] =
     ["local", "any", "warning", "fallback-local", "fallback-any", "fallback-warning", "draining"];
+/// The indexes in [`TIERS`] at which the requested version and its fallbacks begin.
+const OWN_TIERS: usize = 0;
+const FALLBACK_TIERS: usize = 3;
+/// The offsets of the three tiers of each.
+const LOCAL: usize = 0;
+const ANY_ZONE: usize = 1;
+const WARNING: usize = 2;
 
 /// An instance that may get calls.
 #[derive(Debug, PartialEq, Eq)]
@@ -101,16 +108,16 @@ pub(crate) fn localities(
         others.retain(|target| is_default_version(target));
     }
     let mut tiers: [Vec<&Target>; TIERS.len()] = Default::default();
-    for (first, group) in [(0, own), (3, others)] {
+    for (first, group) in [(OWN_TIERS, own), (FALLBACK_TIERS, others)] {
         // As in our own client: a few passing instances could not take the load of many others.
         let count = |health: Health| group.iter().filter(|target| target.health == health).count();
         let excludes_warning = count(Health::Warning) <= count(Health::Passing);
         for target in group {
             let tier = match target.health {
                 Health::Draining => TIERS.len() - 1,
-                Health::Warning if excludes_warning => first + 2,
-                _ if !zone.is_empty() && target.zone == zone => first,
-                _ => first + 1,
+                Health::Warning if excludes_warning => first + WARNING,
+                _ if !zone.is_empty() && target.zone == zone => first + LOCAL,
+                _ => first + ANY_ZONE,
             };
             tiers[tier].push(target);
         }

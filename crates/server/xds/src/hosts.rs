@@ -65,6 +65,7 @@ impl Hosts {
         }
         let limit = Instant::now() + LOOKUP_TIMEOUT;
         for mut receiver in new {
+            // A lookup that takes longer notifies `changed` when it has an address.
             let _ = timeout_at(limit, receiver.changed()).await;
         }
     }

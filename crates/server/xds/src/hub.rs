@@ -269,6 +269,7 @@ impl Publisher {
 
 impl Drop for Publisher {
     fn drop(&mut self) {
+        // Removes this service's omitted instances from the metric; nothing is logged.
         self.hub.reports.omitted(&self.service, self.omitted, 0, "");
     }
 }

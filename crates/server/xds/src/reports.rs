@@ -21,19 +21,26 @@ pub(crate) struct Reports {
     omissions: LogRate,
 }
 
-/// The end of the period, and its lines so far.
+/// Limits the lines of one kind to [`LINES_MAX`] in each [`PERIOD`].
 #[derive(Debug, Default)]
-struct LogRate(Mutex<(Option<Instant>, u32)>);
+struct LogRate(Mutex<Period>);
+
+#[derive(Debug, Default)]
+struct Period {
+    /// `None` before the first line.
+    end: Option<Instant>,
+    lines: u32,
+}
 
 impl LogRate {
     fn admits(&self) -> bool {
         let now = Instant::now();
         let mut period = lock(&self.0);
-        if period.0.is_none_or(|end| end <= now) {
-            *period = (Some(now + PERIOD), 0);
+        if period.end.is_none_or(|end| end <= now) {
+            *period = Period { end: Some(now + PERIOD), lines: 0 };
         }
-        period.1 = period.1.saturating_add(1);
-        period.1 <= LINES_MAX
+        period.lines = period.lines.saturating_add(1);
+        period.lines <= LINES_MAX
     }
 }
 

@@ -147,7 +147,7 @@ impl Session {
         Ok(())
     }
 
-    /// In order, and each once.
+    /// The services of all wanted resources, sorted and without repetitions.
     fn wanted_services(&self) -> Vec<String> {
         let resources = self.wanted.iter().flat_map(BTreeMap::values);
         BTreeSet::from_iter(resources.map(|entry| &entry.service)).into_iter().cloned().collect()
@@ -173,6 +173,7 @@ impl Session {
             if !waits || now >= *listener.switch_at.get_or_insert(now + ROUTE_SWITCH_TIMEOUT) {
                 listener.policy = Some(next);
                 listener.switch_at = None;
+                // This makes the listener outdated, so that it is built again.
                 listener.serial = 0;
             }
         }

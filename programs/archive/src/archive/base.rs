@@ -141,7 +141,7 @@ impl BaseWriter {
         if self.part_bytes > 0 {
             self.upload().await?;
         }
-        self.wait_until(0).await?;
+        self.drain_uploads_to(0).await?;
         let archive = &self.archive;
         let name = &self.name;
         persist(|| archive.write(name, &self.description)).await?;
@@ -163,7 +163,7 @@ impl BaseWriter {
         self.description.hash = hash;
         self.description.parts += 1;
         self.part_bytes = 0;
-        self.wait_until(UPLOADS_MAX - 1).await?;
+        self.drain_uploads_to(UPLOADS_MAX - 1).await?;
         let store = self.archive.store.clone();
         self.uploads.spawn(async move {
             let write = persist(|| async { Ok(store.create(&name, data.clone()).await?) });
@@ -178,7 +178,7 @@ impl BaseWriter {
         Ok(())
     }
 
-    async fn wait_until(&mut self, uploads: usize) -> Result<(), Error> {
+    async fn drain_uploads_to(&mut self, uploads: usize) -> Result<(), Error> {
         while self.uploads.len() > uploads
             && let Some(result) = self.uploads.join_next().await
         {

@@ -111,9 +111,9 @@ impl Archive {
             None => self.anchor(start).await,
         };
         found.map_err(|error| match error {
-            // A cut has passed it meanwhile.
+            // A cut has deleted the object since the listing. Callers retry after `Store`.
             Error::Missing { .. } => Error::Store(error.to_string()),
-            error => in_the_way(error),
+            error => refuse_bad_tip(error),
         })
     }
 
@@ -184,8 +184,9 @@ impl Archive {
         let (data, hash) = self.seal(&name, link.clone(), body).await?;
         let tip =
             match persist(|| async { Ok(self.store.create(&name, data.clone()).await?) }).await? {
+                // Another writer was first. Equal bytes would be from an earlier attempt of ours.
                 Some(found) if found != data => {
-                    let theirs = self.parse::<Link>(&name, Some(&found)).map_err(in_the_way)?;
+                    let theirs = self.parse::<Link>(&name, Some(&found)).map_err(refuse_bad_tip)?;
                     let tip = Tip::of(&theirs.content, theirs.hash);
                     persist(|| self.tip_after(tip.clone())).await?
                 }
@@ -196,7 +197,7 @@ impl Archive {
         match persist(|| self.newest_start()).await? {
             Some(start) if start.log <= first => Ok(Appended { tip, start: start.base }),
             Some(start) => {
-                // The next sweep deletes it otherwise.
+                // If this deletion fails, the next sweep deletes the object.
                 let _deleted = self.store.delete(vec![name]).await;
                 Ok(Appended { tip: persist(|| self.tip()).await?, start: start.base })
             }
@@ -216,7 +217,7 @@ impl Archive {
             match self.link(tip.last.index + 1).await {
                 Ok(next) => tip = Tip::of(&next.content, next.hash),
                 Err(Error::Missing { .. }) => return Ok(tip),
-                Err(error) => return Err(in_the_way(error)),
+                Err(error) => return Err(refuse_bad_tip(error)),
             }
         }
         self.tip().await
@@ -249,7 +250,7 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, Error>>>(
 }
 
 /// A bad object at the end of the chain hides where the chain continues.
-fn in_the_way(error: Error) -> Error {
+fn refuse_bad_tip(error: Error) -> Error {
     if !error.is_fault() {
         return error;
     }

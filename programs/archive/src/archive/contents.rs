@@ -89,7 +89,7 @@ impl Contents {
                     broken.push(base);
                     self.note(fault.clone());
                 }
-                // A cut has passed it.
+                // The hole is before the last cut, so no retained moment depends on it.
                 _ => {}
             }
         }
@@ -140,10 +140,20 @@ impl Archive {
     async fn contents_from(&self, start: Start) -> Result<Contents, Error> {
         let log_after = start.log.saturating_sub(1);
         let mut contents = Contents { start: start.base, log_after, ..Contents::default() };
+        // These objects are read only to record their damage as a fault.
         for name in [names::IDENTITY, &start.name()] {
             contents.tolerate(self.read::<IgnoredAny>(name).await)?;
         }
         self.read_bases(start, &mut contents).await?;
+        self.read_tip(start, &mut contents).await?;
+        self.check_end(&mut contents).await?;
+        self.read_gaps(start, &mut contents).await?;
+        // `without` also computes the ranges from the bases and the gaps.
+        Ok(contents.without(&[]))
+    }
+
+    /// Takes the newest sound log object as the end of the chain.
+    async fn read_tip(&self, start: Start, contents: &mut Contents) -> Result<(), Error> {
         let mut index = u64::MAX;
         while let Some(first) = self.log_at(start, index).await? {
             if let Some(last) = contents.tolerate(self.link(first).await)? {
@@ -153,7 +163,11 @@ impl Archive {
             let Some(before) = first.checked_sub(1) else { break };
             index = before;
         }
-        self.check_end(&mut contents).await?;
+        Ok(())
+    }
+
+    /// Collects the gaps, newest first. Each one names the gap before it.
+    async fn read_gaps(&self, start: Start, contents: &mut Contents) -> Result<(), Error> {
         let mut first = contents.tip.gap;
         while first >= start.log.max(1)
             && let Some(gap) = contents.tolerate(self.link(first).await)?
@@ -165,7 +179,7 @@ impl Archive {
             }
             first = link.earlier_gap.min(first - 1);
         }
-        Ok(contents.without(&[]))
+        Ok(())
     }
 
     /// Notices the loss of the newest log objects. A hash is written only after its entry, and a

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{error::Error, names, open::Archive};
 
-/// How many are read at once.
+/// How many hashes are read at once.
 const DOWNLOADS_MAX: usize = 32;
 
 /// The hash of the whole state after an entry.
@@ -38,7 +38,7 @@ impl Archive {
             for result in reads.buffered(DOWNLOADS_MAX).collect::<Vec<_>>().await {
                 match result {
                     Ok(object) => all.push(Ok(Recorded { name: object.name, ..object.content })),
-                    // A cut has passed it meanwhile.
+                    // A cut has deleted the object since the listing.
                     Err(Error::Missing { .. }) => {}
                     Err(error) if error.is_fault() => all.push(Err(error)),
                     Err(error) => return Err(error),

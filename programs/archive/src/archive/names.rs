@@ -7,7 +7,8 @@ pub(super) const BASES: &str = "bases";
 pub(super) const PARTS: &str = "parts";
 pub(super) const HASHES: &str = "hashes";
 
-/// Three levels of folders keep each listing within one page, however long the log is.
+/// The name of the log object that begins at this index. Its folders are the first 11, the next 3
+/// and the next 3 digits, so an inner folder has at most 1,000 children: one page of a listing.
 pub(super) fn log(first: u64) -> String {
     let digits = format!("{first:020}");
     format!("{LOG}/{}/{}/{}/{digits}", &digits[..11], &digits[11..14], &digits[14..17])

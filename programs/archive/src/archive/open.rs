@@ -94,15 +94,21 @@ impl Archive {
             (true, false) if !recipients.may_differ && self.has_other_keys(&recipients).await? => {
                 "is encrypted for other public keys; correct --encrypt-to, or confirm the new ones with --change-keys"
             }
-            // The same bytes again, so a store that fails this test loses nothing.
-            _ if write_identity(&self.store, &self.identity).await?.is_none()
-                && write_identity(&self.store, &self.identity).await?.is_none() =>
-            {
+            _ if self.ignores_conditional_writes().await? => {
                 "is in a store that ignores conditional writes (If-None-Match), where two archivers could fork it; upgrade the server, or use another"
             }
             _ => return Ok(Self { recipients: Arc::new(recipients), ..self }),
         };
         Err(Error::Refused(format!("the archive at {} {refusal}", self.url())))
+    }
+
+    /// Tests the store with the identity's own bytes, so a store that overwrites them loses nothing.
+    async fn ignores_conditional_writes(&self) -> Result<bool, Error> {
+        if write_identity(&self.store, &self.identity).await?.is_some() {
+            return Ok(false);
+        }
+        // The object may have been missing. Now it exists, so a second write must find it.
+        Ok(write_identity(&self.store, &self.identity).await?.is_none())
     }
 
     async fn has_other_keys(&self, recipients: &Recipients) -> Result<bool, Error> {
@@ -200,6 +206,8 @@ async fn write_identity(store: &Store, identity: &Identity) -> Result<Option<Ide
 async fn identify(store: &Store) -> Result<Option<Identity>, Error> {
     let mut fault = None;
     let mut candidates = vec![names::IDENTITY.to_owned()];
+    // Each round tries the candidates, and then lists those of the next round: first the identity
+    // object, then the marks of cuts, then the bases.
     for folder in [Some(names::STARTS), Some(names::BASES), None] {
         for name in candidates.iter().rev() {
             let Some(data) = store.get(name).await.map_err(Error::at_start)? else { continue };

@@ -42,6 +42,8 @@ impl Archive {
         let listed = page.iter().filter_map(|object| names::log_index(&object.name));
         let firsts = Vec::from_iter(listed.filter(|first| *first > survey.passed));
         let mut rest = &firsts[..];
+        // A galloping search: the step doubles while the numbers fit the listing, and is halved
+        // when they do not, until a single step isolates the hole.
         let mut step = if survey.number.is_some() { rest.len() } else { 1 };
         while !rest.is_empty() {
             step = step.min(rest.len());
@@ -59,14 +61,7 @@ impl Archive {
             if let Some(link) = link {
                 if step == 1 && link.after.index > survey.last.index {
                     let range = Range { from: survey.last, until: link.after };
-                    match self.link(survey.last.index + 1).await {
-                        // A listing can miss an object that is written meanwhile.
-                        Ok(_) => {}
-                        Err(fault) if fault.is_fault() => {
-                            survey.holes.push(Hole::Entries { range, fault });
-                        }
-                        Err(error) => return Err(error),
-                    }
+                    survey.holes.extend(self.confirm_hole(range).await?);
                 }
                 survey.last = link.last;
                 survey.number = Some(link.number);
@@ -84,5 +79,14 @@ impl Archive {
             }
         }
         Ok(true)
+    }
+
+    /// Reads the first object of a suspected hole: a listing can miss one that is written meanwhile.
+    async fn confirm_hole(&self, range: Range) -> Result<Option<Hole>, Error> {
+        match self.link(range.from.index + 1).await {
+            Ok(_) => Ok(None),
+            Err(fault) if fault.is_fault() => Ok(Some(Hole::Entries { range, fault })),
+            Err(error) => Err(error),
+        }
     }
 }

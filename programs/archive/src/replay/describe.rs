@@ -81,6 +81,7 @@ impl Replay {
             Payload::Noop => ("NewLeader", Command::default()),
             Payload::Membership(_) => ("Membership", Command::default()),
             Payload::Command(data) => {
+                // This name is shown only if the command has no operation that can be decoded.
                 ("Malformed", Command::decode(data.clone()).unwrap_or_default())
             }
         };
@@ -122,7 +123,11 @@ fn objects_of(op: &Op) -> (Vec<Object>, bool) {
             Requirement::Partitions { topic, .. } => ("topic", Names::exact(topic)),
             Requirement::User(name) => ("user", Names::exact(name)),
             Requirement::Role(name) => ("role", Names::exact(name)),
-            other => return is_upkeep |= other == Requirement::Node,
+            Requirement::Node => {
+                is_upkeep = true;
+                return;
+            }
+            _ => return,
         };
         objects.push(Object { kind, names: names.into_owned() });
     });

@@ -41,12 +41,14 @@ impl Later {
     pub(super) async fn find(
         archive: &Archive,
         bases: &[Base],
-        (mut replay, until): (Replay, Point),
+        mut replay: Replay,
+        until: Point,
         directory: &Path,
     ) -> Result<Self, Fault> {
         let mut later = Self::default();
         let (requests, last) = later.scan(archive, bases, &replay, until).await?;
         replay.rewind(archive);
+        // The replay stops at each request, and finally, without a request, after the last gap.
         for (at, op) in requests.into_iter().map(|(at, op)| (at, Some(op))).chain([(last, None)]) {
             // The replay must pass each gap, but nothing after the last one.
             while let Err(fault) = later.confirm(&mut replay, at, op.as_ref()).await {

@@ -29,19 +29,19 @@ use quorate_storage::backup::{StandbyDir, StandbyNotes};
 use quorate_store::{Overlay, Reader};
 
 /// How long it waits at the archive's end, and for an archive that fails or lacks a base.
-const POLL: Duration = Duration::from_millis(250);
-const RETRY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often it syncs the state, lists hashes, and looks for a base behind a gap.
-const PERSIST: Duration = Duration::from_secs(1);
-const HASHES: Duration = Duration::from_secs(2);
-const CONTENTS: Duration = Duration::from_secs(10);
+const PERSIST_INTERVAL: Duration = Duration::from_secs(1);
+const HASHES_INTERVAL: Duration = Duration::from_secs(2);
+const CONTENTS_INTERVAL: Duration = Duration::from_secs(10);
 /// How often it keeps a view, and how many.
-const VIEW: Duration = Duration::from_secs(5);
+const VIEW_INTERVAL: Duration = Duration::from_secs(5);
 const VIEWS_MAX: usize = 60;
 /// The standby counts as caught up for so long after it has seen the archive's end.
-const CAUGHT_UP: Duration = Duration::from_secs(1);
+const CAUGHT_UP_WINDOW: Duration = Duration::from_secs(1);
 /// How long it purges between two runs of entries.
-const PURGE: Duration = Duration::from_millis(200);
+const PURGE_SLICE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(
@@ -70,7 +70,9 @@ impl Every {
     /// Whether it is due, which it then is not for an interval.
     fn is_due(&mut self, interval: Duration) -> bool {
         let is_due = self.0.is_none_or(|last| last.elapsed() >= interval);
-        self.0 = if is_due { Some(Instant::now()) } else { self.0 };
+        if is_due {
+            self.0 = Some(Instant::now());
+        }
         is_due
     }
 }
@@ -134,12 +136,12 @@ impl FollowArgs {
                 }
                 opened => break opened?,
             }
-            wait(RETRY).await;
+            wait(RETRY_INTERVAL).await;
         };
         let mut directory = StandbyDir::create(&self.data_dir).map_err(standby::unusable)?;
         if let index @ 1.. = directory.notes().diverged {
             return Err(Failure::usage(format!(
-                "the state in {} did not have the cluster's hash at index {index}: {DIVERGED}",
+                "the state in {} did not have the cluster's hash at index {index}: {DIVERGED_HINT}",
                 self.data_dir.display()
             )));
         }
@@ -191,7 +193,7 @@ impl FollowArgs {
                 }
                 Some(loaded) => return loaded,
             }
-            wait(RETRY).await;
+            wait(RETRY_INTERVAL).await;
         }
     }
 }
@@ -204,7 +206,7 @@ async fn wait(pause: Duration) {
     }
 }
 
-const DIVERGED: &str = "run `quorate archive verify`, and follow again in an empty directory";
+const DIVERGED_HINT: &str = "run `quorate archive verify`, and follow again in an empty directory";
 
 impl Follower<'_> {
     async fn run(&mut self, settings: &Settings) -> Result<(), Failure> {
@@ -214,7 +216,7 @@ impl Follower<'_> {
                 Ok(pause) => pause,
                 Err(Fault::Archive(error @ archive::Error::Store(_))) => {
                     self.warn(&error);
-                    RETRY
+                    RETRY_INTERVAL
                 }
                 Err(fault) if fault.is_damage() => {
                     let hint =
@@ -226,6 +228,7 @@ impl Follower<'_> {
             if self.timers.report.is_due(self.args.report_every) {
                 self.report(settings)?;
             }
+            // A purge advances only between the pauses, so they are shorter while one runs.
             wait(if self.purge.is_some() { pause / 10 } else { pause }).await;
         }
     }
@@ -239,7 +242,7 @@ impl Follower<'_> {
         }
         let began = Instant::now();
         while let Some(number) = self.purge
-            && began.elapsed() < PURGE
+            && began.elapsed() < PURGE_SLICE
         {
             self.views.clear();
             if standby::purge(&mut self.directory, store, number)? {
@@ -247,7 +250,7 @@ impl Follower<'_> {
                 self.purge = None;
             }
         }
-        if self.persisted < index && self.timers.persist.is_due(PERSIST) {
+        if self.persisted < index && self.timers.persist.is_due(PERSIST_INTERVAL) {
             store.persist()?;
             self.persisted = index;
         }
@@ -255,7 +258,7 @@ impl Follower<'_> {
         let is_new = self.persisted == index && self.views.back().is_none_or(|last| last.0 < index);
         if is_new
             && self.purge.is_none()
-            && (self.views.is_empty() || self.timers.view.is_due(VIEW))
+            && (self.views.is_empty() || self.timers.view.is_due(VIEW_INTERVAL))
         {
             self.views.push_back((index, store.snapshot()));
             self.views.drain(..self.views.len().saturating_sub(VIEWS_MAX));
@@ -275,12 +278,14 @@ impl Follower<'_> {
             }
             Err(fault) => return Err(fault),
         };
-        self.at_end = if fault.is_none() { Some(Instant::now()) } else { self.at_end };
+        if fault.is_none() {
+            self.at_end = Some(Instant::now());
+        }
         if let Some(fault) = &fault {
             self.warn(fault);
             self.replay.rewind(&self.archive);
-        } else if !self.timers.contents.is_due(CONTENTS) {
-            return Ok(POLL);
+        } else if !self.timers.contents.is_due(CONTENTS_INTERVAL) {
+            return Ok(POLL_INTERVAL);
         }
         let contents = self.archive.contents().await?;
         let index = self.replay.at().index;
@@ -290,8 +295,15 @@ impl Follower<'_> {
         let bases = bases_after(&contents.bases, index);
         let is_behind_gap = contents.ranges.last().is_some_and(|range| range.from.index > index);
         if bases.is_empty() || fault.is_none() && !is_behind_gap {
-            return Ok(if fault.is_some() { RETRY } else { POLL });
+            return Ok(if fault.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL });
         }
+        self.continue_from_base(bases).await?;
+        Ok(Duration::ZERO)
+    }
+
+    /// Replaces the state by the last of these bases, and resets all that refers to the old state.
+    async fn continue_from_base(&mut self, bases: &[archive::Base]) -> Result<(), Fault> {
+        let index = self.replay.at().index;
         let allow_damage = self.args.allow_damage;
         self.replay =
             standby::load_base(&mut self.directory, &self.archive, bases, allow_damage).await?;
@@ -302,12 +314,12 @@ impl Follower<'_> {
         self.purge = None;
         self.views = VecDeque::new();
         self.at_end = None;
-        Ok(Duration::ZERO)
+        Ok(())
     }
 
     /// Compares the newest recorded hash, once the state has reached it. It covers the earlier entries.
     async fn check_hash(&mut self) -> Result<(), Fault> {
-        if self.hash.is_none() && self.timers.hashes.is_due(HASHES) {
+        if self.hash.is_none() && self.timers.hashes.is_due(HASHES_INTERVAL) {
             for recorded in self.archive.hashes(self.hashes_from).await? {
                 match recorded {
                     Ok(recorded) => self.hash = Some(recorded),
@@ -326,7 +338,7 @@ impl Follower<'_> {
                 self.directory
                     .record(StandbyNotes { diverged: index, ..self.directory.notes() })?;
                 return Err(Fault::Local(format!(
-                    "the state at index {index} has the hash {found}, but {} has {}\n{DIVERGED}",
+                    "the state at index {index} has the hash {found}, but {} has {}\n{DIVERGED_HINT}",
                     recorded.name, recorded.hash
                 )));
             }
@@ -354,7 +366,7 @@ impl Follower<'_> {
     }
 
     fn warn(&mut self, error: &dyn std::fmt::Display) {
-        if self.timers.warning.is_due(CONTENTS) {
+        if self.timers.warning.is_due(CONTENTS_INTERVAL) {
             tracing::warn!(%error, "cannot read a part of the archive");
         }
     }
@@ -365,7 +377,7 @@ impl Follower<'_> {
         let age_ms = units::now_ms().saturating_sub(at.time_ms);
         // The last entry of an idle cluster is old, but no lag.
         let since_end = self.at_end.map(|at_end| at_end.elapsed());
-        let is_caught_up = since_end.is_some_and(|span| span < CAUGHT_UP);
+        let is_caught_up = since_end.is_some_and(|span| span < CAUGHT_UP_WINDOW);
         let lag_ms = since_end.map_or(age_ms, |span| age_ms.min(span.as_millis() as u64));
         let [age, lag] = [age_ms, lag_ms].map(|ms| format!("{}.{}s", ms / 1_000, ms % 1_000 / 100));
         output::print(&match settings.format {

@@ -76,9 +76,11 @@ impl PromoteArgs {
             )));
         }
         let mut store = directory.open_state().map_err(standby::unusable)?;
-        let cluster = store.as_deref().map(standby::cluster_of).transpose()?;
-        // An interrupted promotion has restored the state already.
-        let is_restored = cluster == Some(None);
+        // A state without a cluster id was restored already, by an interrupted promotion.
+        let is_restored = match store.as_deref() {
+            Some(store) => standby::cluster_of(store)?.is_none(),
+            None => false,
+        };
         if let Some(source) = self.source.as_ref()
             && !self.offline
             && !is_restored

@@ -74,36 +74,16 @@ impl RestoreArgs {
         self.check_file()?;
         let archive = self.source.open().await?;
         let mut contents = archive.contents().await?;
-        let until = match self.moment(&contents)? {
-            until @ Point::Time(time_ms)
-                if is_after_end(until, &contents) && time_ms <= now_ms() =>
-            {
-                let caught_up = catch_up(settings, &archive, &mut contents, until);
-                let late = |_| Err(Failure::failed("the archive lags, or the cluster is silent"));
-                timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or_else(late).map_err(|why| {
-                    Failure::failed(format!(
-                        "{}\nan idle cluster writes no entries, but only the cluster can confirm that: {why}",
-                        outside(until, &contents)
-                    ))
-                })?
-            }
-            until => until,
-        };
-        if !contents
-            .ranges
-            .iter()
-            .any(|has| !until.is_before(has.from) && !until.is_after(has.until))
-        {
-            return Err(outside(until, &contents));
-        }
+        let until = self.restorable_point(settings, &archive, &mut contents).await?;
         let replay = self.replay(&archive, &contents, until).await?;
         let at = replay.at();
         let full_hash = hash(replay.view()).await?;
         let summary = self.write(replay.view()).await?;
         say(format_args!("saved to {}", self.file.display()));
+        // Damage may have ended the replay early. Later erasures then count from where it ended.
         let until =
             if until.is_after(at) && self.allow_damage { Point::Index(at.index) } else { until };
-        let later = Later::find(&archive, &contents.bases, (replay, until), self.directory()).await;
+        let later = Later::find(&archive, &contents.bases, replay, until, self.directory()).await;
         let later = later.map_err(|fault| {
             fault.with_hint("the backup is complete, but the erasures after it are unknown")
         })?;
@@ -140,6 +120,38 @@ impl RestoreArgs {
             ));
         }
         Ok(())
+    }
+
+    /// The point to restore. For a past time after the archive's end, this waits for the archiver.
+    async fn restorable_point(
+        &self,
+        settings: &Settings,
+        archive: &Archive,
+        contents: &mut Contents,
+    ) -> Result<Point, Failure> {
+        let until = match self.moment(contents)? {
+            until @ Point::Time(time_ms)
+                if is_after_end(until, contents) && time_ms <= now_ms() =>
+            {
+                let caught_up = catch_up(settings, archive, contents, until);
+                let late = |_| Err(Failure::failed("the archive lags, or the cluster is silent"));
+                timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or_else(late).map_err(|why| {
+                    Failure::failed(format!(
+                        "{}\nan idle cluster writes no entries, but only the cluster can confirm that: {why}",
+                        outside(until, contents)
+                    ))
+                })?
+            }
+            until => until,
+        };
+        if !contents
+            .ranges
+            .iter()
+            .any(|has| !until.is_before(has.from) && !until.is_after(has.until))
+        {
+            return Err(outside(until, contents));
+        }
+        Ok(until)
     }
 
     fn directory(&self) -> &Path {

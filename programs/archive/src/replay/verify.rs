@@ -62,7 +62,8 @@ impl VerifyArgs {
     pub(crate) async fn run(self, settings: &Settings) -> Result<(), Failure> {
         let archive = self.source.open().await?;
         await_first_hash(&archive).await?;
-        // The record comes first, because a running archiver extends both.
+        // The cluster's record is read before the archive. Otherwise a running archiver could move
+        // it beyond the contents, which would look like lost objects.
         let reported = reported_index(settings, &archive).await;
         let contents = archive.contents().await?;
         let hashes = archive.hashes(0).await?;
@@ -181,7 +182,10 @@ impl Verifier {
 
     /// Replays through an index, or as far as the log is usable, and compares the hashes on the way.
     async fn replay_to(&mut self, index: u64, may_end: bool) -> Result<(), Fault> {
-        let Some(mut replay) = self.replay.take_if(|_| !self.is_stuck) else { return Ok(()) };
+        if self.is_stuck {
+            return Ok(());
+        }
+        let Some(mut replay) = self.replay.take() else { return Ok(()) };
         let from = replay.at().index;
         if let Err(fault) = self.compare_hashes(&mut replay, index).await {
             if !(may_end && matches!(fault, Fault::Ended(_))) {

@@ -89,6 +89,7 @@ impl Follower {
         // The last archived entry is read again, to notice a cluster whose disks were rolled back.
         let mut overlap = u64::from(self.tip.stamp.is_some());
         while !self.is_stopping() {
+            // The first index that the cluster did not send. An empty chain begins with a base.
             let mut needed = 1;
             if self.tip.last.index > 0 {
                 needed = self.follow(self.tip.last.index - overlap).await?;
@@ -269,7 +270,7 @@ impl Follower {
             if after.index > 0 {
                 warn!(%after, before = %until, "moments are missing, because no node has their entries");
             }
-            // Without it, the keeper finds the gap and takes another snapshot.
+            // If the channel is full, the keeper finds the gap and takes another snapshot.
             let _sent = self.snapshots.try_send(snapshot);
         }
         self.appended(appended);

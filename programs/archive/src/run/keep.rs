@@ -82,13 +82,15 @@ impl Schedule {
 pub(super) struct Keeper {
     shared: Arc<Shared>,
     schedule: Schedule,
-    /// When it started, by the monotonic and by the wall clock.
-    started: (Instant, u64),
+    /// When the keeper started, by the monotonic and by the wall clock.
+    started: Instant,
+    started_ms: u64,
     refreshed: Option<Instant>,
     /// Set by each refresh: a base that was in flight during a cut leaves objects behind it.
     needs_sweep: bool,
     /// The newest parts of unfinished bases, and since when they are known.
-    uploads: (Vec<String>, Instant),
+    upload_parts: Vec<String>,
+    upload_parts_since: Instant,
     /// The survey in progress, and what the last one has found.
     survey: Survey,
     holes: Vec<Hole>,
@@ -128,23 +130,22 @@ impl Backoff {
 
 impl Keeper {
     pub(super) fn new(shared: Arc<Shared>, schedule: Schedule) -> Self {
-        let (bases, cuts, surveys) = Default::default();
-        let started = (Instant::now(), now_ms());
-        let uploads = (Vec::new(), Instant::now());
         Self {
             has_new_keys: shared.archive.recipients.may_differ,
             shared,
             schedule,
-            started,
+            started: Instant::now(),
+            started_ms: now_ms(),
             refreshed: None,
             needs_sweep: false,
-            uploads,
+            upload_parts: Vec::new(),
+            upload_parts_since: Instant::now(),
             survey: Survey::default(),
             holes: Vec::new(),
             unfit: Vec::new(),
-            bases,
-            cuts,
-            surveys,
+            bases: Backoff::default(),
+            cuts: Backoff::default(),
+            surveys: Backoff::default(),
         }
     }
 
@@ -191,7 +192,7 @@ impl Keeper {
         self.holes = mem::take(&mut self.survey).holes;
         self.surveys.until = Some(Instant::now() + SURVEY_INTERVAL);
         self.refreshed = None;
-        // Their objects may have been put back.
+        // The objects of unfit bases may have been put back.
         self.unfit.clear();
         for hole in &self.holes {
             if let Hole::Parts { base, .. } = hole {
@@ -246,6 +247,7 @@ impl Keeper {
         let contents = self.contents().await?;
         let can_wait = contents.restores_tip() && !self.must_replace_newest(&contents);
         if can_wait {
+            // The first byte of a UUID serves as a random fraction.
             let share = f64::from(Uuid::new_v4().as_bytes()[0]) / 256.0;
             pause(JITTER_MAX.min(self.schedule.base_every / 4).mul_f64(share)).await;
         }
@@ -255,10 +257,13 @@ impl Keeper {
         }
         let newest = self.contents().await?.bases.last().map_or(0, |base| base.at.index);
         let parts = self.shared.archive.parts_after(newest).await?;
-        if parts != self.uploads.0 {
-            self.uploads = (parts, Instant::now());
+        if parts != self.upload_parts {
+            self.upload_parts = parts;
+            self.upload_parts_since = Instant::now();
         }
-        Ok(can_wait && !self.uploads.0.is_empty() && self.uploads.1.elapsed() < UPLOAD_SILENCE_MAX)
+        Ok(can_wait
+            && !self.upload_parts.is_empty()
+            && self.upload_parts_since.elapsed() < UPLOAD_SILENCE_MAX)
     }
 
     async fn take_base(&mut self, opened: Option<Snapshot>) -> Result<(), Failure> {
@@ -277,6 +282,7 @@ impl Keeper {
         info!(at = %base.at, bytes = base.bytes, "completed a base");
         self.has_new_keys = false;
         self.refreshed = None;
+        // Reading the contents again publishes the new base to the other tasks.
         self.contents().await?;
         Ok(())
     }
@@ -285,7 +291,7 @@ impl Keeper {
         let contents = self.contents().await?;
         let archive = self.shared.archive.clone();
         // A clock that jumps ahead while the archiver runs is not followed.
-        let local_ms = now_ms().min(self.started.1 + millis(self.started.0.elapsed()));
+        let local_ms = now_ms().min(self.started_ms + millis(self.started.elapsed()));
         let cluster_ms = self.shared.progress().cluster_ms;
         // The sweep of an earlier cut comes first, because it must not wait for a sound base.
         if self.needs_sweep {

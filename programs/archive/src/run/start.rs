@@ -112,6 +112,7 @@ impl RunArgs {
                 })
             }
         };
+        // The outer error is a task's panic, and the inner one its failure.
         ended.transpose().map_err(Failure::failed)?.transpose()?;
         let _reported = timeout(STOP_TIMEOUT, shared.report(false)).await;
         info!(index = shared.progress().tip.last.index, "stopped");
@@ -144,7 +145,7 @@ impl RunArgs {
         let shared = Shared { client, archive, settings, progress };
         match shared.check_name().await {
             Err(error @ Unreported::NameTaken(_)) => Err(Failure::usage(error)),
-            // Each report checks it again.
+            // An outage does not prevent the start, because each report checks the name again.
             _ => Ok(Arc::new(shared)),
         }
     }

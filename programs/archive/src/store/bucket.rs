@@ -14,6 +14,9 @@ use tokio::time::timeout;
 
 use super::types::{Listed, OBJECT_BYTES_MAX, PAGE_NAMES, StoreError};
 
+/// The client asks this address for credentials only if none are configured.
+const INSTANCE_METADATA_IP: &str = "169.254.169.254";
+
 /// A small write that takes longer is repeated, because a lost connection delays all later entries.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -159,6 +162,7 @@ async fn within<T>(
     }
 }
 
+/// `object_store` reports a missing bucket like a missing object; only the text has the code of S3.
 fn lacks_bucket(error: &Error) -> bool {
     error.to_string().contains("NoSuchBucket")
 }
@@ -174,11 +178,12 @@ fn failed(doing: &str, name: &str, error: &Error) -> StoreError {
         matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. });
     let advice = if lacks_bucket(error) {
         "; create the bucket"
-    } else if is_forbidden || why.contains("169.254.169.254") {
+    } else if is_forbidden || why.contains(INSTANCE_METADATA_IP) {
         "; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the bucket's policy"
     } else {
         ""
     };
+    // The text may contain the XML of S3's response, of which two elements are enough.
     let element = |tag: &str| Some(why.split_once(&format!("<{tag}>"))?.1.split_once('<')?.0);
     if let Some((code, text)) = element("Code").zip(element("Message")) {
         why = format!("S3 answered {code}: {}", text.trim_end_matches('.'));

@@ -95,8 +95,12 @@ enum Stop {
     Aborted,
 }
 
-/// How a run has ended, and the end of its standard error.
-type Run = (Result<Status, Stop>, String);
+/// The result of one run of the command.
+struct Run {
+    ending: Result<Status, Stop>,
+    /// The end of its standard error.
+    errors: String,
+}
 
 impl Handler {
     pub(super) fn new(
@@ -124,11 +128,11 @@ impl Handler {
         let workers = (0..self.args.concurrency.unwrap_or(1)).map(|_| self.work(&fetcher));
         tokio::select! {
             ended = join_all(workers) => ended.into_iter().collect(),
-            never = self.obey(signals) => match never {},
+            never = self.handle_signals(signals) => match never {},
         }
     }
 
-    async fn obey(&self, mut signals: Signals) -> Infallible {
+    async fn handle_signals(&self, mut signals: Signals) -> Infallible {
         signals.next().await;
         self.finishing.cancel();
         say("finishing the current events; a second signal stops them");
@@ -174,12 +178,14 @@ impl Handler {
             ("QUORATE_CONSUMER", self.consumer.clone()),
             ("QUORATE_EVENT_ATTEMPT", attempt.to_string()),
         ]);
-        // A fetch does not report how long its deliveries last.
-        let lease = self.persist(async || self.extend(&self.client, id).await).await;
-        let (ending, errors) = match lease {
+        // A fetch does not report how long its deliveries last, but an extension does.
+        let lease = self.retry(async || self.extend(&self.client, id).await).await;
+        let Run { ending, errors } = match lease {
             Ok(Some(lease)) => self.execute(id, lease, &event, &environment).await?,
-            Ok(None) => (Err(Stop::Lost), String::new()),
-            Err(error) if is_transient(&error) => (Err(Stop::Unconfirmed), String::new()),
+            Ok(None) => Run { ending: Err(Stop::Lost), errors: String::new() },
+            Err(error) if is_transient(&error) => {
+                Run { ending: Err(Stop::Unconfirmed), errors: String::new() }
+            }
             Err(error) => return Err(error.into()),
         };
         let cause = match ending {
@@ -256,7 +262,7 @@ impl Handler {
             Ending::Ended(status) | Ending::NotStarted(status) => Ok(status),
             Ending::Stopped => Err(stop.get().copied().unwrap_or(Stop::Unconfirmed)),
         };
-        Ok((ending, tail.finish().await))
+        Ok(Run { ending, errors: tail.finish().await })
     }
 
     /// Extends a delivery until it is lost. In an outage, the deadline stops the command.
@@ -308,7 +314,7 @@ impl Handler {
             request_id: String::new(),
         };
         let groups = self.client.groups();
-        match self.persist(async || groups.settle(request.clone()).await).await {
+        match self.retry(async || groups.settle(request.clone()).await).await {
             Ok(answer) if answer.expired.is_empty() || action == Action::Retry => {}
             Ok(_) => say(&format!("event {position} was settled too late, and may run again")),
             Err(error) if is_transient(&error) => {
@@ -320,7 +326,7 @@ impl Handler {
     }
 
     /// Repeats a call through a short outage.
-    async fn persist<T>(
+    async fn retry<T>(
         &self,
         call: impl AsyncFn() -> Result<T, client::Error>,
     ) -> Result<T, client::Error> {

@@ -10,6 +10,10 @@ use serde_json::value::RawValue;
 
 use crate::cli::output::{lines::compact, plain::EXACT_MAX, say};
 
+/// The most column names, and the most characters of a cell, that a message shows.
+const NAMES_SHOWN_MAX: usize = 50;
+const EXCERPT_CHARS_MAX: usize = 60;
+
 /// The JSON type of a column's cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum CellType {
@@ -98,7 +102,8 @@ impl Columns {
 
     pub(super) fn find(&self, name: &str) -> Result<usize, String> {
         self.0.iter().position(|column| column.name == name).ok_or_else(|| {
-            let names = Vec::from_iter(self.0.iter().take(50).map(|column| &column.name));
+            let names =
+                Vec::from_iter(self.0.iter().take(NAMES_SHOWN_MAX).map(|column| &column.name));
             format!("no column is named {name:?}; the columns are {names:?}")
         })
     }
@@ -141,7 +146,8 @@ impl Columns {
 
 /// The beginning of a text, for a message.
 pub(super) fn excerpt(text: &str) -> String {
-    let cut = text.char_indices().nth(60).map(|(end, _)| format!("{}...", &text[..end]));
+    let cut =
+        text.char_indices().nth(EXCERPT_CHARS_MAX).map(|(end, _)| format!("{}...", &text[..end]));
     cut.unwrap_or_else(|| text.to_owned())
 }
 
@@ -175,6 +181,7 @@ fn convert(text: &str, forced: CellType) -> Result<String, &'static str> {
             _ => Err("true or false"),
         },
         CellType::Number => {
+            // JSON allows no plus sign and no leading zeros, and needs a digit before the point.
             let sign = if text.starts_with('-') { "-" } else { "" };
             let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
             let rest = unsigned.trim_start_matches('0');

@@ -7,6 +7,9 @@ use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 use crate::cli::common::BYTE_ORDER_MARK;
 use quorate_state_machine::DATA_BYTES_MAX;
 
+/// The input around a quoted cell: two quotes, and the delimiter or line end.
+const QUOTED_FRAME_BYTES: usize = 3;
+
 /// A row that is being read. A quoted cell may span lines.
 #[derive(Debug)]
 pub(super) struct Splitter {
@@ -103,8 +106,10 @@ impl Splitter {
         let read = std::mem::take(&mut self.cell_read);
         self.ends.push(self.length);
         if self.is_quoted {
+            // A quote within the cell takes two bytes of input. Any other length shows a stray one.
             let doubled = cell.iter().filter(|byte| **byte == b'"').count();
-            if !matches!(taken, [.., b'"', _]) || read != cell.len() + doubled + 3 {
+            if !matches!(taken, [.., b'"', _]) || read != cell.len() + doubled + QUOTED_FRAME_BYTES
+            {
                 return Err(format!(
                     "cell {} has text after its closing quote; close each quote, and write \"\" \
                      for a quote within quotes",

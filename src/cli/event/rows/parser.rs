@@ -176,7 +176,7 @@ impl Parser for Rows {
         let stream = template.stream.clone();
         let r#type = template.r#type.clone();
         let event = Event { stream, r#type, data: Some(data.into()), ..event };
-        // The server would refuse the good rows of its batch too.
+        // An invalid row fails here, because the server would refuse the good rows of its batch too.
         check(event.clone(), false)?;
         Ok(Some(event))
     }

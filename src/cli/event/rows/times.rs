@@ -75,8 +75,10 @@ fn pattern(text: &str) -> Result<String, String> {
 
 fn unix(text: &str, digits: u32) -> Option<Timestamp> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    whole.parse::<i64>().ok()?;
-    fraction.bytes().all(|byte| byte.is_ascii_digit()).then_some(())?;
+    if whole.parse::<i64>().is_err() || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    // With the fraction padded or cut to `digits` places, the digits are the nanoseconds.
     let width = digits as usize;
     let nanos: i128 = format!("{whole}{fraction:0<width$.width$}").parse().ok()?;
     Some(Timestamp {
@@ -87,7 +89,11 @@ fn unix(text: &str, digits: u32) -> Option<Timestamp> {
 
 /// Rewrites a time that follows a pattern as RFC 3339.
 fn iso(mut text: &str, pattern: &str) -> Option<String> {
-    let [mut year, mut hour, mut minute, mut second, mut noon] = [0_u32; 5];
+    let mut year = 0;
+    let mut hour = 0;
+    let mut minute = 0;
+    let mut second = 0;
+    let mut pm_hours = 0;
     let mut month = 1;
     let mut day = 1;
     let mut fraction = String::new();
@@ -119,14 +125,15 @@ fn iso(mut text: &str, pattern: &str) -> Option<String> {
                 }
             }
             "f" => fraction = format!(".{}", take(&mut text, 9, |c| c.is_ascii_digit())),
-            "p" | "P" => noon = 12 * (named(&mut text, "AM PM")? - 1),
+            "p" | "P" => pm_hours = 12 * (named(&mut text, "AM PM")? - 1),
             // Other abbreviations are ambiguous.
             "Z" => _ = named(&mut text, "UTC GMT Z")?,
+            // Only `%z` is left, because the pattern was checked.
             _ => zone = take(&mut text, 6, |c| c.is_ascii_digit() || b"Z+-:".contains(&c)),
         }
         text = after(text, literal)?;
     }
-    hour += noon;
+    hour += pm_hours;
     text.is_empty().then(|| {
         format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}{zone}")
     })

@@ -15,13 +15,16 @@ use crate::cli::{
             leases::Leases,
             limits::Limits,
             plan::{Plan, key_name},
-            source::{Source, SourceArgs},
+            source::{Head, Source, SourceArgs},
         },
     },
     output::{counted, lease_id, say},
 };
 use quorate_client::{Delete, KeyRange, Kv, Range, Revision};
 use quorate_proto::{auth::v1 as auth, cluster::v1 as cluster};
+
+/// The exit code after Ctrl-C, as if SIGINT had ended the process.
+const INTERRUPTED: u8 = 130;
 
 /// How far the revision is raised above etcd's. An etcd that is still in use must not catch up,
 /// or a client that moves later would miss changes without an error.
@@ -58,25 +61,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     let range = KeyRange::prefix(args.prefix.unwrap_or_default().as_bytes());
     let source = Source::new(&args.source, range.clone(), &context.client)?;
     let head = source.head().await?;
-    let own = context.client.cluster().status(cluster::StatusRequest::default()).await?;
-    if Uuid::try_parse(&own.cluster_id).is_ok_and(|id| id.as_u64_pair().1 == head.cluster_id) {
-        return Err(Error::Usage("--from-etcd names this cluster; nothing was changed".to_owned()));
-    }
-    if head.keys == 0 {
-        let error = Error::with_hint(
-            "etcd has no such keys",
-            "nothing was changed; check --from-etcd and --prefix",
-        );
-        return Err(error.with_status(Code::NotFound));
-    }
-    // Deletions would still succeed.
-    if let Some(node) =
-        own.nodes.iter().find(|node| node.alarms.contains(&cluster::Alarm::NoSpace.into()))
-    {
-        let what = format!("the disk of node {} is nearly full", node.node_id);
-        let error = Error::with_hint(what, "nothing was changed; free disk space first");
-        return Err(error.with_status(Code::ResourceExhausted));
-    }
+    check_clusters(context, head).await?;
     let existing = kv.range(Range::keys(range).limit(1).keys_only()).await?;
     if let Some(first) = existing.kvs.first()
         && !args.replace
@@ -100,10 +85,35 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     raise_revision(&kv, &source, plan.revision).await?;
     let outcome = tokio::select! {
         outcome = transfer(&kv, &source, &plan, leases, args.replace) => outcome,
-        Ok(()) = tokio::signal::ctrl_c() => Err(Error::failed("interrupted").exiting_with(Some(130))),
+        Ok(()) = tokio::signal::ctrl_c() => Err(Error::failed("interrupted").exiting_with(Some(INTERRUPTED))),
     };
     let hint = "the import is incomplete: repeat it with --replace";
     report(context, &plan, &outcome.map_err(|error| error.hinting(hint))?)
+}
+
+/// Refuses an import from this cluster itself, of no keys, or onto a full disk.
+async fn check_clusters(context: &Context, head: Head) -> Result<(), Error> {
+    let own = context.client.cluster().status(cluster::StatusRequest::default()).await?;
+    // Through etcd's API, this cluster reports the lower half of its UUID as its id.
+    if Uuid::try_parse(&own.cluster_id).is_ok_and(|id| id.as_u64_pair().1 == head.cluster_id) {
+        return Err(Error::Usage("--from-etcd names this cluster; nothing was changed".to_owned()));
+    }
+    if head.keys == 0 {
+        let error = Error::with_hint(
+            "etcd has no such keys",
+            "nothing was changed; check --from-etcd and --prefix",
+        );
+        return Err(error.with_status(Code::NotFound));
+    }
+    // On a full disk, `--replace` would delete the keys, and then fail to write the new ones.
+    if let Some(node) =
+        own.nodes.iter().find(|node| node.alarms.contains(&cluster::Alarm::NoSpace.into()))
+    {
+        let what = format!("the disk of node {} is nearly full", node.node_id);
+        let error = Error::with_hint(what, "nothing was changed; free disk space first");
+        return Err(error.with_status(Code::ResourceExhausted));
+    }
+    Ok(())
 }
 
 async fn transfer(

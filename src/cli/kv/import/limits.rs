@@ -52,7 +52,8 @@ pub(super) struct Folders {
     last: Vec<u8>,
     /// The folders of the last key from the outermost: the length of each, and the keys before it.
     open: Vec<(usize, Size)>,
-    /// How many of them contain a folder that is too large.
+    /// How many of the open folders contain one that is too large. These get no warning of their
+    /// own.
     reported: usize,
     all: Size,
     warnings: Vec<String>,
@@ -69,7 +70,8 @@ impl Folders {
         key.clone_into(&mut self.last);
     }
 
-    /// Ends the folders whose names are longer.
+    /// Closes the open folders whose names are longer than `length`, and warns of those that are
+    /// too large.
     fn close(&mut self, length: usize, limits: Limits) {
         while let Some((end, before)) = self.open.pop_if(|(end, _)| *end > length) {
             let Size { keys, bytes } = self.all;

@@ -28,6 +28,9 @@ use quorate_etcd_proto::{
 use quorate_net::{self as net, Fault};
 use quorate_types::{Duration, KeyRange};
 
+/// A page has at most this many times the keys of the one before, whose sizes may be untypical.
+const PAGE_GROWTH_MAX: usize = 4;
+
 /// How many calls are in flight at once.
 pub(super) const CALLS_MAX: usize = 16;
 
@@ -377,7 +380,8 @@ impl Pages<'_> {
         {
             let keys = page.kvs.len();
             let fitting = keys * PAGE_BYTES / page.encoded_len();
-            request.limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * keys)) as i64;
+            request.limit = fitting.clamp(1, PAGE_KEYS_MAX.min(PAGE_GROWTH_MAX * keys)) as i64;
+            // A key with a zero byte appended is the next possible key.
             request.key = [&last.key[..], &[0]].concat().into();
             self.request = Some(request);
         }

@@ -108,7 +108,8 @@ impl AuthorityMask {
             };
             bytes = &mut bytes[count..];
         }
-        if self.block == 0 && self.head_bytes == 0 && self.head[4] & END_HEADERS != 0 {
+        let [_, _, _, _, flags, ..] = self.head;
+        if self.block == 0 && self.head_bytes == 0 && flags & END_HEADERS != 0 {
             self.continued = 0;
         }
         frames
@@ -195,6 +196,8 @@ impl Field {
         let high_bit = *byte & 0x80 != 0;
         match self {
             Self::First(part) => {
+                // The high bits give the representation, and the rest begins an integer. In order:
+                // indexed, literal with indexing, table size update, other literals (RFC 7541 §6).
                 let (of, mask) = match (part, *byte) {
                     (Part::Field, 0x80..) => (Number::Whole, 0x7f),
                     (Part::Field, 0x40..) => (Number::NameIndex, 0x3f),

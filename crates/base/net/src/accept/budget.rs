@@ -74,12 +74,13 @@ impl Budget {
             && own.bytes + bytes <= self.max.bytes / SOURCE_SHARE_DIVISOR
     }
 
-    /// Whether the first calls of its connections could exceed it. A large token triples their bytes.
+    /// Whether more than half of the connections or a third of the bytes are in use. The first calls
+    /// could then exceed the budget, because a large token triples a connection's bytes.
     pub(crate) fn is_crowded(&self) -> bool {
         self.is_crowded_without(Size::default())
     }
 
-    /// The same, apart from a larger source.
+    /// Whether the budget is crowded even without a [larger](Self::larger) source, which is evicted first.
     pub(crate) fn is_crowded_for(&self, source: Source) -> bool {
         self.is_crowded() && self.is_crowded_without(self.larger(source).unwrap_or_default())
     }

@@ -24,7 +24,7 @@ const ROUNDS: usize = 3;
 pub(crate) struct Freeing {
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// By their ids, so that the oldest continues first, after those with priority.
+    /// By `(lacks priority, id)`: connections with priority are woken first, and then the oldest.
     waiting: Mutex<BTreeMap<(bool, u64), Waker>>,
     freed: Notify,
 }
@@ -72,6 +72,7 @@ impl Freeing {
         if self.is_behind() {
             lock(&self.waiting).insert((!has_priority, id), context.waker().clone());
         }
+        // Checked again, because the bytes may have been freed before the waker was registered.
         if self.is_behind() { Poll::Pending } else { Poll::Ready(()) }
     }
 

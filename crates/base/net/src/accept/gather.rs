@@ -18,6 +18,9 @@ pub(crate) type Writer<'a> = Pin<&'a mut (dyn AsyncWrite + Unpin)>;
 /// The most bytes that are held.
 const BYTES_MAX: usize = 32 << 10;
 
+/// A larger write bypasses the buffer.
+const SMALL_WRITE_BYTES_MAX: usize = BYTES_MAX / 4;
+
 /// The most turns of the connection's task for which bytes are held.
 const TURNS_MAX: u8 = 3;
 
@@ -45,10 +48,10 @@ impl Gather {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let len = parts.iter().map(|part| part.len()).sum();
-        if len > BYTES_MAX / 4 || self.bytes.len() + len > BYTES_MAX {
+        if len > SMALL_WRITE_BYTES_MAX || self.bytes.len() + len > BYTES_MAX {
             ready!(self.poll_drain(io.as_mut(), context))?;
         }
-        if len > BYTES_MAX / 4 {
+        if len > SMALL_WRITE_BYTES_MAX {
             return io.poll_write_vectored(context, parts);
         }
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));

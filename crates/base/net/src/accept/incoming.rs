@@ -46,7 +46,7 @@ const READY_MAX: usize = 128;
 /// second, and in a flood it is then full again.
 const BACKLOG: u16 = 4_096;
 
-/// The time for each connection for which another makes way. So a flood cannot displace a client
+/// The pause for each new connection that evicts another, so that a flood cannot displace a client
 /// faster than it can log in.
 const EVICTION_INTERVAL: Duration = Duration::from_micros(200);
 
@@ -201,7 +201,7 @@ async fn admit(
 
 /// Delays new connections while others make way, and returns when the next one is due.
 async fn pace(shared: &ListenerShared, due: Instant) -> Instant {
-    // The handshakes that have begun continue first.
+    // The semaphore is fair, so waiting for a permit lets the handshakes in its queue run first.
     drop(shared.handshake_steps.acquire().await);
     let burst = (shared.options.pool.budget.connections / 32).clamp(8, 128) as u32;
     let now = Instant::now();

@@ -219,18 +219,21 @@ impl Pool {
         if let Ok(permit) = Arc::clone(&self.sockets).try_acquire_owned() {
             return Some(permit);
         }
-        self.evict_any()?;
+        if !self.evict_any() {
+            return None;
+        }
         timeout(HANDOVER_TIMEOUT, Arc::clone(&self.sockets).acquire_owned()).await.ok()?.ok()
     }
 
-    fn evict_any(&self) -> Option<()> {
+    /// Closes one connection of any budget, and returns whether there was one.
+    fn evict_any(&self) -> bool {
         let mut state = lock(&self.state);
-        loop {
-            let victim = state.budgets.iter().find_map(Budget::victim)?;
+        while let Some(victim) = state.budgets.iter().find_map(Budget::victim) {
             if self.evict(&mut state, victim) {
-                return Some(());
+                return true;
             }
         }
+        false
     }
 
     /// Adds a connection, and returns its id.
@@ -293,6 +296,7 @@ impl Pool {
     pub(crate) fn sweep(&self) {
         let mut state = lock(&self.state);
         let now = Instant::now();
+        // Only one listener sweeps in each interval. The margin allows for the jitter of its timer.
         if now < state.swept_at + SWEEP_INTERVAL * 9 / 10 {
             return;
         }
@@ -314,16 +318,20 @@ impl Pool {
         }
         self.enforce_budgets(&mut state);
         if self.audience == Audience::Clients {
-            let State { members, stalls, .. } = &mut *state;
-            for (stalls, is_budgeted) in stalls {
-                let callers = members.iter().map(|(id, member)| (*id, &member.caller));
-                let callers = callers.filter(|(_, caller)| {
-                    caller.is_budgeted() == *is_budgeted && !caller.is_closed()
-                });
-                for member in stalls.check(callers).iter().filter_map(|id| members.get(id)) {
-                    member.caller.close();
-                    self.report(member, Cause::Stalled);
-                }
+            self.close_stalled(&mut state);
+        }
+    }
+
+    /// Closes the connections that keep memory which others need.
+    fn close_stalled(&self, state: &mut State) {
+        let State { members, stalls, .. } = state;
+        for (stalls, is_budgeted) in stalls {
+            let callers = members.iter().map(|(id, member)| (*id, &member.caller));
+            let callers = callers
+                .filter(|(_, caller)| caller.is_budgeted() == *is_budgeted && !caller.is_closed());
+            for member in stalls.check(callers).iter().filter_map(|id| members.get(id)) {
+                member.caller.close();
+                self.report(member, Cause::Stalled);
             }
         }
     }

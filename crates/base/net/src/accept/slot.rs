@@ -53,6 +53,7 @@ pub(crate) struct Slot {
     id: u64,
     /// Whether it has arrived during a flood from another source, and reads before that.
     has_priority: bool,
+    /// Counts the connection's fixed memory until the slot is dropped.
     _state: Permit,
     buffers: Option<Permit>,
     received_bytes: usize,
@@ -129,6 +130,8 @@ impl Slot {
         if self.caller.is_budgeted() {
             self.received_bytes += received.bytes;
             self.frames_max = self.frames_max.max(received.frames);
+            // Spend tokio's cooperative budget in proportion to the bytes, so that the task yields
+            // after `TURN_BYTES_MAX`.
             for _ in 0..received.bytes * TURN_OPERATIONS / TURN_BYTES_MAX {
                 let Poll::Ready(turn) = coop::poll_proceed(context) else { break };
                 turn.made_progress();

@@ -15,6 +15,9 @@ use quorate_proto::command::v1::PasswordHash;
 const PREFIX: &str = "ql_";
 
 /// The bytes of a token: its user, its expiry and the key, and then the signature of these.
+const USER_OFFSET: usize = 0;
+const EXPIRY_OFFSET: usize = 8;
+const KEY_OFFSET: usize = 16;
 const SIGNED_BYTES: usize = 48;
 const TOKEN_BYTES: usize = SIGNED_BYTES + 32;
 
@@ -113,13 +116,13 @@ impl LoginToken {
     /// The user that it names.
     #[must_use]
     pub fn user_id(&self) -> u64 {
-        self.number(0)
+        self.number(USER_OFFSET)
     }
 
     /// The expiry that it names.
     #[must_use]
     pub fn expires_ms(&self) -> u64 {
-        self.number(8)
+        self.number(EXPIRY_OFFSET)
     }
 
     /// Whether a login with this password has issued it. It may have expired.
@@ -127,7 +130,7 @@ impl LoginToken {
     pub fn is_of(&self, hash: &PasswordHash) -> bool {
         let (signed, signature) = self.0.split_at(SIGNED_BYTES);
         hmac::verify(&signing_key(hash), signed, signature).is_ok()
-            && token_sha256(&signed[16..]) == hash.sha256[..]
+            && token_sha256(&signed[KEY_OFFSET..]) == hash.sha256[..]
     }
 
     fn number(&self, start: usize) -> u64 {

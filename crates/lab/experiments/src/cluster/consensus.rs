@@ -13,7 +13,7 @@ use quorate_types::{Duration, Instant, LogIndex, NodeId};
 /// What follows from an input.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
-    /// Only those whose writes are durable.
+    /// The messages that may be sent, because the writes that they depend on are durable.
     pub(crate) messages: Vec<(NodeId, Message)>,
     pub(crate) proposals: Vec<(Ticket, ProposeOutcome)>,
     /// The core counts these as applied, so apply them before answering a read.
@@ -49,8 +49,10 @@ impl Consensus {
         let restored =
             Restored { hard: log.hard, entries: log.entries, membership, ..Restored::default() };
         let raft = Raft::new(config, restored, now);
-        let (unsynced, syncing, held) = Default::default();
-        Ok((Self { raft, wal, unsynced, syncing, durable, held }, last))
+        Ok((
+            Self { raft, wal, unsynced: Vec::new(), syncing: None, durable, held: Vec::new() },
+            last,
+        ))
     }
 
     /// Whether a timer or the end of a sync is due.
@@ -64,6 +66,7 @@ impl Consensus {
         let mut committed = Vec::new();
         self.finish_sync(now, &mut ready);
         self.raft.step(now, input, &mut ready);
+        // A sync that takes no time may commit entries and cause more writes within this step.
         loop {
             while let Some(apply) = ready.apply.take() {
                 committed.extend(apply.entries);
@@ -108,8 +111,8 @@ impl Consensus {
     fn write(&mut self, count: usize) {
         for append in self.unsynced.drain(..count) {
             self.wal.append(&append).expect("the disk is in memory");
-            self.durable =
-                (self.durable.0.max(append.hard_mark), self.durable.1.max(append.log_mark));
+            let (hard, log) = self.durable;
+            self.durable = (hard.max(append.hard_mark), log.max(append.log_mark));
         }
         self.wal.sync().expect("the disk is in memory");
     }

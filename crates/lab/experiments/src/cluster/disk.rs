@@ -32,8 +32,8 @@ impl Disk {
         self.flushed = Some(self.image());
     }
 
-    /// Ends the writer and empties the disk's cache. With a `torn` sector, the rest of the current
-    /// write reaches the disk.
+    /// Ends the writer and discards the disk's cache. With `torn`, the current write reaches the
+    /// disk except for that sector, counted from 1 among the changed sectors of each file.
     pub(crate) fn cut_power(&mut self, writer: Option<Consensus>, torn: Option<u64>) {
         let mut image = self.flushed.clone().unwrap_or_else(|| self.image());
         if let Some(writer) = writer

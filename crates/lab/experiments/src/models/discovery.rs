@@ -77,6 +77,7 @@ impl Discovery {
             for Instance { id, name, paused, since, served, .. } in &instances {
                 let role = if *paused { "paused" } else { "running" };
                 scene.card(*id, name, role, &[("calls served", served)]);
+                // The list is wrong if it has a paused instance, or lacks a running one.
                 if listed.contains(name) == *paused && now - since > self.wrong_ms_max {
                     let found = list(&listed);
                     let ms = now - since;

@@ -39,8 +39,12 @@ pub(super) struct Service {
 
 impl Service {
     pub(super) fn new() -> Self {
-        let (sessions, answers) = Default::default();
-        Self { machine: empty_machine(), log: Vec::new(), sessions, answers }
+        Self {
+            machine: empty_machine(),
+            log: Vec::new(),
+            sessions: BTreeMap::new(),
+            answers: BTreeMap::new(),
+        }
     }
 
     /// Applies a command. Returns the number under which its answer appears, now or later.
@@ -77,7 +81,9 @@ impl Service {
 
     /// Restarts the TTL of a session; `false` if it has ended.
     pub(super) fn renew(&mut self, now: u64, session: u64) -> bool {
-        self.sessions.get_mut(&session).map(|session| session.renewed = now).is_some()
+        let Some(session) = self.sessions.get_mut(&session) else { return false };
+        session.renewed = now;
+        true
     }
 
     /// Ends a session whose TTL has passed, and returns it.

@@ -98,8 +98,23 @@ impl Subscriber {
             scene.now += 1;
         }
         scene.step(format!("The buffer is empty. The subscriber has {} events.", received.len()));
+        scene.conclude(
+            "complete-in-bounded-memory",
+            self.evaluate(&appends, &received, excess, peak),
+        )
+    }
+
+    /// Checks the memory, and then the received versions. `excess` is the append that first took the
+    /// buffer over its limit, and `peak` the buffer's largest size in KiB.
+    fn evaluate(
+        &self,
+        appends: &[u64],
+        received: &[u64],
+        excess: Option<u64>,
+        peak: u64,
+    ) -> Finding {
         let missing = (0..appends.len()).find(|&at| received.get(at) != Some(&(at as u64 + 1)));
-        let finding = if let Some(op) = excess {
+        if let Some(op) = excess {
             let limit = self.memory_kib_max;
             Finding::Broken(
                 vec![op],
@@ -111,8 +126,7 @@ impl Subscriber {
             Finding::Held(format!(
                 "all events arrived in order, through at most {peak} KiB of buffer"
             ))
-        };
-        scene.conclude("complete-in-bounded-memory", finding)
+        }
     }
 
     /// Offers the events after version `sent` to the buffer. Returns the last one that is dealt with.

@@ -40,6 +40,12 @@ struct Sale {
     amount: u64,
 }
 
+/// A sale that was dropped because its window was closed.
+struct LateSale {
+    window_start: u64,
+    op: u64,
+}
+
 /// Totals by the start of their windows.
 type Totals = BTreeMap<u64, u64>;
 
@@ -77,7 +83,7 @@ impl Windows {
             let arrival =
                 format!("A sale of {amount} from {at_ms} ms arrives at watermark {watermark}");
             if operator.event(Record::new((), at_ms as i64, amount), &mut out).is_err() {
-                late.push((start, op));
+                late.push(LateSale { window_start: start, op });
                 scene.step(format!("{arrival}. Its window is closed, and it is dropped."));
             } else if at_ms < watermark + self.watermark_delay_ms && watermark > 0 {
                 scene.step(format!("{arrival}. It is out of order, but its window still exists."));
@@ -98,20 +104,26 @@ impl Windows {
         scene.step("The input ends, which closes all windows.");
         operator.advance(END, &mut out);
         publish(&mut scene, &mut out, &mut report);
-        let mut broken = None;
-        for (start, total) in &sold {
-            let found = report.get(start).unwrap_or(&0);
-            let request = format!("read the window from {start} ms");
-            let mut ops = vec![scene.done("the report", &request, &found.to_string())];
-            if found != total {
-                ops.extend(late.iter().filter(|(of, _)| of == start).map(|(_, op)| op));
-                let why = format!("returned {found}, but the shops sold for {total}");
-                broken.get_or_insert(Finding::Broken(ops, why));
-            }
-        }
-        let held = Finding::Held(format!("all {} totals equal what the shops sold", sold.len()));
-        scene.conclude("every-sale-is-counted", broken.unwrap_or(held))
+        let finding = evaluate(&mut scene, &sold, &report, &late);
+        scene.conclude("every-sale-is-counted", finding)
     }
+}
+
+/// Compares the reported total of each window with what was sold in it.
+fn evaluate(scene: &mut Recorder, sold: &Totals, report: &Totals, late: &[LateSale]) -> Finding {
+    let mut broken = None;
+    for (start, total) in sold {
+        let found = report.get(start).unwrap_or(&0);
+        let request = format!("read the window from {start} ms");
+        let mut ops = vec![scene.done("the report", &request, &found.to_string())];
+        if found != total {
+            ops.extend(late.iter().filter(|sale| sale.window_start == *start).map(|sale| sale.op));
+            let why = format!("returned {found}, but the shops sold for {total}");
+            broken.get_or_insert(Finding::Broken(ops, why));
+        }
+    }
+    let held = Finding::Held(format!("all {} totals equal what the shops sold", sold.len()));
+    broken.unwrap_or(held)
 }
 
 fn publish(scene: &mut Recorder, out: &mut Vec<Change<Windowed<(), u64>>>, report: &mut Totals) {

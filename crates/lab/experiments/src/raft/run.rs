@@ -104,6 +104,7 @@ impl<'a> Run<'a> {
         for (to, message) in out.messages {
             let to = to.value();
             let packet = Packet { from: id, to, body: message };
+            // On a cut link, `arrive` records the loss at once.
             if self.cut.contains(&(id, to)) {
                 self.arrive(packet);
             } else {
@@ -155,6 +156,7 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Records a member's card if it has changed. An unchanged log is left out.
     fn show(&mut self, mut card: Node) {
         let before = self.cards.insert(card.id, card.clone()).unwrap_or_default();
         if card != before {

@@ -78,6 +78,7 @@ impl Run<'_> {
                 let Some(member) = self.cluster.members.get_mut(&id) else { return };
                 member.paused.get_or_insert_default();
                 self.scene.fault("pause", &[id], &[], format!("n{id} is paused"));
+                // The tick only waits in the queue, but giving it redraws the card as paused.
                 self.give(id, Input::Tick);
             }
             Action::Resume(id) => self.resume(id),

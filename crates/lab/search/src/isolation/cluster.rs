@@ -20,6 +20,9 @@ use quorate_proto::{
 use quorate_state_machine::{COMMAND_VERSION, FEATURE_LEVEL};
 use quorate_types::Duration;
 
+/// The number of the administrator's token. Those of the tenants follow it.
+const ADMIN_TOKEN: u8 = 100;
+
 /// Timers that are due within this time are steps of background work.
 const WORK_PAUSE_MAX: Duration = Duration::from_millis(100);
 const WORK_STEPS_MAX: usize = 300;
@@ -51,8 +54,11 @@ impl Cluster {
         self.require(None, FoundCluster { cluster_id, members, state_format: FEATURE_LEVEL })?;
         let secret = |number| Some(Secret { sha256: token_hash(number).into(), scram: None });
         let mode = Mode::Enforce.into();
-        self.require(None, InitRequest { secret: secret(100), mode, ..Default::default() })?;
-        let mut actors = [self.member.view().rights_of_token(&token_hash(100))?.actor(); 4];
+        self.require(
+            None,
+            InitRequest { secret: secret(ADMIN_TOKEN), mode, ..Default::default() },
+        )?;
+        let mut actors = [self.member.view().rights_of_token(&token_hash(ADMIN_TOKEN))?.actor(); 4];
         let admin = Some(actors[0]);
         for (number, tenant) in (1..).zip([VICTIM].into_iter().chain(HOSTILE)) {
             let name = tenant.to_owned();
@@ -64,9 +70,9 @@ impl Cluster {
             let roles = vec![format!("{tenant}/admin")];
             let name = user.clone();
             self.require(admin, CreateUserRequest { name, roles, ..Default::default() })?;
-            let secret = secret(100 + number);
+            let secret = secret(ADMIN_TOKEN + number);
             self.require(admin, CreateTokenRequest { user, secret, ..Default::default() })?;
-            let rights = self.member.view().rights_of_token(&token_hash(100 + number))?;
+            let rights = self.member.view().rights_of_token(&token_hash(ADMIN_TOKEN + number))?;
             actors[usize::from(number)] = rights.actor();
         }
         Ok(actors)

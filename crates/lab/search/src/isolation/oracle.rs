@@ -76,8 +76,8 @@ fn global_groups(member: &Member) -> Result<Vec<String>, Error> {
     Ok(all.filter(|group| group.stream.is_empty()).map(|group| group.name).collect())
 }
 
-/// The hostile tenants have stored nothing before their attack. So each row of that time is another's,
-/// unless it is shared, and must stay as it would have.
+/// Checks that the attack has changed no row of others. The hostile tenants have stored nothing
+/// before it, so each row of that time that is not shared must be as it is without the attack.
 fn compare_rows(
     before: &State,
     spared: &State,
@@ -110,8 +110,8 @@ fn compare_rows(
     if first_of_table.is_empty() { Ok(()) } else { Err(first_of_table.into_values().collect()) }
 }
 
-/// The outcome of a step on a copy of the state; it is empty if the caller waits. That of a query's
-/// commit shows nothing, so it comes with the status of the victims' queries.
+/// The outcome of a step on a copy of the state; empty if the caller waits. The outcome of a
+/// query's commit shows nothing, so the status of the victims' queries is returned with it.
 fn outcome_on(member: &Member, step: &Step) -> Result<(Outcome, Vec<QueryStatus>), Error> {
     let mut member = member.fork()?;
     let mut queries = Vec::new();

@@ -94,6 +94,7 @@ impl Facts {
     pub(super) fn with(&self, role: &str, rng: &mut Rng) -> Option<&Arc<Fact>> {
         let newest = self.0.get(role)?;
         let count = newest.len() as u64;
+        // The lower of two draws favours newer facts.
         newest.get(rng.below(count).min(rng.below(count)) as usize)
     }
 

@@ -25,9 +25,12 @@ enum Node {
     Border,
 }
 
+/// Marks a missing node or entry. Removing or restoring it does nothing.
 const NONE: u32 = u32::MAX;
 
 impl Links {
+    /// The calls and returns of the entries that must take effect. `returned` has the line of each
+    /// return, or `usize::MAX` to leave the entry out.
     pub(super) fn required<O>(entries: &[Entry<O>], returned: &[usize]) -> Self {
         let mut events = Vec::new();
         for ((at, entry), returned) in (0_u32..).zip(entries).zip(returned) {
@@ -39,6 +42,7 @@ impl Links {
         Self::new(entries.len(), events)
     }
 
+    /// The calls of the entries that may take effect. They have no returns.
     pub(super) fn optional<O>(entries: &[Entry<O>], optional: impl Iterator<Item = usize>) -> Self {
         let call = |at: usize| {
             let node = Node::Call(u32::try_from(at).expect("a history is smaller"));
@@ -101,6 +105,7 @@ impl Links {
         self.returns.first()
     }
 
+    /// Removes the call and the return of an entry.
     pub(super) fn lift(&mut self, entry: usize) {
         self.chain.remove(self.call_of[entry]);
         self.chain.remove(self.return_of[entry]);

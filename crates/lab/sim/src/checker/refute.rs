@@ -13,12 +13,13 @@ use crate::checker::model::{Entry, Model};
 /// The observations of one value of one key.
 #[derive(Clone, Copy, Debug)]
 struct Zone {
+    /// The key, as [`Model::place`] numbers it.
     place: u32,
     writers: u32,
     observed: bool,
-    /// The first call of an operation that wrote it.
+    /// The line of the first call that wrote the value; `usize::MAX` if none did.
     written_from: usize,
-    /// The first return of an operation that wrote or saw it.
+    /// The first return of an operation that wrote or saw the value; `usize::MAX` if none returned.
     first_return: usize,
     /// The last call of such an operation.
     last_call: usize,
@@ -27,6 +28,7 @@ struct Zone {
 /// Whether the operations that returned up to a line contradict each other.
 pub(super) fn refute<M: Model>(model: &M, entries: &[Entry<M::Op>], line: usize) -> bool {
     let zones = zones(model, entries, line);
+    // A value cannot be seen before any write of it has begun.
     if zones.iter().any(|zone| zone.observed && zone.first_return < zone.written_from) {
         return true;
     }
@@ -44,8 +46,8 @@ fn zones<M: Model>(model: &M, entries: &[Entry<M::Op>], line: usize) -> Vec<Zone
     for entry in entries.iter().filter(|entry| entry.called <= line) {
         needs.clear();
         makes.clear();
-        let must = entry.returned <= line;
-        if must {
+        let has_returned = entry.returned <= line;
+        if has_returned {
             model.needs(&entry.op, &mut needs);
         }
         model.makes(&entry.op, &mut makes);
@@ -66,7 +68,7 @@ fn zones<M: Model>(model: &M, entries: &[Entry<M::Op>], line: usize) -> Vec<Zone
             } else {
                 zone.observed = true;
             }
-            if must {
+            if has_returned {
                 zone.first_return = zone.first_return.min(entry.returned);
                 zone.last_call = zone.last_call.max(entry.called);
             }

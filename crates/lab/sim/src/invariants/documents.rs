@@ -9,6 +9,11 @@ use crate::invariants::Broken;
 use quorate_proto::config::v1::Document;
 use quorate_state_machine::{Applied, ChangeKind, Keyspace, View, catch_refusal};
 
+/// How many versions of a document the state machine keeps.
+const VERSIONS_KEPT: u64 = 100;
+/// The version with which a read asks for the newest one.
+const NEWEST: u64 = 0;
+
 /// Checks the documents that a run of entries has changed.
 pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Broken> {
     let readable = "memory is readable";
@@ -23,20 +28,21 @@ pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Brok
         };
         let history =
             catch_refusal(view.document_history(&name)).expect(readable).unwrap_or_default();
-        let newest = get(0);
+        let newest = get(NEWEST);
         let oldest = history.last().map_or(0, |kept| kept.revision);
         let versions = (1..=newest.version).rev().take(history.len().max(1));
-        let mut whole = history.iter().map(|kept| kept.version).eq(versions);
+        let mut is_complete = history.iter().map(|kept| kept.version).eq(versions);
         if change.kind == ChangeKind::Put && newest == new {
             // The row counts the versions since the last deletion.
-            whole &= history.len() as u64 == change.kv.version.min(100);
+            is_complete &= history.len() as u64 == change.kv.version.min(VERSIONS_KEPT);
         }
         // A later entry of the run may have deleted the document.
         if change.kind == ChangeKind::Put && (1..=new.revision).contains(&oldest) {
-            whole &= get(new.version) == new;
-            whole &= new.restored_version == 0 || get(new.restored_version).content == new.content;
+            is_complete &= get(new.version) == new;
+            is_complete &=
+                new.restored_version == 0 || get(new.restored_version).content == new.content;
         }
-        if !whole {
+        if !is_complete {
             return Err(Broken::new(
                 "config-history",
                 format!("the history of {name} does not match {new:?}"),

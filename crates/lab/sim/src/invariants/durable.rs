@@ -84,6 +84,7 @@ impl DurableLog {
         self.start = restored.purged_index;
         let entries = restored.entries.iter().map(|entry| (entry.index, entry.term));
         self.entries = entries.filter(|(index, _)| *index > restored.purged_index).collect();
+        // Older entries were not loaded, so they are derived from the first index of each term.
         let mut end = restored.entries.first().map_or(0, |entry| entry.index.value());
         for &(first, term) in restored.stored.terms.iter().rev() {
             self.entries.extend((first.value()..end).map(|index| (LogIndex::new(index), term)));

@@ -19,35 +19,51 @@ impl Checks {
             let first = append.entries.first();
             let mut before = first.and_then(|first| {
                 let previous = first.index.previous();
-                term_before(appends, at, previous).unwrap_or_else(|| raft.term_at(previous))
+                match term_before(appends, at, previous) {
+                    PreviousTerm::Written(term) => Some(term),
+                    PreviousTerm::Overwritten => None,
+                    PreviousTerm::InLog => raft.term_at(previous),
+                }
             });
             for entry in &append.entries {
-                let held = (before, content(entry));
+                let previous = before;
+                let hash = content(entry);
                 before = Some(entry.term);
-                let known = self.seen.entry((entry.index, entry.term)).or_insert(held);
-                let other_before = matches!((known.0, held.0), (Some(a), Some(b)) if a != b);
-                if other_before || known.1 != held.1 {
+                let (known_previous, known_hash) =
+                    self.seen.entry((entry.index, entry.term)).or_insert((previous, hash));
+                let other_before =
+                    matches!((*known_previous, previous), (Some(a), Some(b)) if a != b);
+                if other_before || *known_hash != hash {
                     let message = format!(
                         "n{} has {:?} of {:?} after {:?}, another node after {:?}, or with other content",
                         node + 1,
                         entry.index,
                         entry.term,
-                        held.0,
-                        known.0
+                        previous,
+                        known_previous
                     );
                     return Err(Broken::new("log-matching", message));
                 }
-                known.0 = known.0.or(held.0);
+                *known_previous = known_previous.or(previous);
             }
         }
         Ok(())
     }
 }
 
-/// The term at an index when the append at `at` was made; `Some(None)` if later appends have
-/// overwritten it, `None` if the appends of this turn did not change it, so that the log still has
-/// it.
-fn term_before(appends: &[&Append], at: usize, index: LogIndex) -> Option<Option<Term>> {
+/// What the appends of one turn show about the term of the entry before one of them.
+#[derive(Debug, PartialEq)]
+enum PreviousTerm {
+    /// This turn wrote the entry, or reset the log to it.
+    Written(Term),
+    /// A later append has overwritten the entry, so its term is unknown.
+    Overwritten,
+    /// This turn did not change the entry, so the log still has it.
+    InLog,
+}
+
+/// The term at an index when the append at `at` was made.
+fn term_before(appends: &[&Append], at: usize, index: LogIndex) -> PreviousTerm {
     let (earlier, later) = appends.split_at(at);
     let start = |append: &Append| append.reset_to.filter(|start| start.index == index);
     let own = start(later[0]).map(|start| start.term);
@@ -61,8 +77,9 @@ fn term_before(appends: &[&Append], at: usize, index: LogIndex) -> Option<Option
         append.reset_to.is_some() || append.truncate_from.is_some_and(|from| from <= index)
     };
     match term {
-        Some(term) => Some(Some(term)),
-        None => later[1..].iter().any(replaces).then_some(None),
+        Some(term) => PreviousTerm::Written(term),
+        None if later[1..].iter().any(replaces) => PreviousTerm::Overwritten,
+        None => PreviousTerm::InLog,
     }
 }
 
@@ -89,10 +106,10 @@ mod tests {
         }
     }
 
-    fn before(appends: &[Append], at: usize) -> Option<Option<u64>> {
+    fn before(appends: &[Append], at: usize) -> PreviousTerm {
         let appends: Vec<&Append> = appends.iter().collect();
         let previous = appends[at].entries[0].index.previous();
-        term_before(&appends, at, previous).map(|term| term.map(Term::value))
+        term_before(&appends, at, previous)
     }
 
     #[test]
@@ -105,11 +122,19 @@ mod tests {
             append(Some(6), &[(6, 5), (7, 5), (8, 5)]),
             append(None, &[(9, 5)]),
         ];
-        assert_eq!(before(&appends, 0), None, "nothing in this turn touched entry 4");
-        assert_eq!(before(&appends, 1), Some(Some(3)), "not the 5 that came later");
-        assert_eq!(before(&appends, 2), Some(Some(3)));
-        assert_eq!(before(&appends, 3), Some(Some(5)));
+        assert_eq!(
+            before(&appends, 0),
+            PreviousTerm::InLog,
+            "nothing in this turn touched entry 4"
+        );
+        assert_eq!(
+            before(&appends, 1),
+            PreviousTerm::Written(Term::new(3)),
+            "not the 5 that came later"
+        );
+        assert_eq!(before(&appends, 2), PreviousTerm::Written(Term::new(3)));
+        assert_eq!(before(&appends, 3), PreviousTerm::Written(Term::new(5)));
         let hidden = [append(None, &[(7, 3)]), append(Some(6), &[(6, 5), (7, 5)])];
-        assert_eq!(before(&hidden, 0), Some(None), "its log has another 6 by now");
+        assert_eq!(before(&hidden, 0), PreviousTerm::Overwritten, "its log has another 6 by now");
     }
 }

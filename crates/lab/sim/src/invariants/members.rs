@@ -31,6 +31,7 @@ impl Checks {
     ) -> Result<(), Broken> {
         let old = self.membership_at(index);
         let highest = old.members().union(&new.members()).last().map_or(0, |node| node.value());
+        // `side` is one side of a partition as a bit set, in which bit 0 is node 1.
         let wins = |membership, side: u64| {
             let inside = |node: NodeId| Some(side >> (node.value() - 1) & 1 == 1);
             quorum::vote_result(membership, inside) == VoteResult::Won
@@ -43,6 +44,7 @@ impl Checks {
         Ok(())
     }
 
+    /// Checks that a node uses the membership that the log has at its applied index.
     pub(super) fn goes_by_the_log(&self, id: NodeId, status: &Status) -> Result<(), Broken> {
         let logged = self.membership_at(status.applied);
         if status.applied.is_zero() || status.membership == *logged {

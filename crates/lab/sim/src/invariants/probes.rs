@@ -12,6 +12,9 @@ use quorate_raft::Entry;
 use quorate_state_machine::{Applied, ChangeKind, Head, Keyspace, View, decode_instance};
 use quorate_types::{Duration, LogTime};
 
+/// The registration id of a request that applies to any registration.
+const ANY_REGISTRATION: u64 = 0;
+
 /// The instance of the workload.
 #[derive(Debug)]
 pub(crate) struct Probed {
@@ -29,8 +32,12 @@ struct Status {
     removal: Option<LogTime>,
 }
 
-/// The status after a change; `None` if the instance is removed.
-type After = Option<Status>;
+/// What a command must do to the instance.
+enum Effect {
+    Unchanged,
+    Changed(Status),
+    Removed,
+}
 
 impl Status {
     fn of(instance: &Instance) -> Self {
@@ -90,8 +97,11 @@ impl Probed {
             now = now.max(entry.time);
             let Some(op) = command_of(entry).op else { continue };
             self.follow_operator(&op);
-            let Some(expected) = self.after(&op, now) else { continue };
-            let expected = expected.map(|status| status.timed(now));
+            let expected = match self.effect_of(&op, now) {
+                Effect::Unchanged => continue,
+                Effect::Changed(status) => Some(status.timed(now)),
+                Effect::Removed => None,
+            };
             let Some(change) = changes.next() else {
                 return broken(format!("{op:?} changed nothing"));
             };
@@ -111,10 +121,12 @@ impl Probed {
         })
     }
 
+    /// Tracks whether an operator holds the instance in maintenance. A request that names no
+    /// registration counts as an operator's.
     fn follow_operator(&mut self, op: &Op) {
         if let Op::SetInstanceState(set) = op
             && set.service == Self::SERVICE
-            && (set.registration_id == 0
+            && (set.registration_id == ANY_REGISTRATION
                 || set.operator && set.registration_id == self.registration_id())
         {
             match set.state() {
@@ -125,44 +137,49 @@ impl Probed {
         }
     }
 
-    /// The status after a command; `None` if it must not change the instance.
-    fn after(&self, op: &Op, now: LogTime) -> Option<After> {
+    /// Predicts the effect of a command on the instance.
+    fn effect_of(&self, op: &Op, now: LogTime) -> Effect {
         let named = match op {
             Op::Deregister(gone) => gone.registration_id,
             Op::SetInstanceState(set) => set.registration_id,
             Op::SetInstanceHealth(set) => set.registration_id,
-            _ => 0,
+            _ => ANY_REGISTRATION,
         };
-        if ![0, self.registration_id()].contains(&named) {
-            return None;
+        if named != ANY_REGISTRATION && named != self.registration_id() {
+            return Effect::Unchanged;
         }
         let state = |wanted| if self.is_held { InstanceState::Maintenance } else { wanted };
-        Some(match (op, &self.instance) {
+        match (op, &self.instance) {
             (Op::Register(new), old) if new.service == Self::SERVICE => {
                 let health = match old {
                     _ if new.probe.is_none() => Health::Passing,
                     Some(old) if old.probe.is_some() => old.checked_health(),
                     _ => Health::Critical,
                 };
-                Some(Status { state: state(InstanceState::Serving), health, removal: None })
+                Effect::Changed(Status {
+                    state: state(InstanceState::Serving),
+                    health,
+                    removal: None,
+                })
             }
-            (Op::Deregister(gone), Some(_)) if gone.service == Self::SERVICE => None,
+            (Op::Deregister(gone), Some(_)) if gone.service == Self::SERVICE => Effect::Removed,
             (Op::SetInstanceState(set), Some(old)) if state(set.state()) != old.state() => {
-                Some(Status { state: state(set.state()), ..Status::of(old) })
+                Effect::Changed(Status { state: state(set.state()), ..Status::of(old) })
             }
             (Op::SetInstanceHealth(set), Some(old))
                 if old.probe.is_none() && set.health != old.checked_health =>
             {
-                Some(Status { health: set.health(), ..Status::of(old) })
+                Effect::Changed(Status { health: set.health(), ..Status::of(old) })
             }
             (Op::ReportProbe(report), Some(old)) if report.revision == old.revision => {
                 let status = Status::of(old);
                 if report.remove {
-                    return status.removal.filter(|at| *at <= now).map(|_| None);
+                    let is_due = status.removal.is_some_and(|at| at <= now);
+                    return if is_due { Effect::Removed } else { Effect::Unchanged };
                 }
-                Some(Status { health: report.health(), ..status })
+                Effect::Changed(Status { health: report.health(), ..status })
             }
-            _ => return None,
-        })
+            _ => Effect::Unchanged,
+        }
     }
 }

@@ -48,6 +48,16 @@ pub(crate) fn check_revisions(
     retained: u64,
 ) -> Result<(), Broken> {
     let head = &applied.head;
+    check_dense(before, applied)?;
+    applied.deletions.iter().try_for_each(|(at, range)| check_deletion(view, head, *at, range))?;
+    check_compaction(before, head, retained)?;
+    check_past_read(applied, view)
+}
+
+/// Checks that each counter has advanced by exactly the revisions of its own changes.
+fn check_dense(before: &Head, applied: &Applied) -> Result<(), Broken> {
+    let head = &applied.head;
+    // `Locks` stands for all keyspaces that share the coordination counter.
     for part in [Keyspace::User, Keyspace::Locks] {
         let own = applied
             .changes
@@ -73,7 +83,11 @@ pub(crate) fn check_revisions(
             return Err(Broken::new("revisions-dense", message));
         }
     }
-    applied.deletions.iter().try_for_each(|(at, range)| check_deletion(view, head, *at, range))?;
+    Ok(())
+}
+
+/// Checks that a compaction of keys does not shorten the history of coordination.
+fn check_compaction(before: &Head, head: &Head, retained: u64) -> Result<(), Broken> {
     // Simulated clients compact only keys.
     let kept = head.revision.value() - head.compact_revision.value();
     let is_compacted = head.compact_revision != before.compact_revision;
@@ -81,6 +95,12 @@ pub(crate) fn check_revisions(
         let message = format!("only {kept} coordination revisions are kept");
         return Err(Broken::new("compaction-separate", message));
     }
+    Ok(())
+}
+
+/// Reads the last changed key just before its change, which must return the replaced version.
+fn check_past_read(applied: &Applied, view: &View) -> Result<(), Broken> {
+    let head = &applied.head;
     let last = applied.changes.iter().rfind(|change| change.keyspace == Keyspace::User);
     let Some(change) = last else { return Ok(()) };
     let key = &change.kv.key;
@@ -92,6 +112,7 @@ pub(crate) fn check_revisions(
         let request = RangeRequest { key: key.clone(), revision, keys_only, ..Default::default() };
         catch_refusal(view.range(&request)).expect("the store is in memory")
     };
+    // A key that does not own exactly its buffer is a slice, and keeps a whole row allocated.
     let is_slice =
         |kv: KeyValue| !kv.key.try_into_mut().is_ok_and(|key| key.capacity() == key.len());
     if read(true).is_ok_and(|page| page.kvs.into_iter().any(is_slice)) {

@@ -13,6 +13,7 @@ const ROUNDS: u64 = 15;
 
 /// The intents of additional clients, which all use one lock.
 pub(super) fn draw(others: &[Planned], settings: &Settings, rng: &mut Rng) -> Vec<Planned> {
+    // Only a semaphore has permits. A lock that has none and is not shared is an election.
     let (lock, shared, permits) = match rng.below(3) {
         0 => ("semaphore", false, 2),
         1 => ("election/e", false, 0),

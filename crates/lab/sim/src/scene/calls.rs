@@ -62,6 +62,13 @@ pub(crate) fn calls(history: &History, culprit: Option<u64>, end_ms: f64) -> Vec
         }
     }
     events.extend(notes.drain(notes.len().saturating_sub(NOTES_MAX)..));
+    events.extend(charts(latencies, width));
+    events
+}
+
+/// The points of both charts, from the latencies in each interval of `width` milliseconds.
+fn charts(latencies: Vec<Vec<f64>>, width: f64) -> Vec<Event> {
+    let mut events = Vec::new();
     for (mut spans, point) in latencies.into_iter().zip(1..) {
         let t = (width * f64::from(point)).floor();
         events.push(sample(t, "Throughput", "ops/s", &[("ok", spans.len() as f64 * 1e3 / width)]));

@@ -26,8 +26,8 @@ pub(crate) struct Film {
 /// Events of one frame with the same subject are merged.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
-    Role(u64, String),
-    Link(u64, u64, String, bool),
+    Role { node: u64, role: String },
+    Link { from: u64, to: u64, kind: String, lost: bool },
 }
 
 impl Film {
@@ -65,16 +65,20 @@ impl Film {
         let first = self.events.first().map_or(0.0, |event| event.t);
         for event in self.events.drain(..).rev() {
             let subject = match &event.what {
-                What::Node(node) => Subject::Role(node.id, node.role.clone()),
-                What::Message(message) => {
-                    Subject::Link(message.from, message.to, message.kind.clone(), message.lost)
-                }
+                What::Node(node) => Subject::Role { node: node.id, role: node.role.clone() },
+                What::Message(message) => Subject::Link {
+                    from: message.from,
+                    to: message.to,
+                    kind: message.kind.clone(),
+                    lost: message.lost,
+                },
                 _ => {
                     faults += 1;
                     kept.extend((faults <= FAULTS_MAX).then_some(event));
                     continue;
                 }
             };
+            // Rounding up gives the first moment a frame of its own.
             let frame = ((event.t - first) / self.frame_ms.max(1.0)).ceil() as u64;
             match places.entry((frame, subject)) {
                 Entry::Vacant(place) => {

@@ -22,22 +22,80 @@ pub const RENEWED_TTL_MS: u64 = 1_000;
 /// The prefix of keys that are bound to sessions, used by no other keys.
 const BOUND_PREFIX: &str = "bound-";
 
+/// Added to a known fencing token, this gives one that was never granted.
+const TOKEN_WRONG_OFFSET: u64 = 1_000_000;
+/// About one in this many settlements asks for another delivery.
+const SETTLEMENTS_PER_RETRY: u64 = 4;
+/// About one in this many changes of a transaction deletes its key.
+const CHANGES_PER_DELETION: u64 = 5;
+/// The highest version to which a document is rolled back.
+const ROLLBACK_VERSION_MAX: u64 = 5;
+
+/// The mix of changes to a document. The client's serial number selects one.
+const DOCUMENT_STEPS: [DocumentStep; 12] = [
+    DocumentStep::Delete,
+    DocumentStep::SetSchema,
+    DocumentStep::Publish,
+    DocumentStep::Rollback,
+    DocumentStep::Publish,
+    DocumentStep::Publish,
+    DocumentStep::SetSchema,
+    DocumentStep::Publish,
+    DocumentStep::Publish,
+    DocumentStep::Rollback,
+    DocumentStep::Publish,
+    DocumentStep::Publish,
+];
+
+#[derive(Clone, Copy, Debug)]
+enum DocumentStep {
+    Delete,
+    Rollback,
+    SetSchema,
+    Publish,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Grant {
+    fencing_token: u64,
+    session: u64,
+}
+
+/// The schema of a document, and the revision that set it.
+#[derive(Clone, Debug)]
+struct Schema {
+    text: String,
+    revision: u64,
+}
+
+/// The client's next step with a consumer group that it has created.
+#[derive(Clone, Debug)]
+enum GroupStep {
+    Fetch,
+    Settle {
+        /// The position and delivery id of each fetched event, as in [`Call::Settle`].
+        events: Vec<(u64, u64)>,
+    },
+}
+
 /// The state of a client.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
     id: u64,
+    /// A counter that makes values unique, and varies calls without a random generator.
     serial: u64,
+    /// The last known value of each key; `None` if the key did not exist.
     values: BTreeMap<String, Option<String>>,
     session: Option<u64>,
-    /// The token and session of the last grant of each lock.
-    grants: BTreeMap<String, (u64, u64)>,
+    /// The last grant of each lock.
+    grants: BTreeMap<String, Grant>,
     /// The last known version of each stream; for the empty name, the last position.
     versions: BTreeMap<String, u64>,
+    /// The highest revision that the client has seen.
     revision: u64,
-    /// The schema that it last set for each document, and the revision of that.
-    schemas: BTreeMap<String, (String, u64)>,
-    /// The events of each known consumer group that are not settled.
-    fetched: BTreeMap<String, Vec<(u64, u64)>>,
+    /// The schema that the client last set for each document.
+    schemas: BTreeMap<String, Schema>,
+    groups: BTreeMap<String, GroupStep>,
 }
 
 impl Client {
@@ -59,7 +117,7 @@ impl Client {
             Intent::Get { key, stale } => Call::Get { key, stale },
             Intent::Put { key } => Call::Put { key, value: self.fresh(), require_lock: None },
             Intent::PutLocked { key, lock } => {
-                let (token, _) = *self.grants.get(&lock)?;
+                let token = self.grants.get(&lock)?.fencing_token;
                 Call::Put { key, value: self.fresh(), require_lock: Some((lock, token)) }
             }
             Intent::Delete { key } => Call::Delete { key },
@@ -79,23 +137,23 @@ impl Client {
                 Call::Acquire { lock, owner: self.name(), ttl_ms, wait_ms, session }
             }
             Intent::GuardedWrite { lock } => {
-                let (fencing_token, _) = *self.grants.get(&lock)?;
+                let fencing_token = self.grants.get(&lock)?.fencing_token;
                 Call::GuardedWrite { lock, fencing_token, value: self.fresh() }
             }
             Intent::RenewLock { lock } => {
-                let (fencing_token, session) = *self.grants.get(&lock)?;
+                let Grant { fencing_token, session } = *self.grants.get(&lock)?;
                 Call::RenewLock { lock, fencing_token, session }
             }
             Intent::Release { lock } => {
-                let (fencing_token, _) = *self.grants.get(&lock)?;
+                let fencing_token = self.grants.get(&lock)?.fencing_token;
                 Call::Release { lock, fencing_token }
             }
             Intent::ReleaseWrongly { lock } => {
-                let known = self.grants.get(&lock).map_or(1, |(token, _)| *token);
-                Call::Release { lock, fencing_token: known + 1_000_000 }
+                let known = self.grants.get(&lock).map_or(1, |grant| grant.fencing_token);
+                Call::Release { lock, fencing_token: known + TOKEN_WRONG_OFFSET }
             }
             Intent::Contend { lock, step } => {
-                let fencing_token = self.grants.get(&lock).map_or(0, |(token, _)| *token);
+                let fencing_token = self.grants.get(&lock).map_or(0, |grant| grant.fencing_token);
                 Call::Contend { lock, step, fencing_token }
             }
             Intent::Describe { lock } => Call::Describe { lock },
@@ -132,32 +190,39 @@ impl Client {
             },
             Intent::Clear => Call::Clear { prefix: BOUND_PREFIX.to_owned() },
             Intent::Configure { document } => self.configure(document),
-            Intent::Consume { group } => match self.fetched.remove(&group) {
-                None => Call::CreateGroup { group },
-                Some(events) if events.is_empty() => {
-                    self.fetched.insert(group.clone(), events);
-                    Call::Fetch { group, consumer: self.name() }
-                }
-                Some(events) => {
-                    self.fetched.insert(group.clone(), Vec::new());
-                    self.serial += 1;
-                    Call::Settle { group, events, acknowledge: !self.serial.is_multiple_of(4) }
-                }
-            },
+            Intent::Consume { group } => self.consume(group),
         })
     }
 
-    /// Like a node, it validates against a schema that may be replaced before the command applies.
+    /// Creates the group, and then alternates between fetching events and settling them.
+    fn consume(&mut self, group: String) -> Call {
+        let Some(step) = self.groups.get_mut(&group) else { return Call::CreateGroup { group } };
+        match std::mem::replace(step, GroupStep::Fetch) {
+            GroupStep::Fetch => Call::Fetch { group, consumer: self.name() },
+            GroupStep::Settle { events } => {
+                self.serial += 1;
+                let acknowledge = !self.serial.is_multiple_of(SETTLEMENTS_PER_RETRY);
+                Call::Settle { group, events, acknowledge }
+            }
+        }
+    }
+
+    /// The next change to a document. Like a node, the client validates content against a schema
+    /// that may be replaced before the command applies.
     fn configure(&mut self, document: String) -> Call {
         let fresh = self.fresh();
-        match (self.serial % 12, self.schemas.get(&document).cloned()) {
-            (0, _) => Call::DeleteDocument { document },
-            (3 | 9, _) => Call::Rollback { document, version: 1 + self.serial % 5 },
-            (1 | 6, _) | (_, None) => {
+        let step = DOCUMENT_STEPS[self.serial as usize % DOCUMENT_STEPS.len()];
+        // A simulated schema is a text with which the content must start.
+        match (step, self.schemas.get(&document).cloned()) {
+            (DocumentStep::Delete, _) => Call::DeleteDocument { document },
+            (DocumentStep::Rollback, _) => {
+                Call::Rollback { document, version: 1 + self.serial % ROLLBACK_VERSION_MAX }
+            }
+            (DocumentStep::SetSchema, _) | (DocumentStep::Publish, None) => {
                 Call::Publish { document, content: fresh.clone(), schema: Some(fresh), checked: 0 }
             }
-            (_, Some((schema, checked))) => {
-                Call::Publish { document, content: schema + &fresh, schema: None, checked }
+            (DocumentStep::Publish, Some(Schema { text, revision })) => {
+                Call::Publish { document, content: text + &fresh, schema: None, checked: revision }
             }
         }
     }
@@ -171,15 +236,15 @@ impl Client {
             (Call::Get { key, .. }, Answer::Got { value, revision }) => {
                 let value = value.as_ref().map(|versioned| versioned.value.clone());
                 self.values.insert(key.clone(), value);
-                self.saw(*revision);
+                self.observe_revision(*revision);
             }
             (Call::Put { key, value, .. }, Answer::Done { revision }) => {
                 self.values.insert(key.clone(), Some(value.clone()));
-                self.saw(*revision);
+                self.observe_revision(*revision);
             }
             (Call::Delete { key }, Answer::Deleted { revision, .. }) => {
                 self.values.insert(key.clone(), None);
-                self.saw(*revision);
+                self.observe_revision(*revision);
             }
             (Call::Cas { key, value, .. }, Answer::Swapped { swapped, revision }) => {
                 if *swapped {
@@ -187,34 +252,41 @@ impl Client {
                 } else {
                     self.values.remove(key);
                 }
-                self.saw(*revision);
+                self.observe_revision(*revision);
             }
             (Call::Txn { reads, .. }, Answer::Txn { reads: read, revision, .. }) => {
                 for (key, versioned) in reads.iter().zip(read) {
                     let value = versioned.as_ref().map(|versioned| versioned.value.clone());
                     self.values.insert(key.clone(), value);
                 }
-                self.saw(*revision);
+                self.observe_revision(*revision);
             }
             (Call::OpenSession { .. }, Answer::Opened { session, revision }) => {
                 self.session = Some(*session);
-                self.saw(*revision);
+                self.observe_revision(*revision);
             }
             (
                 Call::Acquire { lock, .. } | Call::Contend { lock, .. },
                 Answer::Acquired { fencing_token, session },
             ) => {
-                self.grants.insert(lock.clone(), (*fencing_token, *session));
-                self.saw(Some(*fencing_token));
+                let grant = Grant { fencing_token: *fencing_token, session: *session };
+                self.grants.insert(lock.clone(), grant);
+                self.observe_revision(Some(*fencing_token));
             }
             (Call::Publish { document, schema: Some(schema), .. }, Answer::Done { revision }) => {
-                self.schemas.insert(document.clone(), (schema.clone(), revision.unwrap_or(0)));
+                let schema = Schema { text: schema.clone(), revision: revision.unwrap_or(0) };
+                self.schemas.insert(document.clone(), schema);
             }
             (Call::CreateGroup { group }, _) => {
-                self.fetched.insert(group.clone(), Vec::new());
+                self.groups.insert(group.clone(), GroupStep::Fetch);
             }
             (Call::Fetch { group, .. }, Answer::Fetched { events }) => {
-                self.fetched.insert(group.clone(), events.clone());
+                let step = if events.is_empty() {
+                    GroupStep::Fetch
+                } else {
+                    GroupStep::Settle { events: events.clone() }
+                };
+                self.groups.insert(group.clone(), step);
             }
             (Call::Append { stream, data, .. }, Answer::Appended { first_version, .. }) => {
                 let last = first_version + data.len() as u64 - 1;
@@ -250,14 +322,13 @@ impl Client {
         };
         let changes = keys.iter().map(|key| {
             let value = self.fresh();
-            // Sometimes a key is deleted.
-            let value = (!self.serial.is_multiple_of(5)).then_some(value);
+            let value = (!self.serial.is_multiple_of(CHANGES_PER_DELETION)).then_some(value);
             Change { key: key.clone(), value }
         });
         Some(Call::Txn { compares, changes: changes.collect(), reads: keys.to_vec() })
     }
 
-    fn saw(&mut self, revision: Option<u64>) {
+    fn observe_revision(&mut self, revision: Option<u64>) {
         self.revision = self.revision.max(revision.unwrap_or(0));
     }
 

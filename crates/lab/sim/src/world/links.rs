@@ -54,23 +54,26 @@ pub(super) struct Packet {
 /// The links.
 #[derive(Debug)]
 pub(super) struct Net {
+    /// The lowest and the highest latency without faults.
     pub(super) latency_us: (u64, u64),
     pub(super) rngs: BTreeMap<(usize, usize), Rng>,
     /// The number of active faults that cut each direction.
     pub(super) cut: BTreeMap<(usize, usize), u32>,
     pub(super) pairs: BTreeMap<(usize, usize), Pair>,
     /// The arrival time of the last packet on each lane.
-    pub(super) lanes: BTreeMap<(usize, usize, u8), Instant>,
+    pub(super) lanes: BTreeMap<(usize, usize, Lane), Instant>,
     /// When each stream can send again.
-    pub(super) held: BTreeMap<(usize, usize, u8), Instant>,
+    pub(super) held: BTreeMap<(usize, usize, Lane), Instant>,
     pub(super) forwards: BTreeMap<(usize, usize), Stream>,
     /// Random durations for which a stream is busy with a message.
     pub(super) busy_rng: Rng,
     /// The active snapshot transfers, as sender and receiver.
     pub(super) transfers: BTreeSet<(usize, usize)>,
+    /// The probability of each active fault in percent, as in `duplicate` and `reorder`.
     pub(super) loss: Vec<u64>,
     pub(super) duplicate: Vec<u64>,
     pub(super) reorder: Vec<u64>,
+    /// The longest delay that each active fault adds.
     pub(super) delay_ms: Vec<u64>,
 }
 
@@ -146,14 +149,24 @@ impl Net {
     }
 }
 
-/// The lane of a packet; the order within a lane is kept.
-pub(super) fn lane(cargo: &Cargo) -> u8 {
+/// A class of packets that keep their order on a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    Control,
+    Append,
+    Forward,
+    Answer,
+    Snapshot,
+    Repair,
+}
+
+pub(super) fn lane(cargo: &Cargo) -> Lane {
     match cargo {
-        Cargo::Message(Message::AppendRequest(_) | Message::AppendResponse(_)) => 1,
-        Cargo::Message(_) => 0,
-        Cargo::Forward(_) => 2,
-        Cargo::Answer(_) => 3,
-        Cargo::Snapshot(_) | Cargo::SnapshotDone(_) => 4,
-        Cargo::Repair(_) => 5,
+        Cargo::Message(Message::AppendRequest(_) | Message::AppendResponse(_)) => Lane::Append,
+        Cargo::Message(_) => Lane::Control,
+        Cargo::Forward(_) => Lane::Forward,
+        Cargo::Answer(_) => Lane::Answer,
+        Cargo::Snapshot(_) | Cargo::SnapshotDone(_) => Lane::Snapshot,
+        Cargo::Repair(_) => Lane::Repair,
     }
 }

@@ -32,20 +32,22 @@ impl World {
         let Some(process) = self.nodes[node].process.as_deref_mut() else { return Ok(()) };
         let since = process.leaderless_since.unwrap_or((self.now, shown));
         process.leaderless_since = process.replica.status().leader.is_none().then_some(since);
+        // The limit runs on the node's own clock, but calls carry the simulation's time.
+        let (since_real, since_shown) = since;
         process.must_refuse = process.leaderless_since.is_some()
-            && shown.since(since.1) > timeouts.max(LEADERLESS_MIN) + SLACK;
+            && shown.since(since_shown) > timeouts.max(LEADERLESS_MIN) + SLACK;
         // A call in the inbox has not reached the replica.
         if !process.must_refuse || !process.inbox.is_empty() {
             return Ok(());
         }
         for at in process.pending.values() {
             if let Some(open) = self.clients.current(*at)
-                && open.asked < since.0
+                && open.asked < since_real
             {
                 let message = format!(
                     "n{} has had no leader since {:?}, and keeps call {} open",
                     node + 1,
-                    since.0,
+                    since_real,
                     open.id
                 );
                 return Err(Broken {
@@ -97,6 +99,7 @@ impl World {
         // Whatever follows, the request has taken effect.
         open.doubtful = true;
         self.counts.count("late grants");
+        // This read only obtains a current state for `look_for_grant`, so it names no lock.
         self.ask_for(node, at, &Call::Describe { lock: String::new() });
         true
     }

@@ -132,7 +132,8 @@ pub(crate) struct World {
     pub(super) plan: Plan,
     /// Whether the plan damages files.
     pub(super) has_damage: bool,
-    /// Whether it does, or a purge has begun. Until then the messages of repairs are dropped, to save time.
+    /// Whether the plan damages files, or a purge has begun. Until then the messages of repairs are
+    /// dropped, to save time.
     pub(super) needs_repairs: bool,
     pub(super) now: Instant,
     /// The future events by their time, and at equal times in the order of scheduling.

@@ -56,11 +56,11 @@ struct Verdict {
 pub(super) struct Verdicts(BTreeMap<*const Value, BTreeMap<String, Verdict>>);
 
 /// The flag of draft 4 that makes a bound exclusive.
-fn flag(keyword: &str) -> &'static str {
+fn exclusive_flag(keyword: &str) -> Option<&'static str> {
     match keyword {
-        "minimum" => "exclusiveMinimum",
-        "maximum" => "exclusiveMaximum",
-        _ => "",
+        "minimum" => Some("exclusiveMinimum"),
+        "maximum" => Some("exclusiveMaximum"),
+        _ => None,
     }
 }
 
@@ -76,18 +76,18 @@ impl Verdicts {
         let exact_bound = Digits::of(bound);
         let [float, float_bound] = [number, bound].map(|of| of.as_f64().unwrap_or_default());
         let order = exact.compare(&exact_bound);
-        let is_exclusive = !flag(keyword).is_empty() && schema[flag(keyword)] == true;
-        let (relation, holds, seems) = match if is_exclusive { flag(keyword) } else { keyword } {
+        let set_flag = exclusive_flag(keyword).filter(|flag| schema[*flag] == true);
+        let (relation, holds, holds_as_float) = match set_flag.unwrap_or(keyword) {
             "minimum" => (">=", order.is_ge(), float >= float_bound),
             "maximum" => ("<=", order.is_le(), float <= float_bound),
             "exclusiveMinimum" => (">", order.is_gt(), float > float_bound),
             "exclusiveMaximum" => ("<", order.is_lt(), float < float_bound),
             _ => {
-                let seems = (float / float_bound).fract() == 0.0;
-                ("a multiple of", exact.is_multiple_of(&exact_bound), seems)
+                let holds_as_float = (float / float_bound).fract() == 0.0;
+                ("a multiple of", exact.is_multiple_of(&exact_bound), holds_as_float)
             }
         };
-        verdict.is_inexact |= holds != seems;
+        verdict.is_inexact |= holds != holds_as_float;
         if !holds {
             verdict.violations.insert(number.to_string(), number.clone());
             verdict.expected = format!("{relation} {bound}");
@@ -119,7 +119,9 @@ impl Verdicts {
         let verdicts = self.0.get(&std::ptr::from_ref(schema)).into_iter().flatten();
         for (keyword, verdict) in verdicts.filter(|(_, verdict)| verdict.is_inexact) {
             table.remove(keyword);
-            table.retain(|key, value| key != flag(keyword) || !value.is_boolean());
+            table.retain(|key, value| {
+                Some(key.as_str()) != exclusive_flag(keyword) || !value.is_boolean()
+            });
             let numbers: Vec<_> = verdict.violations.values().collect();
             // At the end of the list, it moves no subschema that a reference points to.
             if !numbers.is_empty()

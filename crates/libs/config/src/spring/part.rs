@@ -82,6 +82,7 @@ pub struct Part {
 impl Part {
     pub(super) fn new(properties: Properties, budget: &mut Budget) -> Result<Self, Fault> {
         let mut part = Self::default();
+        // Only names that begin with `spring`, in any case, have a meaning here.
         for property in properties.list.iter().filter(|entry| entry.name.starts_with(['s', 'S'])) {
             part.interpret(property, budget).map_err(|why| {
                 Fault::at(&property.name, format!("{why}, at line {}", property.origin.0))
@@ -131,6 +132,7 @@ impl Part {
         match relaxed.as_str() {
             "spring.config.activate.onprofile" => {
                 for condition in items() {
+                    // Evaluated only to refuse a malformed expression now.
                     matches(&condition, &[])?;
                     self.conditions.push(condition);
                 }

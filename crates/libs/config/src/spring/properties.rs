@@ -38,10 +38,12 @@ pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Properties>, 
         let sign = start.strip_prefix('\\').unwrap_or(start).chars().next();
         if !matches!(sign, Some('#' | '!')) {
             comment = None;
-            let (units, end) = entry((number, line), &mut lines)?;
+            let (units, end) = entry(number, line, &mut lines)?;
             add(&units, end, &mut part, budget)?;
         } else if comment != sign && matches!(line.trim_end_matches(BLANKS), "#---" | "!---") {
-            parts.extend(Some(mem::take(&mut part)).filter(|part| !part.is_empty()));
+            if !part.is_empty() {
+                parts.push(mem::take(&mut part));
+            }
         } else {
             comment = sign;
             // A separator that a comment follows is a comment too.
@@ -50,13 +52,16 @@ pub(super) fn parse(text: &str, budget: &mut Budget) -> Result<Vec<Properties>, 
             }
         }
     }
-    parts.extend(Some(part).filter(|part| !part.is_empty()));
+    if !part.is_empty() {
+        parts.push(part);
+    }
     Ok(parts)
 }
 
 /// The units of the entry that begins in a line, and the number of the line after it.
 fn entry<'a>(
-    (mut line, mut text): (u32, &'a str),
+    mut line: u32,
+    mut text: &'a str,
     lines: &mut impl Iterator<Item = (u32, &'a str)>,
 ) -> Result<(Vec<Unit>, u32), String> {
     let mut units = Vec::new();
@@ -72,10 +77,10 @@ fn entry<'a>(
                         || format!("\\u needs four hex digits at line {line}; write \\ as \\\\");
                     (hex(digits).ok_or_else(why)?, 6)
                 }
-                [b'\\', b't', ..] => (9, 2),
-                [b'\\', b'n', ..] => (10, 2),
-                [b'\\', b'f', ..] => (12, 2),
-                [b'\\', b'r', ..] => (13, 2),
+                [b'\\', b't', ..] => (u16::from(b'\t'), 2),
+                [b'\\', b'n', ..] => (u16::from(b'\n'), 2),
+                [b'\\', b'f', ..] => (u16::from(b'\x0c'), 2),
+                [b'\\', b'r', ..] => (u16::from(b'\r'), 2),
                 [b'\\', byte, ..] => (u16::from(*byte), 2),
                 _ => (u16::from(rest[0]), 1),
             };

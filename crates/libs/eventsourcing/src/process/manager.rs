@@ -47,15 +47,18 @@ const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After how many attempts an event is parked: after about a quarter of an hour.
 const ATTEMPTS: u32 = 20;
+/// How often a command is decided if other commands change its aggregate at the same time.
+const COMMAND_ATTEMPTS: u32 = 20;
+
 /// From this attempt on, the status reports an event that fails.
 const ATTEMPTS_REPORTED: u32 = 5;
 
 /// How long the status reports a failure: longer than the pause before the next attempt.
 const FAILED_FOR: Duration = PAUSE_MAX.saturating_mul(2);
 /// How many events are handled at the same time before more are fetched.
-const EVENTS_MANY: usize = 100;
+const EVENTS_IN_FLIGHT_MAX: usize = 100;
 /// How long other events may still take when one stops the process manager.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason of an event that has stopped a process manager begins with this.
 const STOPPED: &str = "stopped: ";
 
@@ -130,7 +133,7 @@ impl<P: Process> ProcessManager<P> {
         Self {
             group: cluster.name(P::NAME),
             timers: cluster.name(&format!("{TIMERS}{}/", P::NAME)),
-            repository: Repository::new(cluster.clone()).by(P::NAME).attempts(20),
+            repository: Repository::new(cluster.clone()).by(P::NAME).attempts(COMMAND_ATTEMPTS),
             records: Records::new(&store, "processes", P::NAME),
             status: RunStatus::default(),
             cluster,
@@ -320,6 +323,7 @@ impl<P: Process> Run<'_, P> {
             {
                 let event = cluster.strip(delivery.event.unwrap_or_default());
                 if !records.is_parked(event.position).await? {
+                    // Called for its error: a type that is still unknown stops this run.
                     self.selection.selects(&event)?;
                     let replay = SettleParkedRequest {
                         group: group.clone(),
@@ -347,7 +351,7 @@ impl<P: Process> Run<'_, P> {
         let mut fetch = Box::pin(self.fetch(&consumer));
         let error = loop {
             tokio::select! {
-                deliveries = &mut fetch, if handling.len() < EVENTS_MANY => {
+                deliveries = &mut fetch, if handling.len() < EVENTS_IN_FLIGHT_MAX => {
                     let new = deliveries?.into_iter().filter(|delivery| running.begin(delivery));
                     handling.extend(new.map(|delivery| self.handle(delivery, &running)));
                     fetch = Box::pin(self.fetch(&consumer));
@@ -359,7 +363,7 @@ impl<P: Process> Run<'_, P> {
         };
         drop(fetch);
         // Events that take longer are delivered again after their timeout.
-        let _unfinished = timeout(DRAIN, handling.count()).await;
+        let _unfinished = timeout(DRAIN_TIMEOUT, handling.count()).await;
         Err(error)
     }
 
@@ -500,6 +504,7 @@ impl<P: Process> Run<'_, P> {
         let outcomes = join_all(due).await;
         let many = outcomes.len() as u64 == TIMERS_MAX;
         let errors = outcomes.into_iter().filter_map(Result::err);
+        // An error that stops the manager takes precedence over one that is retried.
         errors.max_by_key(ProcessError::is_final).map_or(Ok(many), Err)
     }
 

@@ -54,6 +54,28 @@ pub enum Evidence {
     Surveyed,
 }
 
+impl Batch<'_> {
+    /// Whether a view at `position`, which is verified up to `verified`, lacks no event after this batch.
+    fn proves_complete(&self, position: u64, verified: u64) -> bool {
+        // Another process may have added events without a check.
+        let is_view_verified = verified >= position;
+        match self.evidence {
+            Evidence::None => false,
+            Evidence::Complete => is_view_verified,
+            Evidence::Surveyed => is_view_verified || position == self.after,
+        }
+    }
+}
+
+/// The events of a batch that the view lacks.
+struct Pending<'a> {
+    events: &'a [RecordedEvent],
+    /// The positions of events that are not applied.
+    parked: &'a [u64],
+    /// The projection may have seen the events up to this position before.
+    replayed_through: u64,
+}
+
 /// Why a batch was not saved.
 enum Failure {
     /// The projection failed on the event at this position.
@@ -66,7 +88,7 @@ enum Failure {
 
 impl Failure {
     /// The error of a batch with these events: one, or none.
-    fn of(self, events: &[RecordedEvent]) -> ProjectionError {
+    fn into_error(self, events: &[RecordedEvent]) -> ProjectionError {
         match (self, events) {
             (Self::Event(_, error), _) => error,
             (Self::Refused(_, source), [event, ..]) => failed(event, source),
@@ -91,22 +113,22 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
     /// # Errors
     /// If an event fails, or the view, or if the view lacks events before the batch.
     pub async fn apply(&self, batch: Batch<'_>) -> Result<Progress, ProjectionError> {
-        let tried = match self.save(batch, 0).await {
+        let tried_before = match self.save(batch, 0).await {
             Ok(progress) => return Ok(progress),
             Err(Failure::Event(position, _)) => position,
             Err(Failure::Refused(last, _)) => last + 1,
-            Err(failure @ Failure::View(_)) => return Err(failure.of(&[])),
+            Err(failure @ Failure::View(_)) => return Err(failure.into_error(&[])),
         };
         // One by one, so that the failed event is known and those before it are saved.
         let mut after = batch.after;
         for event in batch.events {
             let events = slice::from_ref(event);
             let one = Batch { after, events, through: event.position, caught_up: false, ..batch };
-            self.save(one, tried).await.map_err(|failure| failure.of(events))?;
+            self.save(one, tried_before).await.map_err(|failure| failure.into_error(events))?;
             after = event.position;
         }
         let rest = Batch { after, events: &[], ..batch };
-        self.save(rest, tried).await.map_err(|failure| failure.of(&[]))
+        self.save(rest, tried_before).await.map_err(|failure| failure.into_error(&[]))
     }
 
     /// Saves versions of streams whose events the view will never get.
@@ -159,47 +181,42 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
         Ok((view, progress, Checkpoint { position, origin, ..Checkpoint::default() }))
     }
 
-    /// Applies events and saves the view with its position. Events before the position `tried` were
+    /// Applies events and saves the view with its position. Events before the position `tried_before` were
     /// applied before, but not saved.
-    async fn save(&self, batch: Batch<'_>, tried: u64) -> Result<Progress, Failure> {
-        let Batch { after, events, through, caught_up, evidence, parked, .. } = batch;
+    ///
+    /// Each iteration is one transaction. Another follows if that was full, or was superseded.
+    async fn save(&self, batch: Batch<'_>, tried_before: u64) -> Result<Progress, Failure> {
+        let Batch { events, through, caught_up, parked, .. } = batch;
         let selection = self.projection.events();
         loop {
             let (mut view, mut progress, mut checkpoint) =
                 self.begin(batch).await.map_err(Failure::View)?;
-            let done = checkpoint.position;
+            let view_position = checkpoint.position;
             // This process or another one may have applied some of them.
-            let first = events.partition_point(|event| event.position <= done);
-            let mut next = first;
-            while let Some(event) = events.get(next)
-                && !(next > first && self.views.is_full(&view, checkpoint.stream_versions.len()))
-            {
-                if !parked.contains(&event.position) {
-                    let replayed = event.position <= progress.highest || event.position < tried;
-                    let applied = self.apply_one(&selection, &mut view, event, replayed).await;
-                    applied.map_err(|error| Failure::Event(event.position, error))?;
-                }
-                if selection.tolerance < Tolerance::All {
-                    checkpoint.stream_versions.insert(digest(&event.stream), event.version);
-                }
-                next += 1;
-            }
+            let first = events.partition_point(|event| event.position <= view_position);
+            let pending = Pending {
+                events: &events[first..],
+                parked,
+                replayed_through: progress.highest.max(tried_before.saturating_sub(1)),
+            };
+            let next = first + self.fill(&selection, &mut view, &mut checkpoint, pending).await?;
             let is_last_part = next == events.len();
             let reached = if is_last_part { through } else { events[next - 1].position };
             plant!(PositionAheadOfView => let reached = through);
+
             let origin = &mut checkpoint.origin;
             let verified = origin.verified;
-            // Another process may have added events without a check.
-            if (evidence == Evidence::Complete && verified >= done)
-                || (evidence == Evidence::Surveyed && (verified >= done || done == after))
-            {
+            if batch.proves_complete(view_position, verified) {
                 origin.verified = verified.max(reached);
             }
             let activate = is_last_part && caught_up && !progress.active;
-            let is_new = progress.position.is_none() || origin.verified > verified;
-            if is_last_part && done >= through && !is_new && !activate {
+            let has_new_origin = progress.position.is_none() || origin.verified > verified;
+            let is_unchanged =
+                is_last_part && view_position >= through && !has_new_origin && !activate;
+            if is_unchanged {
                 return Ok(progress);
             }
+
             if let Some(last) = events[first..next].last() {
                 origin.pass(last);
             }
@@ -207,7 +224,7 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
             if activate {
                 self.projection.activate(&mut view).await.map_err(Failure::View)?;
             }
-            checkpoint.position = done.max(reached);
+            checkpoint.position = view_position.max(reached);
             checkpoint.activate = activate;
             progress.active |= activate;
             progress.position = Some(checkpoint.position);
@@ -222,6 +239,30 @@ impl<V: Views, P: Projection<Target<V>>> Applier<V, P> {
                 Err(ViewError::Other(error)) => return Err(Failure::View(error)),
             }
         }
+    }
+
+    /// Applies events until the transaction is full, but at least one. Returns how many it has taken.
+    async fn fill(
+        &self,
+        selection: &Selection,
+        view: &mut V::Transaction,
+        checkpoint: &mut Checkpoint,
+        pending: Pending<'_>,
+    ) -> Result<usize, Failure> {
+        for (taken, event) in pending.events.iter().enumerate() {
+            if taken > 0 && self.views.is_full(view, checkpoint.stream_versions.len()) {
+                return Ok(taken);
+            }
+            if !pending.parked.contains(&event.position) {
+                let replayed = event.position <= pending.replayed_through;
+                let applied = self.apply_one(selection, view, event, replayed).await;
+                applied.map_err(|error| Failure::Event(event.position, error))?;
+            }
+            if selection.tolerance < Tolerance::All {
+                checkpoint.stream_versions.insert(digest(&event.stream), event.version);
+            }
+        }
+        Ok(pending.events.len())
     }
 
     async fn apply_one(

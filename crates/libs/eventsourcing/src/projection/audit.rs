@@ -76,8 +76,9 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
         self.state.survey_in = self.state.survey_in.saturating_sub(events.len());
         let is_due = self.state.survey_in == 0 || *caught_up || self.state.is_live;
         let surveys = self.state.evidence == Evidence::None && is_due;
+        // The operator's records are read only at a gap. If they accept more, the checks run again.
         loop {
-            let mut gap = if is_complete { None } else { self.jump(events).await? };
+            let mut gap = if is_complete { None } else { self.find_version_gap(events).await? };
             if gap.is_none() && surveys {
                 gap = self.survey(origin, events).await?;
             }
@@ -97,7 +98,10 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
     }
 
     /// The gap before an event whose version does not follow the last one of its stream.
-    async fn jump(&self, events: &[RecordedEvent]) -> Result<Option<Gap>, ProjectionError> {
+    async fn find_version_gap(
+        &self,
+        events: &[RecordedEvent],
+    ) -> Result<Option<Gap>, ProjectionError> {
         let continuing = events.iter().filter(|event| event.version > 1);
         let mut versions =
             self.versions(continuing.map(|event| digest(&event.stream)).collect()).await?;
@@ -159,8 +163,10 @@ impl<V: Views, P: Projection<Target<V>>> Audit<'_, V, P> {
                 removal.refine(self.store, floor).await?;
             }
         }
+        // A removal whose exact position is after the view's was not seen, whatever its version.
         let mut position = floor;
         if survey.removals.iter().any(|removal| removal.is_exact && removal.bound > floor) {
+            // This transaction only reads the view's position, and is dropped.
             let begun = self.applier.views.begin(P::NAME, P::VERSION).await;
             let (_view, progress) = begun.map_err(ProjectionError::View)?;
             position = progress.position.unwrap_or_default().max(floor);

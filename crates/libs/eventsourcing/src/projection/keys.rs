@@ -16,16 +16,17 @@ use uuid::Uuid;
 
 use crate::{BoxError, Checkpoint, Origin, Prefixed, Progress, ViewError, Views};
 
-/// A transaction has at most 128 operations and 4 MiB. This leaves some for a last event.
-const CHANGES_MANY: usize = 64;
-const BYTES_MANY: usize = 1 << 20;
+/// A transaction counts as full at these sizes. The cluster's limits are 128 operations and 4 MiB,
+/// so the changes of one more event still fit.
+const FULL_AT_CHANGES: usize = 64;
+const FULL_AT_BYTES: usize = 1 << 20;
 /// The maximum number of changes and versions of streams, without the position and the pointer to the
 /// active version.
 const CHANGES_MAX: usize = 126;
 /// How many values are remembered, so that they need not be read again.
 const REMEMBERED_MAX: usize = 10_000;
 /// How many values one request deletes.
-const DELETED_MANY: u64 = 5_000;
+const DELETE_KEYS_MAX: u64 = 5_000;
 
 /// Views in the keys of a cluster: values by their names, as JSON.
 ///
@@ -70,6 +71,7 @@ pub struct KeysView {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Position {
     position: u64,
+    /// The part of the keys that is unique to this build of the version: `VERSION-UUID`.
     place: String,
     /// Release 0.1 wrote none.
     origin: Option<Origin>,
@@ -197,10 +199,15 @@ impl Keys {
             };
         }
         self.kv.txn(forget).await?;
-        // Its values and versions of streams. A request deletes a limited number of keys.
-        let mut rest = KeyRange::prefix(format!("{view}/{place}").as_bytes());
+        // Without a final slash, the prefix covers both the values and the versions of streams.
+        self.delete_prefix(&format!("{view}/{place}")).await
+    }
+
+    /// Deletes keys in several requests, because one deletes only a limited number.
+    async fn delete_prefix(&self, prefix: &str) -> Result<(), BoxError> {
+        let mut rest = KeyRange::prefix(prefix.as_bytes());
         loop {
-            let some = Range::keys(rest.clone()).keys_only().limit(DELETED_MANY);
+            let some = Range::keys(rest.clone()).keys_only().limit(DELETE_KEYS_MAX);
             let Some(last) = self.kv.range(some).await?.kvs.pop() else { return Ok(()) };
             let next = KeyRange::single(&last.key).end;
             self.kv
@@ -429,7 +436,7 @@ impl Views for Keys {
     }
 
     fn is_full(&self, transaction: &KeysTransaction, streams: usize) -> bool {
-        transaction.changes.len() + streams >= CHANGES_MANY || transaction.bytes >= BYTES_MANY
+        transaction.changes.len() + streams >= FULL_AT_CHANGES || transaction.bytes >= FULL_AT_BYTES
     }
 }
 

@@ -103,25 +103,51 @@ impl Origin {
         store: &dyn Store,
         selection: &Selection,
     ) -> Result<(u64, Self), ProjectionError> {
+        let position = self.position_in(store, &now.store, selection, position).await?;
+        self.check_selection(&now, store, selection, position).await?;
+        let verified = self.verified.min(position);
+        let inherited = self.inherited.min(position);
+        Ok((position, Self { last: self.last, verified, inherited, ..now }))
+    }
+
+    /// Where the view continues in the store with this identity, if that has the view's history.
+    async fn position_in(
+        &self,
+        store: &dyn Store,
+        identity: &str,
+        selection: &Selection,
+        saved: u64,
+    ) -> Result<u64, ProjectionError> {
+        // Positions begin at 1, so a view without events is at 0.
         let (last, digest) = self.last.clone().unwrap_or_default();
         let found = match last {
             0 => None,
             last => first_event(store, read_from(selection, last)).await?,
         };
+        // `None` if the store has no event to compare, for example after a trim.
         let is_same = found
             .filter(|event| event.position == last)
             .map(|event| event_digest(&event) == digest);
-        let position = if self.store == now.store {
+        if self.store == identity {
             // A copy of the data directories has the same identity.
-            let fits =
-                is_same.unwrap_or(!self.is_obsolete) && position <= store.last_position().await?;
-            fits.then_some(position)
-        } else {
-            // The positions after its last event may have other events now.
-            (last == 0 || is_same == Some(true)).then_some(last)
-        };
-        let position = position.ok_or_else(|| Restored::new(&now.store))?;
+            if is_same.unwrap_or(!self.is_obsolete) && saved <= store.last_position().await? {
+                return Ok(saved);
+            }
+        } else if last == 0 || is_same == Some(true) {
+            // The positions after the view's last event may have other events now.
+            return Ok(last);
+        }
+        Err(Restored::new(identity).into())
+    }
 
+    /// Checks that no filter was removed, and that no new one selects an event up to `position`.
+    async fn check_selection(
+        &self,
+        now: &Self,
+        store: &dyn Store,
+        selection: &Selection,
+        position: u64,
+    ) -> Result<(), ProjectionError> {
         if !self.filters.is_subset(&now.filters) {
             return Err(ProjectionError::OtherSelection);
         }
@@ -133,9 +159,7 @@ impl Origin {
                 return Err(ProjectionError::OtherSelection);
             }
         }
-        let verified = self.verified.min(position);
-        let inherited = self.inherited.min(position);
-        Ok((position, Self { last: self.last, verified, inherited, ..now }))
+        Ok(())
     }
 }
 

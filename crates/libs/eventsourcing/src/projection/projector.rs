@@ -11,8 +11,8 @@ use quorate_runtime::catch_panic_async;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    Checkpoint, Origin, Parked, Progress, Projection, ProjectionError, RunStatus, Selection, Store,
-    StoreError, UnknownType, ViewError, Views, clock,
+    Batches, Checkpoint, Origin, Parked, Progress, Projection, ProjectionError, RunStatus,
+    Selection, Store, StoreError, UnknownType, ViewError, Views, clock,
     gaps::Tolerance,
     projection::{
         apply::{Applier, Batch, Target},
@@ -27,6 +27,62 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the view may be behind while no event changes it.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a projector follows its store.
+#[derive(Clone, Copy, PartialEq)]
+enum Until {
+    CaughtUp,
+    Failure,
+}
+
+/// How a subscription has ended without an error.
+enum Followed {
+    /// The view has all existing events, up to this position.
+    CaughtUp(u64),
+    /// Events may have been removed or replaced meanwhile, so all checks must start again.
+    Reconnected,
+}
+
+/// How far a subscription has been read, and how much of that is saved in the view.
+struct Cursor {
+    saved: u64,
+    received: u64,
+    /// Whether the subscription has reached the live end at least once.
+    caught_up: bool,
+    /// When to save a position that no event of this projection has.
+    save_at: Option<Instant>,
+}
+
+impl Cursor {
+    const fn at(position: u64) -> Self {
+        Self { saved: position, received: position, caught_up: false, save_at: None }
+    }
+
+    /// Moves past a response, and returns how many positions that covers.
+    fn advance(&mut self, response: &SubscribeResponse) -> u64 {
+        let before = self.received;
+        let last_event = response.events.last().map_or(0, |event| event.position);
+        self.received = before.max(response.position).max(last_event);
+        self.caught_up |= response.caught_up;
+        self.received - before
+    }
+
+    fn is_save_due(&self) -> bool {
+        self.save_at.is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Schedules a save if the view is behind, unless one is scheduled.
+    fn schedule_save(&mut self) {
+        if self.received > self.saved && self.save_at.is_none() {
+            self.save_at = Some(Instant::now() + PROGRESS_PAUSE);
+        }
+    }
+
+    const fn mark_saved(&mut self) {
+        self.saved = self.received;
+        self.save_at = None;
+    }
+}
 
 /// Runs a projection.
 ///
@@ -64,7 +120,7 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     pub async fn run(&self) -> ProjectionError {
         let _run = self.status.start();
         loop {
-            match self.attempt(false).await {
+            match self.attempt(Until::Failure).await {
                 Err(error) if error.is_final() => return error,
                 Err(error) => {
                     tracing::warn!(projection = P::NAME, %error, "projection interrupted");
@@ -83,7 +139,7 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     /// As [`Projector::run`]; also if the events or the view cannot be reached.
     pub async fn catch_up(&self) -> Result<u64, ProjectionError> {
         loop {
-            if let Some(position) = self.attempt(true).await? {
+            if let Followed::CaughtUp(position) = self.attempt(Until::CaughtUp).await? {
                 return Ok(position);
             }
         }
@@ -143,10 +199,10 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     }
 
     /// Follows one subscription, and reports its failure.
-    async fn attempt(&self, once: bool) -> Result<Option<u64>, ProjectionError> {
+    async fn attempt(&self, until: Until) -> Result<Followed, ProjectionError> {
         self.applier.views.started(&self.store);
         let outcome =
-            catch_panic_async(self.follow(once)).await.unwrap_or_else(|panic| Err(panic.into()));
+            catch_panic_async(self.follow(until)).await.unwrap_or_else(|panic| Err(panic.into()));
         if let Err(error) = &outcome {
             self.status.fail(error);
             if error.is_final() {
@@ -168,6 +224,7 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
             let Progress { position: Some(saved), origin, .. } = progress else { return Ok(now) };
             let resumed = match origin.clone() {
                 Some(origin) => origin.resume(saved, now.clone(), store, selection).await,
+                // Release 0.1 saved no origin, so its position is trusted.
                 None => now.clone().adopt(store, selection, saved).await.map(|mut origin| {
                     origin.inherited = saved;
                     (saved, origin)
@@ -196,13 +253,13 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
         }
     }
 
-    /// Returns the position with `once`, and `None` if the subscription has to start again.
-    async fn follow(&self, once: bool) -> Result<Option<u64>, ProjectionError> {
+    /// Subscribes at the view's position. Checks each response for gaps, and then applies it.
+    async fn follow(&self, until: Until) -> Result<Followed, ProjectionError> {
         let selection = &self.applier.projection.events();
         let mut origin = self.resume(selection).await?;
         // Prepares the view, if this is the beginning.
         let begun = self.applier.apply(Batch { origin: Some(&origin), ..Batch::default() }).await?;
-        let mut after = begun.position.unwrap_or_default();
+        let mut cursor = Cursor::at(begun.position.unwrap_or_default());
         let mut active = begun.active;
         origin = begun.origin.unwrap_or(origin);
         let mut audit = Audit {
@@ -210,59 +267,45 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
             records: &self.records,
             applier: &self.applier,
             selection,
-            state: AuditState::new(&origin, after),
+            state: AuditState::new(&origin, cursor.saved),
         };
-        let mut responses = self.store.subscribe(subscription(selection, &origin, after));
+        let mut responses = self.store.subscribe(subscription(selection, &origin, cursor.saved));
         let mut is_first = true;
-        let mut caught_up = false;
-        let mut through = after;
-        // When to save a position that no event of this projection has.
-        let mut save_at = None;
         loop {
-            let next = match save_at {
-                Some(at) => timeout_at(at, responses.next()).await,
-                None => Ok(responses.next().await),
-            };
-            let mut response = SubscribeResponse::default();
-            if let Ok(next) = next {
-                response = next.ok_or(StoreError::Other("the subscription ended".into()))??;
-                // After a new connection, events may have been removed or replaced.
-                if !std::mem::take(&mut is_first) && !response.cluster_id.is_empty() {
-                    return Ok(None);
+            let response = next_response(&mut responses, cursor.save_at).await?;
+            if let Some(response) = &response {
+                // Only the first response of a connection names the cluster.
+                if !is_first && !response.cluster_id.is_empty() {
+                    return Ok(Followed::Reconnected);
                 }
-                let before = through;
-                let last = response.events.last();
-                through =
-                    through.max(response.position).max(last.map_or(0, |event| event.position));
-                audit.check(&origin, &response, through - before).await?;
+                is_first = false;
+                let positions = cursor.advance(response);
+                audit.check(&origin, response, positions).await?;
             }
-            let SubscribeResponse { events, caught_up: reached, .. } = &response;
-            caught_up |= reached;
-            let overdue = save_at.is_some_and(|at| at <= Instant::now());
-            if !events.is_empty() || *reached || (caught_up && !active) || overdue {
-                let expected = Some(&origin);
-                let evidence = audit.state.evidence;
+
+            let SubscribeResponse { events, caught_up, .. } = response.unwrap_or_default();
+            let must_activate = cursor.caught_up && !active;
+            if !events.is_empty() || caught_up || must_activate || cursor.is_save_due() {
                 let batch = Batch {
-                    after,
-                    events,
-                    through,
-                    caught_up,
-                    origin: expected,
-                    evidence,
+                    after: cursor.saved,
+                    events: &events,
+                    through: cursor.received,
+                    caught_up: cursor.caught_up,
+                    origin: Some(&origin),
+                    evidence: audit.state.evidence,
                     parked: &[],
                 };
                 let progress = self.apply(batch).await?;
                 active = progress.active;
                 origin = progress.origin.unwrap_or(origin);
                 audit.state.saved(&origin, progress.position.unwrap_or_default());
-                after = through;
-                save_at = None;
+                cursor.mark_saved();
                 self.status.recover();
-            } else if through > after {
-                save_at.get_or_insert_with(|| Instant::now() + PROGRESS_PAUSE);
+            } else {
+                cursor.schedule_save();
             }
-            if *reached && once {
-                return Ok(Some(after));
+            if caught_up && until == Until::CaughtUp {
+                return Ok(Followed::CaughtUp(cursor.saved));
             }
         }
     }
@@ -283,6 +326,22 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
                 outcome => return outcome,
             }
         }
+    }
+}
+
+/// The next response of a subscription; `None` if the deadline comes first.
+async fn next_response(
+    responses: &mut Batches<SubscribeResponse>,
+    deadline: Option<Instant>,
+) -> Result<Option<SubscribeResponse>, StoreError> {
+    let next = match deadline {
+        Some(deadline) => timeout_at(deadline, responses.next()).await,
+        None => Ok(responses.next().await),
+    };
+    match next {
+        Ok(Some(response)) => response.map(Some),
+        Ok(None) => Err(StoreError::Other("the subscription ended".into())),
+        Err(_elapsed) => Ok(None),
     }
 }
 

@@ -9,7 +9,7 @@ use sqlx::{Error, Transaction, error::ErrorKind};
 use crate::{BoxError, Checkpoint, Origin, Progress, ViewError, Views};
 
 /// How many versions of streams one statement reads.
-const STREAMS_MANY: usize = 500;
+const READ_STREAMS_MAX: usize = 500;
 
 /// Release 0.1 had only `quorate_views`. The table that [`READ`] misses is created last.
 const CREATE: [&str; 3] = [
@@ -79,7 +79,7 @@ fn progress(rows: Vec<(i64, i64, bool, Option<String>)>, own: i64) -> Result<Pro
 }
 
 /// Whether a table does not exist yet.
-fn is_new(error: &Error) -> bool {
+fn is_missing_table(error: &Error) -> bool {
     let Error::Database(error) = error else { return false };
     error.code().as_deref() == Some("42P01") || error.message().starts_with("no such table")
 }
@@ -103,6 +103,7 @@ macro_rules! views {
                 version: u32,
             ) -> Result<(Self::Transaction, Progress), BoxError> {
                 let version = i64::from(version);
+                // Missing tables are created once, and then the transaction begins again.
                 let mut creates = true;
                 let (mut transaction, rows) = loop {
                     let mut transaction = self.begin().await?;
@@ -112,7 +113,7 @@ macro_rules! views {
                         sqlx::query_as(READ).bind(name).fetch_all(&mut *transaction).await
                     };
                     match read.await {
-                        Err(error) if is_new(&error) && std::mem::take(&mut creates) => {
+                        Err(error) if is_missing_table(&error) && std::mem::take(&mut creates) => {
                             transaction.rollback().await?;
                             for table in CREATE {
                                 sqlx::query(table).execute(self).await?;
@@ -164,7 +165,8 @@ macro_rules! views {
                 streams: &[String],
             ) -> Result<BTreeMap<String, u64>, BoxError> {
                 let mut found = BTreeMap::new();
-                for streams in streams.chunks(STREAMS_MANY) {
+                for streams in streams.chunks(READ_STREAMS_MAX) {
+                    // `$1` and `$2` are the name and the version.
                     let numbers = Vec::from_iter((0..streams.len()).map(|n| format!("${}", n + 3)));
                     let text = format!("{READ_STREAMS} ({})", numbers.join(", "));
                     let read = sqlx::query_as::<_, (String, i64)>(&text);

@@ -69,6 +69,30 @@ impl Check for DiskSpace {
     }
 }
 
+/// Where a version of cgroups reports its memory.
+struct CgroupFiles {
+    /// The folder below `/sys/fs/cgroup`.
+    mount: &'static str,
+    used: &'static str,
+    limit: &'static str,
+    /// The field of `memory.stat` with the inactive file cache.
+    cache_field: &'static str,
+}
+
+const CGROUP_V1: CgroupFiles = CgroupFiles {
+    mount: "memory",
+    used: "memory.usage_in_bytes",
+    limit: "memory.limit_in_bytes",
+    cache_field: "total_inactive_file",
+};
+
+const CGROUP_V2: CgroupFiles = CgroupFiles {
+    mount: "",
+    used: "memory.current",
+    limit: "memory.max",
+    cache_field: "inactive_file",
+};
+
 /// The memory in use, as a share of the limit that is closest to exhaustion: that of the machine,
 /// of the process's cgroup (v1 or v2), or of a cgroup above it. As in Kubernetes, inactive file
 /// cache counts as free. Fails on systems other than Linux.
@@ -90,24 +114,23 @@ impl Memory {
             Vec::from_iter(machine.map(|(all, free)| (all.saturating_sub(free) << 10, all << 10)));
         for line in read(Path::new("/proc/self/cgroup")).lines() {
             let mut parts = line.splitn(3, ':').skip(1);
-            let (mount, used, limit, cache) = match parts.next() {
-                Some("") => ("", "memory.current", "memory.max", "inactive_file"),
-                Some(controllers) if controllers.split(',').any(|name| name == "memory") => (
-                    "memory",
-                    "memory.usage_in_bytes",
-                    "memory.limit_in_bytes",
-                    "total_inactive_file",
-                ),
+            let files = match parts.next() {
+                // The line of cgroup v2 lists no controllers.
+                Some("") => CGROUP_V2,
+                Some(controllers) if controllers.split(',').any(|name| name == "memory") => {
+                    CGROUP_V1
+                }
                 _ => continue,
             };
             // A container may have its own cgroup at the mount point, which is the last ancestor.
             let own = Path::new(parts.next().unwrap_or_default().trim_start_matches('/'));
             usages.extend(own.ancestors().filter_map(|group| {
-                let folder = Path::new("/sys/fs/cgroup").join(mount).join(group);
+                let folder = Path::new("/sys/fs/cgroup").join(files.mount).join(group);
                 let number = |name| read(&folder.join(name)).trim().parse::<u64>().ok();
-                let limit = number(limit)?;
-                let cache = field(&read(&folder.join("memory.stat")), cache).unwrap_or(0);
-                Some((number(used)?.saturating_sub(cache), limit))
+                let limit = number(files.limit)?;
+                let cache =
+                    field(&read(&folder.join("memory.stat")), files.cache_field).unwrap_or(0);
+                Some((number(files.used)?.saturating_sub(cache), limit))
             }));
         }
         let shares = usages

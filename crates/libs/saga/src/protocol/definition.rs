@@ -124,6 +124,7 @@ impl Definition {
     pub fn from_json(json: &[u8]) -> Result<Self, Invalid> {
         let definition: Self = serde_json::from_slice(json)
             .map_err(|error| Invalid(format!("not the definition of a saga: {error}")))?;
+        // Called for its checks: the limit on the size applies to the form that is stored.
         definition.to_json()?;
         Ok(definition)
     }
@@ -134,7 +135,7 @@ impl Definition {
     /// If a name or URL is malformed, or a limit is exceeded.
     pub fn to_json(&self) -> Result<Vec<u8>, Invalid> {
         self.check()?;
-        // `check` also reads stored sagas, which must stay readable.
+        // This is not in `check`, because stored sagas must pass that to stay readable.
         for url in self.steps.iter().flat_map(Step::urls) {
             url.parse::<Target>()?.check_address()?;
         }

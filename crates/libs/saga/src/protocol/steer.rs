@@ -60,7 +60,13 @@ impl Found {
                     saga.compensate(saga.step + 1, &format!("step {step}: {error}"));
                 }
                 EventType::SagaCancelled => saga.compensate(saga.step + 1, &error),
-                _ => (saga.succeed() == kind).then_some(())?,
+                _ => {
+                    // Any other event must be the success of the call that was due.
+                    let expected = saga.succeed();
+                    if kind != expected {
+                        return None;
+                    }
+                }
             }
         }
         let guard = Guard::Deleted { after: events.last()?.position };

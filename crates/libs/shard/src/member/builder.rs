@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_client::Client;
+use quorate_client::{Client, ShardWatch};
 use quorate_proto::{
     discovery::v1::{Probe, RegisterRequest},
     shard::v1::{DefineRequest, ShardSet},
@@ -136,28 +136,37 @@ impl MemberBuilder {
         let instance_id = membership.instance.instance_id.as_str().into();
         let member = Member { shared: Arc::clone(&shared), instance_id, orders, result };
         tokio::spawn(async move {
-            let take = |news: Result<_, quorate_client::Error>| {
-                shared.change(|state| {
-                    state.watch_error = news.as_ref().err().cloned().map(Error::from);
-                    if let Ok(news) = news {
-                        update(&mut state.assignment, news);
-                        state.machine.observe(&state.assignment);
-                    }
-                });
-            };
-            let work = async {
-                tokio::select! {
-                    ended = membership.run(ordered) => ended,
-                    never = follow(&shared.client, &set, watch, take) => match never {},
-                    never = run_callbacks(&shared, &start) => match never {},
-                    never = send_reports(&shared) => match never {},
-                }
-            };
+            let work = run_member(membership, ordered, watch, &start);
             let ended = quorate_runtime::catch_panic_async(work).await;
             // After a panic, the session would otherwise keep the shards from other members.
             shared.change(|state| state.session = None);
             publish.send_replace(Some(ended.unwrap_or_else(|panic| Err(Error::Panicked(panic)))));
         });
         Ok(member)
+    }
+}
+
+/// Follows the assignment, runs the callbacks and sends the reports, until the membership ends.
+async fn run_member(
+    membership: Membership,
+    orders: watch::Receiver<Order>,
+    changes: ShardWatch,
+    start: &Start,
+) -> Result<(), Error> {
+    let shared = Arc::clone(&membership.shared);
+    let observe = |news: Result<_, quorate_client::Error>| {
+        shared.change(|state| {
+            state.watch_error = news.as_ref().err().cloned().map(Error::from);
+            if let Ok(news) = news {
+                update(&mut state.assignment, news);
+                state.machine.observe(&state.assignment);
+            }
+        });
+    };
+    tokio::select! {
+        ended = membership.run(orders) => ended,
+        never = follow(&shared.client, &shared.set, changes, observe) => match never {},
+        never = run_callbacks(&shared, start) => match never {},
+        never = send_reports(&shared) => match never {},
     }
 }

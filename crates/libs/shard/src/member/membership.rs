@@ -75,6 +75,7 @@ impl Membership {
             refusal = self.stay() => Some(refusal),
             () = ordered(&mut orders, Order::Leave) => None,
         };
+        // Only the shards that are discarded from now on count as not flushed.
         let discarded = self.shared.lock().machine.discarded();
         if refusal.is_none() {
             tokio::select! {
@@ -156,14 +157,14 @@ impl Membership {
     async fn absent(&self) {
         let id = &self.instance.instance_id;
         let session = SessionId::new(self.instance.session_id);
-        let is = |present: bool| {
+        let until_presence_is = |present: bool| {
             self.shared.until(move |state: &mut State| {
                 (state.assignment.is_present(id, session) == present).then_some(())
             })
         };
         loop {
-            is(false).await;
-            if timeout(PAUSE, is(true)).await.is_err() {
+            until_presence_is(false).await;
+            if timeout(PAUSE, until_presence_is(true)).await.is_err() {
                 return;
             }
         }

@@ -89,28 +89,34 @@ pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infall
                     _ => work.await,
                 };
                 let result = result.unwrap_or_else(|panic| Err(panic.into()));
-                if let Err(error) = &result {
-                    tracing::warn!(set = &*shared.set, shard, ?callback, %error, "callback failed");
-                }
-                let failure = result.err().map(|error| Error::Callback {
-                    shard,
-                    callback: method(callback),
-                    message: error.to_string(),
-                });
-                shared.change(|state| {
-                    state.machine.completed(state.now, shard, failure.is_none());
-                    match failure {
-                        Some(failure) => state.failures.insert(shard, failure),
-                        None => state.failures.remove(&shard),
-                    }
-                });
+                record_result(&shared, shard, callback, result);
             });
         }
+        // Frees the finished tasks, which have recorded their own results.
         while running.try_join_next().is_some() {}
         let wake_at = deadline.map_or_else(|| Instant::now() + IDLE, |at| shared.clock.at(at));
         // A change and the deadline both lead to the next poll.
         let _ = timeout_at(wake_at, changed.changed()).await;
     }
+}
+
+/// Passes the result of a callback to the state machine, and keeps a failure for reports.
+fn record_result(shared: &Shared, shard: u32, callback: Callback, result: Result<(), BoxError>) {
+    if let Err(error) = &result {
+        tracing::warn!(set = &*shared.set, shard, ?callback, %error, "callback failed");
+    }
+    let failure = result.err().map(|error| Error::Callback {
+        shard,
+        callback: method(callback),
+        message: error.to_string(),
+    });
+    shared.change(|state| {
+        state.machine.completed(state.now, shard, failure.is_none());
+        match failure {
+            Some(failure) => state.failures.insert(shard, failure),
+            None => state.failures.remove(&shard),
+        }
+    });
 }
 
 /// The start of a callback's error, as one line.

@@ -72,8 +72,16 @@ pub struct Report {
 struct LoadResult {
     token: FencingToken,
     shown: Load,
-    /// `None` for a success; otherwise it grows with the attempts.
-    round: Option<u32>,
+    outcome: LoadOutcome,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LoadOutcome {
+    Loaded,
+    /// `round` grows every [`ATTEMPTS_PER_REPORT`] failures, which makes the report due again.
+    Failed {
+        round: u32,
+    },
 }
 
 /// The member's part in a shard, according to the assignment.
@@ -123,6 +131,7 @@ struct Slot {
 
 impl Slot {
     fn assign(&mut self, mut role: Role) {
+        // An older snapshot must not make the member serve a grant that it has given up.
         if let Role::Serve(token) = role
             && (token <= self.ended || self.role == Role::Release(token))
         {
@@ -150,12 +159,13 @@ impl Slot {
 
     fn due_result(&self) -> Option<LoadResult> {
         let Role::Serve(token) = self.role else { return None };
-        let round = match (self.held == Held::Loaded(token), self.shown) {
+        let outcome = match (self.held == Held::Loaded(token), self.shown) {
             (_, Load::Loaded) | (false, Load::Failed) => return None,
-            (true, _) => None,
-            (false, _) => Some(self.failures.checked_sub(1)? / ATTEMPTS_PER_REPORT),
+            (true, _) => LoadOutcome::Loaded,
+            (false, _) if self.failures == 0 => return None,
+            (false, _) => LoadOutcome::Failed { round: (self.failures - 1) / ATTEMPTS_PER_REPORT },
         };
-        let result = Some(LoadResult { token, shown: self.shown, round });
+        let result = Some(LoadResult { token, shown: self.shown, outcome });
         if result == self.reported_result { None } else { result }
     }
 
@@ -345,8 +355,10 @@ impl Machine {
         let due =
             (0..).zip(&self.slots).filter_map(|(shard, slot)| Some((shard, slot.due_result()?)));
         for (shard, result) in due.take(STEPS_MAX) {
-            let grants =
-                if result.round.is_none() { &mut report.loaded } else { &mut report.failed };
+            let grants = match result.outcome {
+                LoadOutcome::Loaded => &mut report.loaded,
+                LoadOutcome::Failed { .. } => &mut report.failed,
+            };
             grants.push(Grant { shard, fencing_token: result.token.value() });
             report.results.push((shard, result));
         }

@@ -19,6 +19,9 @@ use crate::plan::{Aggregation, Call, OverCall, SortKey};
 use crate::rewrite::scalar::{all_of, call, integer, literal};
 use crate::value::{MapKind, Type, Value};
 
+/// The least scale of an average or a variance of a DECIMAL.
+const AVERAGE_PLACES: u8 = 6;
+
 /// One call while it is checked.
 struct Caller<'s, 'a> {
     scope: &'s mut Scope<'a>,
@@ -28,7 +31,8 @@ struct Caller<'s, 'a> {
     /// All columns that its parts name, for an error about GROUP BY.
     mentions: BTreeMap<usize, Span>,
     distinct: bool,
-    /// Whether it says RESPECT NULLS or IGNORE NULLS. A function that uses it takes it.
+    /// True for RESPECT NULLS, false for IGNORE NULLS. A function that supports the clause clears
+    /// the field, so a value that is left is an error.
     nulls: Option<bool>,
     conditions: Vec<Expr>,
     order: Vec<(&'s OrderByExpr, Expr)>,
@@ -133,6 +137,7 @@ impl Caller<'_, '_> {
             arguments = vec![self.typed(Expr::call("ROW", arguments))?];
         }
         match (name, &arguments[..]) {
+            // COUNT(*): the star is written, but is no operand.
             ("COUNT", []) if has_any => self.emit(Count, None, Type::BigInt),
             // COUNT(1) is COUNT(*).
             ("COUNT", [a]) if !self.distinct && a.as_integer().is_some() => {
@@ -147,14 +152,14 @@ impl Caller<'_, '_> {
                 self.emit(if name == "MIN" { Min } else { Max }, Some(a), a.ty.clone())
             }
             ("SUM", [a]) => self.emit(Sum, Some(a), self.widened(a, 0)?),
-            ("AVG", [a]) => self.emit(Avg, Some(a), self.widened(a, 6)?),
+            ("AVG", [a]) => self.emit(Avg, Some(a), self.widened(a, AVERAGE_PLACES)?),
             (
                 "STDDEV" | "STDDEV_POP" | "STDDEV_SAMP" | "VARIANCE" | "VAR_POP" | "VAR_SAMP",
                 [a],
             ) => {
                 let function =
-                    Spread { sample: !name.ends_with("POP"), root: name.starts_with('S') };
-                self.emit(function, Some(a), self.widened(a, 6)?)
+                    Spread { sample: !name.ends_with("POP"), root: name.starts_with("STDDEV") };
+                self.emit(function, Some(a), self.widened(a, AVERAGE_PLACES)?)
             }
             ("MEDIAN", [a]) => {
                 self.percentiles(a, &literal(Value::Double(0.5), Type::Double), None)
@@ -256,6 +261,7 @@ impl Caller<'_, '_> {
         let discrete = self.name == "PERCENTILE_DISC";
         let mut value = value.clone();
         if !discrete {
+            // The call only checks that the value is a number.
             self.widened(&value, 0)?;
             value = self.typed(value.cast(&Type::Double))?;
         }

@@ -28,6 +28,7 @@ pub(super) fn compile(pattern: &Choice, budget: &mut Budget) -> Result<Automaton
     let Builder { variables, mut positions, .. } = builder;
     for position in &mut positions {
         if let Some(at) = position.next.iter().position(|next| *next == ACCEPT) {
+            // A match is preferred to the successors after it, so they are never tried.
             position.next.truncate(at);
             position.accepts = true;
         }
@@ -101,6 +102,8 @@ impl Builder<'_> {
                 first = or_leave(self, &again)?;
             }
         } else {
+            // The body's successors are known only once it is built, so `back` stands for them
+            // until then.
             self.loops += 1;
             let start = self.positions.len();
             let back = ACCEPT - self.loops;

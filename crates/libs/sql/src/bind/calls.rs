@@ -5,7 +5,7 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
-use super::scope::{Attached, Deferred, Level, Scope};
+use super::scope::{Attached, Deferred, Level, Scope, WindowColumn};
 use crate::error::{Result, fail};
 use crate::expr::{AGGREGATES, Expr, WINDOW_FUNCTIONS, position};
 use crate::plan::{Stamp, Window};
@@ -130,17 +130,19 @@ impl Scope<'_> {
             | "UNIX_TIMESTAMP" => self.clock(function, &name, span),
             "CURRENT_WATERMARK" => self.watermark(&arguments(function)?, span),
             _ if GROUP_WINDOWS.contains(&stem) => {
-                let which =
-                    ["START", "END", "ROWTIME", "PROCTIME"].iter().position(|name| *name == suffix);
-                let Some(which) = which else {
-                    return fail(
-                        span,
-                        format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME"),
-                    );
+                let which = match suffix {
+                    "START" => WindowColumn::Start,
+                    "END" => WindowColumn::End,
+                    "ROWTIME" | "PROCTIME" => WindowColumn::Time,
+                    _ => {
+                        let message =
+                            format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME");
+                        return fail(span, message);
+                    }
                 };
                 self.needs(Level::Aggregates, &name, AFTER_GROUPING, span)?;
                 let (time, window) = self.time_and_window(function, stem)?;
-                self.defer(Deferred::Bound(time, window, which.min(2)), &Type::Timestamp, span)
+                self.defer(Deferred::Bound(time, window, which), &Type::Timestamp, span)
             }
             _ => return Ok(None),
         }
@@ -212,6 +214,7 @@ impl Scope<'_> {
     /// The window of a function with these intervals, whose number was checked.
     pub(super) fn window(&mut self, function: &Ident, intervals: &[&ast::Expr]) -> Result<Window> {
         let kind = function.value.to_uppercase();
+        // HOP and CUMULATE have a step before their size. For the others, one interval is both.
         let last = usize::from(kind == "HOP" || kind == "CUMULATE");
         let step = self.interval(intervals[0], 1)?;
         let size = self.interval(intervals[last], 1)?;

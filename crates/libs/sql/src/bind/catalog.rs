@@ -251,6 +251,7 @@ impl Catalog {
         let mut members: Vec<(String, String)> = Vec::new();
         for (at, (span, insert)) in inserts.iter().enumerate() {
             self.check_target(insert)?;
+            // The query is planned only for its errors; see `Statement::Set`.
             self.persistent(insert, covered(sql, *span))?;
             // Several INSERTs may write to one stream, but their queries need distinct names.
             let stream = &insert.stream.value;

@@ -152,6 +152,7 @@ impl Link {
         self.on.iter_mut().for_each(|expr| relocate(expr, &places));
         let keys = plan.columns.len() - counts.len();
         let plan = domain(outer, &columns).join(plan, JoinKind::Left, std::mem::take(&mut self.on));
+        // The columns of the domain move to the end. In a padded row, a COUNT is 0 instead of NULL.
         let mut exprs = plan.identity();
         exprs.rotate_left(width);
         for (expr, _) in exprs[keys..].iter_mut().zip(counts).filter(|(_, is_count)| *is_count) {
@@ -196,6 +197,7 @@ pub(super) fn subplan(
         );
     }
     let mut value = column(INNER, &ty);
+    // Counts the rows for each outer row, so that a second one is an error at run time.
     if !is_single {
         let keys = plan.columns.len() - 1;
         let first = Call::new(Aggregation::First { nulls: true }, Some(0), ty);

@@ -107,6 +107,7 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
     let width = input.plan.columns.len();
     let (mut plan, mut time) = windowed(input.plan, time, call.time.span, budget)?;
     if let Some(zone) = &call.zone {
+        // The lookup only checks the name. The running query pins the rules itself.
         Zones::default().get(&zone.value).or_else(|message| fail(zone.span, message))?;
         plan = plan.then(Step::LocalTime { time, zone: zone.value.clone() });
         time = plan.columns.len() - 1;
@@ -194,6 +195,7 @@ pub(super) fn join(
         return fail(join.span, "this join with LATERAL is not supported; use JOIN or LEFT JOIN");
     }
     let columns = [&left.plan.columns[..], &right.plan.columns].concat();
+    // This relation only resolves the names in ON and USING; its plan is never run.
     let mut both = Relation {
         plan: Plan::leaf(Step::Values(Vec::new()), columns),
         names: joined_names(&left.names, &right, join)?,
@@ -216,7 +218,8 @@ pub(super) fn join(
             return fail(name.span, format!("USING names `{}` twice", name.value));
         }
         for index in pair {
-            (both.names[index].hidden, both.names[index].implicit) = (true, false);
+            both.names[index].hidden = true;
+            both.names[index].implicit = false;
         }
         let pair = pair.map(|index| both.plan.column(index));
         let call =
@@ -224,7 +227,8 @@ pub(super) fn join(
         on.push(call("=")?);
         merged.push(match join.kind {
             JoinKind::Full => call("COALESCE")?,
-            kind => pair[usize::from(kind == JoinKind::Right)].clone(),
+            JoinKind::Right => pair[1].clone(),
+            _ => pair[0].clone(),
         });
     }
     let plan = match &join.as_of {

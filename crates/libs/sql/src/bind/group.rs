@@ -185,6 +185,7 @@ pub(super) fn aggregate(
     }
     let grouped = grouping.window.map(|(time, window, _)| (&operands[time], window));
     let has_sets = grouping.sets.len() > 1;
+    // The output has the keys, the number of the set if there are several, and the calls.
     let mut calls = Vec::new();
     let mut places = Places::new();
     for ((deferred, span), index) in deferred.iter().zip(DEFERRED..) {
@@ -194,7 +195,7 @@ pub(super) fn aggregate(
             }
             Deferred::Set => keys.len(),
             Deferred::Bound(time, window, which) if grouped == Some((time, *window)) => {
-                grouping.keys.len() + which
+                grouping.keys.len() + *which as usize
             }
             Deferred::Bound(..) => return fail(*span, "expected the same window in GROUP BY"),
             Deferred::Over(..) | Deferred::Attached { .. } => continue,
@@ -232,6 +233,7 @@ fn sets(input: Plan, keys: Vec<usize>, calls: Vec<Call>, grouping: &Grouping) ->
         let numbers = Value::List(others.iter().map(|(number, _)| Value::Int(*number)).collect());
         let plan = input.clone().append(literal(numbers, Type::Array(Type::Int.into())));
         let plan = plan.then(Step::Unnest { column: width, outer: false, kept: true });
+        let set_number = width + 1;
         let mut exprs = plan.identity();
         let mut masked = Vec::new();
         for (index, key) in keys.iter().enumerate() {
@@ -239,12 +241,12 @@ fn sets(input: Plan, keys: Vec<usize>, calls: Vec<Call>, grouping: &Grouping) ->
             let mut expr = plan.column(*key);
             if !others.iter().all(|(_, set)| has(set)) {
                 let flags = grouping.sets.iter().map(|set| Value::Bool(has(set)));
-                let is_in = by_set(flags, Type::Boolean, plan.column(width + 1));
+                let is_in = by_set(flags, Type::Boolean, plan.column(set_number));
                 expr = call("IF", [is_in, expr, literal(Value::Null, Type::Null)]);
             }
             masked.push(intern(&mut exprs, expr));
         }
-        masked.push(width + 1);
+        masked.push(set_number);
         parts.push(plan.project(exprs).group(masked, calls.clone()));
     }
     for (number, _) in totals {

@@ -9,14 +9,12 @@ use super::relation::{Budget, Relation, constant};
 use super::scope::{DEFERRED, Level, Located, Scope};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, position};
-use crate::plan::{Edge, Plan, Stamp, Step};
+use crate::plan::{Edge, Inequality, Plan, Stamp, Step};
 use crate::rewrite::scalar::{all_of, column, integer, literal};
 use crate::value::{Type, Value};
 
+/// The number of the placeholder column that stands for NOW().
 const NOW: usize = DEFERRED - 1;
-
-/// Each operator is beside the one for swapped operands.
-const OPERATORS: [&str; 4] = ["<", ">", "<=", ">="];
 
 const CANNOT_SLIDE: &str = "in a condition of a continuous query, the current time must be alone on one \
     side of <, <=, >, >= or BETWEEN, plus or minus a constant number of days to milliseconds, and \
@@ -33,14 +31,16 @@ fn reads_now(expr: &Expr) -> bool {
 /// A condition as a time of the row, and its comparison with the current time.
 fn comparison(condition: &Expr) -> Option<(Expr, Edge)> {
     let (operator, a, b) = condition.as_binary()?;
-    let index = OPERATORS.iter().position(|known| *known == operator)?;
-    let (time, now, index) = if reads_now(a) { (b, a, index ^ 1) } else { (a, b, index) };
+    let operator = Inequality::from_symbol(operator)?;
+    let (time, now, operator) =
+        if reads_now(a) { (b, a, operator.swapped()) } else { (a, b, operator) };
+    // A cast of NOW() to more than three places does not change its value.
     let now = match now.as_call() {
         Some(("CAST", [exact])) if matches!(now.ty, Type::TimestampOf(4..)) => exact,
         _ => now,
     };
     let (_, shift) = now.as_shifted().filter(|(n, _)| *n == NOW && !reads_now(time))?;
-    Some((time.clone(), Edge { operator: OPERATORS[index], shift }))
+    Some((time.clone(), Edge { operator, shift }))
 }
 
 /// The two comparisons of a BETWEEN that has kept its form because its operand is large.

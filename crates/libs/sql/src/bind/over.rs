@@ -301,6 +301,8 @@ fn append_operators(
     let mut arrival = None;
     let mut restores = needs_arrival(&operators, roles, budget).into_iter().peekable();
     for (at, Shared { over, stage, span, calls }) in operators.into_iter().enumerate() {
+        // Rows are numbered before the first sort, and sorted by that number again where the order
+        // of arrival matters.
         if stage == Stage::Whole && arrival.is_none() && restores.peek().is_some() {
             arrival = Some(plan.columns.len());
             let all = Over { partition: Vec::new(), order: Vec::new(), extent: over.extent };

@@ -46,11 +46,15 @@ struct Navigator<'a> {
     time: usize,
     /// The variables of the pattern, the one without a name, and the subsets.
     variables: Vec<Variable>,
+    /// The index of the variable without a name, and so the number of variables in the pattern.
     universal: usize,
+    /// The variable whose DEFINE is being bound.
     defining: Option<usize>,
     /// Inside the argument of FIRST, LAST, PREV or an aggregate: the variables that it has named.
     inside: Option<BTreeSet<usize>>,
+    /// The argument and the offset of each PREV.
     lags: Vec<(Expr, usize)>,
+    /// The variable, the argument and the fold of each register.
     registers: Vec<(usize, Expr, Fold)>,
 }
 
@@ -361,7 +365,7 @@ impl<'a> Navigator<'a> {
             "ARRAY_AGG" => Array { nulls: true },
             "LISTAGG" => return self.joined(call, span),
             _ if name.starts_with("STDDEV") || name.starts_with("VAR") => {
-                Spread { sample: !name.ends_with("POP"), root: name.starts_with('S') }
+                Spread { sample: !name.ends_with("POP"), root: name.starts_with("STDDEV") }
             }
             _ => {
                 let instead = "use FIRST, LAST, or UNNEST of an ARRAY_AGG";

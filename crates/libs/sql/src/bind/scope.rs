@@ -76,13 +76,21 @@ pub(super) struct Grouping {
     pub(super) deferred: usize,
 }
 
+/// The columns that a window function appends, in their order.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum WindowColumn {
+    Start,
+    End,
+    Time,
+}
+
 #[derive(PartialEq)]
 pub(super) enum Deferred {
-    /// Its columns are positions in `Scope::operands`.
+    /// Its columns are positions in `Found::operands`.
     Aggregate(Call),
     /// TUMBLE_START or the like: the time, the window, and which of its three columns is meant.
-    Bound(Expr, Window, usize),
-    /// Its columns are positions in `Scope::over_operands`.
+    Bound(Expr, Window, WindowColumn),
+    /// Its columns are positions in `Found::over_operands`.
     Over(Over, OverCall),
     /// The number of a row's grouping set, from 1.
     Set,
@@ -249,10 +257,12 @@ impl<'a> Scope<'a> {
         if self.level == Level::Over { Level::Aggregates } else { self.level }
     }
 
+    /// Defers a column. It is computed early if its clause precedes grouping, or a key of GROUP BY
+    /// has it.
     pub(super) fn attach(&mut self, column: Attached, ty: &Type, span: Span) -> Result<Expr> {
-        let early = Deferred::Attached { column: column.clone(), early: true };
+        let as_key = Deferred::Attached { column: column.clone(), early: true };
         let keys = &self.found.deferred[..self.found.grouping.deferred];
-        let early = self.level <= Level::Clock || keys.iter().any(|(key, _)| *key == early);
+        let early = self.level <= Level::Clock || keys.iter().any(|(key, _)| *key == as_key);
         self.defer(Deferred::Attached { column, early }, ty, span)
     }
 

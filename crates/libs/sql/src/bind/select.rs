@@ -235,6 +235,7 @@ pub(super) fn limited(
     if let Some(limit) = table.limit {
         let number = plan.columns.len();
         plan = numbered(plan, carried.clone(), table.order, (table.offset + limit).max(1));
+        // A top-N has at least one row, so LIMIT 0 skips that row.
         let skipped = table.offset.max(u64::from(limit == 0));
         if skipped > 0 {
             let is_kept =

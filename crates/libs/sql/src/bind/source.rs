@@ -49,6 +49,8 @@ pub(super) fn source(
         add_hidden(&mut row, &mut fields, column, Origin::Key(Binary::Utf8));
     }
     let mut scope = Scope::new(&row, budget);
+    // In a computed column, the current time is the record time: a hidden field that is added below
+    // if an expression reads it.
     scope.now = Some(column(fields.len(), &Type::Timestamp));
     let computed = formulas.iter().map(|(name, ast)| {
         let expr = scope.bind(ast, Level::Columns)?;

@@ -33,12 +33,18 @@ impl<'a> Any<'a> {
             }
             ast::Expr::AnyOp { left, compare_op, right, .. }
             | ast::Expr::AllOp { left, compare_op, right } => {
-                // Each operator is beside its opposite.
-                const NAMES: [&str; 6] = ["=", "<>", "<", ">=", ">", "<="];
-                let index =
-                    [Eq, NotEq, Lt, GtEq, Gt, LtEq].iter().position(|op| op == compare_op)?;
+                let (operator, opposite) = match compare_op {
+                    Eq => ("=", "<>"),
+                    NotEq => ("<>", "="),
+                    Lt => ("<", ">="),
+                    GtEq => (">=", "<"),
+                    Gt => (">", "<="),
+                    LtEq => ("<=", ">"),
+                    _ => return None,
+                };
+                // `x < ALL (..)` is `NOT (x >= ANY (..))`.
                 let is_all = matches!(ast, ast::Expr::AllOp { .. });
-                (left, NAMES[index ^ usize::from(is_all)], &**right, is_all)
+                (left, if is_all { opposite } else { operator }, &**right, is_all)
             }
             _ => return None,
         };
@@ -154,6 +160,7 @@ impl Scope<'_> {
             .enumerate()
             .map(|(n, value)| Expr::call(operator, vec![value.clone(), inner(n)]));
         let tests = tests.collect::<Result<Vec<_>, _>>().or_else(|message| fail(span, message))?;
+        // The subplan's last column is whether its first one is NULL; see `correlation::subplan`.
         let unknown = match &values[..] {
             [value] if !is_split => call(
                 "OR",
@@ -172,6 +179,7 @@ impl Scope<'_> {
         if is_required {
             return Ok(call("AND", [call("NOT", [found]), call("NOT", [unknown])]));
         }
+        // `unknown AND NULL` is NULL if a comparison is unknown, and else FALSE.
         let any = call("OR", [found, call("AND", [unknown, literal(Value::Null, Type::Boolean)])]);
         Ok(if negated { call("NOT", [any]) } else { any })
     }

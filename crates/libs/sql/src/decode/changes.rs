@@ -75,13 +75,15 @@ impl ChangeDecoder {
         let mut used = used.to_vec();
         let key = source.primary_key.iter().map(|&at| (at, fields[at].clone())).collect();
         for &at in &source.primary_key {
-            (fields[at].not_null, used[at]) = (false, true);
+            fields[at].not_null = false;
+            used[at] = true;
         }
         let whole = Reader::new(&fields, &used);
         for (at, field) in fields.iter_mut().enumerate() {
             if field.origin == Origin::Data && !source.primary_key.contains(&at) {
                 // A decoder ignores this metadata if it is not used.
-                (field.origin, used[at]) = (Origin::Stream, false);
+                field.origin = Origin::Stream;
+                used[at] = false;
             }
         }
         let bare = Reader::new(&fields, &used);

@@ -69,7 +69,8 @@ pub(crate) struct Decoder {
     data: Members,
     /// Whether the shortcut for plain objects is tried first.
     plain: bool,
-    metadata: Vec<(usize, Field)>,
+    /// Each field of metadata with its column; None if it is only checked.
+    metadata: Vec<(Option<usize>, Field)>,
     /// The NOT NULL fields of the data: column, name, and whether it is used.
     required: Vec<(usize, String, bool)>,
 }
@@ -89,7 +90,7 @@ impl Decoder {
                     required.push((index, field.column.name.clone(), used));
                 }
             } else if used || field.origin.may_fail() {
-                metadata.push((if used { index } else { usize::MAX }, field.clone()));
+                metadata.push((used.then_some(index), field.clone()));
             }
         }
         let plain = data.iter().all(|field| field.shape.is_plain());
@@ -131,8 +132,8 @@ impl Decoder {
         }
         for (index, field) in &self.metadata {
             let value = metadata(event, field)?;
-            if let Some(slot) = row.get_mut(*index) {
-                *slot = value;
+            if let Some(index) = *index {
+                row[index] = value;
             }
         }
         Ok(())
@@ -214,7 +215,9 @@ impl Members {
                 json.skip_spaces();
             } else {
                 found = self.find(json.string()?);
-                json.punctuation(b':').then_some(())?;
+                if !json.punctuation(b':') {
+                    return None;
+                }
             }
             if let Some(index) = found {
                 successor.set(index);
@@ -274,7 +277,9 @@ impl Member {
     ) -> Option<()> {
         let members = self.shape.members.as_ref()?;
         *nested += members.declared.len();
-        (*nested <= MAX_NESTED_VALUES).then_some(())?;
+        if *nested > MAX_NESTED_VALUES {
+            return None;
+        }
         let value = if self.shape.used {
             let mut fields: Arc<[Value]> = members.declared.iter().map(|_| Value::Null).collect();
             members.read_members(json, Arc::get_mut(&mut fields)?, nested)?;
@@ -470,6 +475,7 @@ impl Slot<'_> {
         let mut entries = Vec::new();
         let progress = self.progress;
         while let Some(name) = object.next_key::<String>()? {
+            // An entry is three values: its list, its key and its value.
             progress.count(3)?;
             let [mut key, mut value] = [Value::Null, Value::Null];
             let slot = Slot { shape: keys, out: &mut key, progress };

@@ -52,7 +52,7 @@ impl<'a> Scanner<'a> {
         self.rest.is_empty()
     }
 
-    /// The text between two moments, at which so many bytes were left.
+    /// The text between two positions, each given as the number of bytes after it.
     #[inline]
     fn between(&self, from: usize, to: usize) -> Option<&'a str> {
         self.text.get(self.text.len() - from..self.text.len() - to)
@@ -85,7 +85,9 @@ impl<'a> Scanner<'a> {
     #[inline]
     pub(super) fn word(&mut self, word: &[u8]) -> bool {
         let found = self.rest.split_at_checked(word.len()).filter(|(start, _)| equal(start, word));
-        found.map(|(_, rest)| self.rest = rest).is_some()
+        let Some((_, rest)) = found else { return false };
+        self.rest = rest;
+        true
     }
 
     #[inline]

@@ -105,6 +105,7 @@ impl Analytic {
         let mut computed = Vec::with_capacity(rows.len());
         for (index, placed) in rows.iter().enumerate() {
             let lies = |other, offset| self.locate(&rows, other, index, offset);
+            // Moves the frame forward one row at a time, until it is the frame of this row.
             while !self.aggregates.is_empty() && frame.start < rows.len() {
                 if start.is_some_and(|start| lies(frame.start, start).is_lt()) {
                     if !frame.is_empty() {
@@ -185,6 +186,19 @@ fn release(entry: (Key, Row), out: &mut Out) -> Row {
     entry.1
 }
 
+/// Merges two results that are sorted by key, and emits the changes from `old` to `new`.
+fn emit_differences(old: Vec<(Key, Row)>, new: Vec<(Key, Row)>, out: &mut Out) -> Result<(), Stop> {
+    let [mut old, mut new] = [old, new].map(|rows| rows.into_iter().peekable());
+    while let Some(key) =
+        [old.peek(), new.peek()].into_iter().flatten().map(|entry| &entry.0).min().cloned()
+    {
+        let [old, new] = [&mut old, &mut new]
+            .map(|rows| rows.next_if(|entry| entry.0 == key).map(|entry| release(entry, out)));
+        Change::between(old, new).try_for_each(|change| out.push(change))?;
+    }
+    Ok(())
+}
+
 impl Stage for Analytic {
     fn change(
         &mut self,
@@ -198,6 +212,7 @@ impl Stage for Analytic {
         };
         let is_live = self.ranking.emit == Emit::Changes;
         let old = if is_live { self.compute(&partition, out)? } else { Vec::new() };
+        // `locate` has left the row's key in the writer.
         if kind.adds() {
             self.arrivals += 1;
             self.rows.insert(self.writer.int(self.arrivals).key(), row);
@@ -208,21 +223,14 @@ impl Stage for Analytic {
             return Ok(());
         }
         let new = self.compute(&partition, out)?;
+        // Without retractions, a row beyond the limit can never return.
         if let Some((last, _)) = new.last()
             && !self.ranking.retracts
         {
             let beyond = (Bound::Excluded(last), Bound::Excluded(&partition.end));
             while self.rows.pop_in(beyond).is_some() {}
         }
-        let [mut old, mut new] = [old, new].map(|rows| rows.into_iter().peekable());
-        while let Some(key) =
-            [old.peek(), new.peek()].into_iter().flatten().map(|entry| &entry.0).min().cloned()
-        {
-            let [old, new] = [&mut old, &mut new]
-                .map(|rows| rows.next_if(|entry| entry.0 == key).map(|entry| release(entry, out)));
-            Change::between(old, new).try_for_each(|change| out.push(change))?;
-        }
-        Ok(())
+        emit_differences(old, new, out)
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {

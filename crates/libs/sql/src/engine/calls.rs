@@ -122,6 +122,7 @@ impl Calls {
 
     /// A group without rows.
     pub(super) fn empty(&mut self, keys: impl Iterator<Item = Cell>) -> Group {
+        // Only a group with entries in `values` needs an id of its own.
         self.last_id += i64::from(self.keeps_values);
         let mut cells = Vec::with_capacity(self.calls.len() + self.keys.len());
         cells.resize(self.calls.len(), (0, Value::Null));
@@ -239,6 +240,7 @@ impl Calls {
         });
         let (call, _) = &self.calls[index];
         let cell = &mut group.cells[index];
+        // The count equals the change only if the value is new.
         if count == change {
             include(call, cell, value, 1);
         } else if count == 0 {
@@ -268,7 +270,8 @@ pub(super) fn items(list: &Value) -> &[Value] {
     if let Value::List(items) = list { items } else { &[] }
 }
 
-/// Keeps the earlier or the later of two values.
+/// Keeps the earlier value for FIRST_VALUE, or else the later one. Arrivals count from 1, so a cell
+/// with 0 has no value yet.
 fn choose(call: &Call, cell: &mut Cell, other: &Cell) {
     let wants_first = matches!(call.function, Aggregation::First { .. });
     if other.0 > 0 && (cell.0 == 0 || (other.0 < cell.0) == wants_first) {
@@ -293,6 +296,7 @@ fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
     cell.1 = match call.function {
         Aggregation::Count | Aggregation::Percentile { .. } | Aggregation::Collect => return,
         _ if cell.0 == 0 => Value::Null,
+        // The cell was empty before.
         _ if cell.0 == count => value.clone(),
         Aggregation::Min if better(Ordering::Less) => value.clone(),
         Aggregation::Max if better(Ordering::Greater) => value.clone(),

@@ -88,12 +88,8 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
         }
     }
     builder.serve_totals_first();
-    let mut layout = String::new();
-    for (plan, inputs) in &builder.built {
-        layout.extend(plan.columns.iter().map(|column| format!("{} {},", column.name, column.ty)));
-        layout.extend(inputs.iter().map(|input| format!("{input};")));
-    }
-    (builder.nodes, xxh3_64_with_seed(layout.as_bytes(), FORMAT))
+    let layout = builder.layout_hash();
+    (builder.nodes, layout)
 }
 
 struct Builder<'a> {
@@ -105,6 +101,19 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
+    /// A hash of the columns and inputs of all nodes, by which a checkpoint of another plan is refused.
+    fn layout_hash(&self) -> u64 {
+        let mut layout = String::new();
+        for (plan, inputs) in &self.built {
+            layout.extend(
+                plan.columns.iter().map(|column| format!("{} {},", column.name, column.ty)),
+            );
+            layout.extend(inputs.iter().map(|input| format!("{input};")));
+        }
+        xxh3_64_with_seed(layout.as_bytes(), FORMAT)
+    }
+
+    /// Adds the nodes of a plan, reusing equal ones, and returns the index of its root.
     fn add(&mut self, plan: &'a Plan, feeds_upsert: bool) -> usize {
         let feeds_upsert = feeds_upsert || matches!(plan.step, Step::Upsert { .. });
         let inputs: Vec<_> =
@@ -127,6 +136,7 @@ impl<'a> Builder<'a> {
                 scan.also_read(used);
             }
             (Step::Join { timing: Timing::Latest | Timing::Recorded, .. }, _) => {
+                // These joins follow the watermark of their left input alone.
                 node.clocks.truncate(1)
             }
             _ => {}
@@ -137,6 +147,7 @@ impl<'a> Builder<'a> {
     fn connect(&mut self, work: Work, inputs: &[usize], mut copied: Vec<Vec<usize>>) {
         for columns in &mut copied {
             columns.sort_unstable();
+            // Strictly ascending means that no column is repeated; see `Node::copied`.
             if columns.is_sorted_by(|a, b| a < b) {
                 columns.clear();
             }

@@ -27,7 +27,8 @@ pub(super) struct Grouping {
     deferred: bool,
     /// Without keys: the result if the input is empty at its end.
     empty: Option<Row>,
-    /// Set if that row is also the result before the end: which row the readers have.
+    /// Which row the readers have: `NO_ROW`, `EMPTY_ROW` or `ACTUAL_ROW`. It is a number because
+    /// checkpoints store it as one. None unless `empty` is also the result before the end.
     emitted: Option<u64>,
     writer: KeyWriter,
 }
@@ -54,7 +55,8 @@ impl Grouping {
         }
     }
 
-    /// Without keys, it then has a row at all times.
+    /// If `enabled`, an aggregate without keys has a row at all times, also while its input is
+    /// empty.
     pub(super) fn always_with_row(self, enabled: bool) -> Self {
         Self { emitted: (enabled && self.keys.is_empty()).then_some(NO_ROW), ..self }
     }
@@ -124,17 +126,24 @@ const fn duration(millis: i64) -> Duration {
     Duration::from_millis(millis.unsigned_abs())
 }
 
-/// The fixed windows, or else the gap of a session.
-fn fixed(window: Window) -> Result<Windows, Duration> {
+/// A window of the plan, in the terms of `quorate-dataflow`.
+enum Shape {
+    Fixed(Windows),
+    Session { gap: Duration },
+}
+
+fn shape(window: Window) -> Shape {
     match window {
-        Window::Tumble { size, offset } => Ok(Windows::tumbling(duration(size)).aligned_to(offset)),
+        Window::Tumble { size, offset } => {
+            Shape::Fixed(Windows::tumbling(duration(size)).aligned_to(offset))
+        }
         Window::Hop { slide, size, offset } => {
-            Ok(Windows::hopping(duration(slide), duration(size)).aligned_to(offset))
+            Shape::Fixed(Windows::hopping(duration(slide), duration(size)).aligned_to(offset))
         }
         Window::Cumulate { step, size, offset } => {
-            Ok(Windows::cumulating(duration(step), duration(size)).aligned_to(offset))
+            Shape::Fixed(Windows::cumulating(duration(step), duration(size)).aligned_to(offset))
         }
-        Window::Session { gap } => Err(duration(gap)),
+        Window::Session { gap } => Shape::Session { gap: duration(gap) },
     }
 }
 
@@ -145,12 +154,12 @@ fn check_bounds(window: Window, time: Time, out: &mut Out) -> Result<(), Stop> {
     if fits(time - MAX_DURATION, time + MAX_DURATION) {
         return Ok(());
     }
-    let all_fit = match fixed(window) {
-        Ok(windows) => {
+    let all_fit = match shape(window) {
+        Shape::Fixed(windows) => {
             out.spend(windows.containing(time).count() as u64)?;
             windows.containing(time).all(|window| fits(window.start, window.end))
         }
-        Err(gap) => fits(time, time + gap.as_millis() as Time),
+        Shape::Session { gap } => fits(time, time + gap.as_millis() as Time),
     };
     let message = "overflow: a bound of the window is out of range for TIMESTAMP(3)";
     if all_fit { Ok(()) } else { Err(EvalError(message.into()).into()) }
@@ -212,6 +221,7 @@ impl<O, T: Rows> Windowing<O, T> {
 
     /// Calls the operator within the work that is left, and emits its results.
     fn step<R>(&mut self, out: &mut Out, call: impl FnOnce(&mut Self) -> R) -> Result<R, Stop> {
+        // One step more than is left, so that merging that uses them all fails in `spend` below.
         let allowed = out.work_max.saturating_sub(out.work) + 1;
         if let Some(calls) = (self.calls)(&mut self.operator) {
             calls.steps_left = allowed;
@@ -271,13 +281,13 @@ pub(super) fn window_aggregate(
     calls: &[Call],
 ) -> Box<dyn Stage> {
     let calls = Calls::new(keys, calls, false);
-    match fixed(window) {
-        Ok(windows) => {
+    match shape(window) {
+        Shape::Fixed(windows) => {
             let operator =
                 WindowAggregate::new(windows, calls).allowed_lateness(duration(lateness));
             Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
         }
-        Err(gap) => {
+        Shape::Session { gap } => {
             let operator = SessionAggregate::new(gap, calls)
                 .closing_like_flink()
                 .allowed_lateness(duration(lateness));
@@ -288,9 +298,9 @@ pub(super) fn window_aggregate(
 
 /// A window function without GROUP BY. Only sessions need state: their bounds are known when they close.
 pub(super) fn windows(time: usize, window: Window, partition: &[usize]) -> Box<dyn Stage> {
-    match fixed(window) {
-        Ok(windows) => Box::new(Assign { time, window, windows }),
-        Err(gap) => {
+    match shape(window) {
+        Shape::Fixed(windows) => Box::new(Assign { time, window, windows }),
+        Shape::Session { gap } => {
             let operator = SessionAggregate::new(gap, Collect).closing_like_flink();
             Windowing::new(operator, time, window, partition, |_| None)
         }

@@ -9,7 +9,7 @@ use quorate_dataflow::{
 };
 
 use super::key::Key;
-use super::pairing::Pairing;
+use super::pairing::{LEFT, Pairing, RIGHT};
 use super::semijoin::{Marking, Probing};
 use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
 use crate::expr::Expr;
@@ -28,7 +28,7 @@ pub(super) fn join(
     let pairing = Pairing::new(inputs, kind, keys, condition);
     let (times, lower, upper, windows) = match timing {
         Timing::Always => {
-            let updating = [0, 1].map(|side| inputs[side].updating);
+            let updating = [LEFT, RIGHT].map(|side| inputs[side].updating);
             if kind.marks() {
                 return Box::new(Marking::new(pairing, updating, deferred));
             }
@@ -90,6 +90,8 @@ impl Stage for Regular {
         {
             let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
             partners += 1;
+            // The first partner replaces the candidate's padded row, which returns with the last
+            // one gone.
             if !self.deferred && kind.adds() && *others == 0 {
                 self.pairing.alone(other, ChangeKind::Delete, candidate, out)?;
             }
@@ -97,12 +99,15 @@ impl Stage for Regular {
             if !self.deferred && !kind.adds() && *others == 1 {
                 self.pairing.alone(other, ChangeKind::Insert, candidate, out)?;
             }
-            touched.extend(self.pairing.outer[other].then(|| key.clone()));
+            if self.pairing.outer[other] {
+                touched.push(key.clone());
+            }
         }
         count_partner(&mut self.rows[other], touched, if kind.adds() { 1 } else { -1 });
         if !self.deferred && partners == 0 {
             self.pairing.alone(side, kind, &row, out)?;
         }
+        // The writer still holds the row's join key from the probe above.
         let writer = &mut self.pairing.writer;
         if self.updating[side] {
             writer.values(&row);
@@ -117,7 +122,7 @@ impl Stage for Regular {
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
-        for side in [0, 1] {
+        for side in [LEFT, RIGHT] {
             let is_due = self.deferred && time == END && self.pairing.outer[side];
             if let Some((_, (row, partners))) = self.rows[side].pop_if(|_| is_due) {
                 if partners == 0 {
@@ -179,8 +184,9 @@ impl Stage for Bounded {
             out.late = true;
             return Ok(());
         }
-        let first = time.saturating_add(self.reach[side].0);
-        let last = time.saturating_add(self.reach[side].1);
+        let (lower, upper) = self.reach[side];
+        let first = time.saturating_add(lower);
+        let last = time.saturating_add(upper);
         if first > last || self.pairing.has_null_key(side, &row) {
             return self.pairing.alone(side, ChangeKind::Insert, &row, out);
         }
@@ -195,9 +201,9 @@ impl Stage for Bounded {
                     continue;
                 }
                 // One partner decides, so the left row is emitted and no longer kept.
-                let left = if side == 0 { &row } else { candidate };
+                let left = if side == LEFT { &row } else { candidate };
                 self.pairing.marked(ChangeKind::Insert, left, true, out)?;
-                if side == 0 {
+                if side == LEFT {
                     return Ok(());
                 }
                 touched.push(key.clone());
@@ -206,7 +212,9 @@ impl Stage for Bounded {
             let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
             partners += 1;
             out.push(Change::insert(pair))?;
-            touched.extend((self.pairing.outer[other] && *others == 0).then(|| key.clone()));
+            if self.pairing.outer[other] && *others == 0 {
+                touched.push(key.clone());
+            }
         }
         if marks {
             touched.iter().for_each(|key| drop(self.rows[other].remove(key)));
@@ -228,7 +236,7 @@ impl Stage for Bounded {
         self.watermark = time;
         let Some((_, (side, key))) = self.expiries.pop_if(|(last, _)| *last < time || time == END)
         else {
-            let longest = self.reach[0].1.max(self.reach[1].1).max(0);
+            let longest = self.reach[LEFT].1.max(self.reach[RIGHT].1).max(0);
             return Ok(Some(if self.windows { time } else { held_back(time, longest) }));
         };
         if let Some((row, 0)) = self.rows[side].remove(&key) {
@@ -297,9 +305,9 @@ impl<O> Lookup<O> {
         for Record { value: (left, right), .. } in self.found.drain(..) {
             // As of log time, a row is empty if the query reads none of its columns.
             let right = right.filter(|right| self.times.is_none() || !right.is_empty());
-            match right.map_or(Ok(None), |right| self.pairing.pair(0, &left, &right, out))? {
+            match right.map_or(Ok(None), |right| self.pairing.pair(LEFT, &left, &right, out))? {
                 Some(pair) => out.push(Change::insert(pair))?,
-                None => self.pairing.alone(0, ChangeKind::Insert, &left, out)?,
+                None => self.pairing.alone(LEFT, ChangeKind::Insert, &left, out)?,
             }
         }
         Ok(())
@@ -317,9 +325,9 @@ impl<O: Versioned> Stage for Lookup<O> {
         let key = self.pairing.key(port.side, &row).key();
         let record = Record::new(key, time, row);
         match port.side {
-            0 if time < port.watermark => out.late = true,
-            0 => out.late |= self.operator.event(Side::Left(record), &mut self.found).is_err(),
-            _ if self.pairing.has_null_key(1, &record.value) => {}
+            LEFT if time < port.watermark => out.late = true,
+            LEFT => out.late |= self.operator.event(Side::Left(record), &mut self.found).is_err(),
+            _ if self.pairing.has_null_key(RIGHT, &record.value) => {}
             _ if self.times.is_none() => {
                 out.bytes += record.weight();
                 out.unsettled = true;

@@ -16,6 +16,14 @@ use crate::value::Value;
 
 const HEAD_BYTES: usize = 24;
 
+// The markers sort a list before its extensions, and NULL before all other values.
+const LIST_END: u8 = 1;
+const NULL: u8 = 2;
+const LIST_START: u8 = 3;
+const STRING_END: u8 = 3;
+/// Lifts the bytes of a string above the markers. UTF-8 has no byte above 244, so none overflows.
+const STRING_SHIFT: u8 = 4;
+
 /// Encoded values. Most keys fit into the head: they need no allocation, and compare as integers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Key {
@@ -73,7 +81,9 @@ impl KeyWriter {
             let start = self.0.len();
             let value = &row[sort.column];
             self.value(value);
-            if if *value == Value::Null { !sort.nulls_first } else { sort.descending } {
+            let is_reversed =
+                if *value == Value::Null { !sort.nulls_first } else { sort.descending };
+            if is_reversed {
                 self.0[start..].iter_mut().for_each(|byte| *byte = !*byte);
             }
         }
@@ -92,7 +102,7 @@ impl KeyWriter {
 
     pub(super) fn value(&mut self, value: &Value) -> &mut Self {
         match value {
-            Value::Null => self.0.push(2),
+            Value::Null => self.0.push(NULL),
             Value::Bool(truth) => return self.int(i64::from(*truth)),
             Value::Int(number) => return self.int(*number),
             Value::Double(number) => {
@@ -106,13 +116,12 @@ impl KeyWriter {
                 self.int(((digits >> 32) as u32).into()).int((digits as u32).into());
             }
             Value::String(text) => {
-                // UTF-8 has no byte above 244, so adding 4 leaves a terminator below all characters.
-                self.0.extend(text.bytes().map(|byte| byte + 4));
-                self.0.push(3);
+                self.0.extend(text.bytes().map(|byte| byte + STRING_SHIFT));
+                self.0.push(STRING_END);
             }
             Value::List(values) => {
-                self.0.push(3);
-                self.values(values).0.push(1);
+                self.0.push(LIST_START);
+                self.values(values).0.push(LIST_END);
             }
         }
         self

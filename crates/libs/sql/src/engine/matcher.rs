@@ -62,6 +62,7 @@ pub(super) struct Matcher {
     variables: Vec<(Value, Vec<usize>)>,
     /// The current row, with all of `Pattern::columns`.
     row: Row,
+    /// The column of `row` that holds the name of the row's variable.
     classifier: usize,
     /// For the current row, the results of the conditions that read no register.
     known: Vec<Option<bool>>,
@@ -134,13 +135,16 @@ impl Matcher {
             let accepts = self.step(&mut attempt, is_new, out)?;
             // An attempt that can only succeed together with an earlier one will be skipped. With
             // WITHIN, it may outlive that one.
-            let mut own = attempt.branches.len();
+            let mut unique_branches = attempt.branches.len();
             if exclusive && self.pattern.within.is_none() {
                 for branch in &attempt.branches {
-                    own -= usize::from(!earlier.insert(self.future(branch)));
+                    let is_unique = earlier.insert(self.future(branch));
+                    if !is_unique {
+                        unique_branches -= 1;
+                    }
                 }
             }
-            if own > 0 || attempt.found.is_some() {
+            if unique_branches > 0 || attempt.found.is_some() {
                 attempts.push(attempt);
             }
             // Its match will include the current row, and so the starts of all later attempts.
@@ -206,7 +210,8 @@ impl Matcher {
         self.row[self.classifier] = name.clone();
         if reads.is_empty() {
             let holds = self.known[variable].map_or_else(|| out.holds(condition, &self.row), Ok)?;
-            if !*self.known[variable].insert(holds) {
+            self.known[variable] = Some(holds);
+            if !holds {
                 return Ok(None);
             }
         }
@@ -225,6 +230,9 @@ impl Matcher {
         out.handle(cells.weight()).map(|()| Some(cells))
     }
 
+    /// Folds the current row into those of `registers` that include `variable`. The cell of FIRST
+    /// counts rows until its offset is reached. The cells of LAST hold the latest values, oldest
+    /// first.
     fn update(
         &self,
         registers: Range<usize>,

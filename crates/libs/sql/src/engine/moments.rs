@@ -15,6 +15,7 @@ use crate::value::{Type, Value};
 struct Pair(f64, f64);
 
 impl Pair {
+    /// The rounded sum and its exact rounding error (Knuth's TwoSum).
     fn of_sum(a: f64, b: f64) -> Self {
         let sum = a + b;
         let part = sum - a;
@@ -34,7 +35,7 @@ impl Pair {
 
 /// The sum of some values, and that of their squares.
 enum Moments {
-    /// Of the digits without the point, and the scale of the values.
+    /// The sum of the unscaled values, the sum of their squares, and the scale of the values.
     Exact(I256, I256, u8),
     Rounded(Pair, Pair),
     Overflow,
@@ -109,6 +110,8 @@ pub(super) fn spread(
         (Moments::Overflow, _) => None,
         (Moments::Rounded(sum, squares), _) => {
             let scatter = squares.times(Pair(count as f64, 0.0)).plus(sum.times(sum), -1.0).0;
+            // Rounding can make the scatter negative. Adding 0.0 turns -0.0, which no value may be,
+            // into 0.0.
             let variance = scatter.max(0.0) / (count as f64 * freedom as f64) + 0.0;
             let spread = fit_float(if root { variance.sqrt() } else { variance }, ty);
             if scatter.is_finite() { spread.ok() } else { None }
@@ -134,6 +137,7 @@ pub(super) fn spread(
 
 /// Rounded down, by Newton's method from above.
 fn square_root(number: I256) -> I256 {
+    // A power of two with more than half the bits of the number is above its root.
     let mut root = I256::ONE << (257 - number.leading_zeros()).div_ceil(2);
     while root > 0 && number / root < root {
         root = (root + number / root) / 2;

@@ -100,13 +100,8 @@ impl Over {
         }
     }
 
-    /// Adds rows that share one frame to their partition.
-    fn append(
-        &mut self,
-        partition: &mut Partition,
-        peers: Vec<Row>,
-        out: &mut Out,
-    ) -> Result<(), Stop> {
+    /// Retracts the rows that are outside of the frame of the next row.
+    fn shrink_frame(&mut self, partition: &mut Partition, out: &mut Out) -> Result<(), Stop> {
         while partition.framed < partition.next {
             let oldest = self
                 .rows
@@ -123,8 +118,18 @@ impl Over {
             self.aggregates.retract(&mut partition.frame, oldest);
             partition.framed += 1;
         }
+        Ok(())
+    }
+
+    /// Adds rows to the aggregates, within the memory limit.
+    fn extend_frame(
+        &mut self,
+        partition: &mut Partition,
+        peers: &[Row],
+        out: &mut Out,
+    ) -> Result<(), Stop> {
         let mut unmeasured = 0;
-        for row in &peers {
+        for row in peers {
             let before = self.aggregates.kept_bytes();
             self.aggregates.add(&mut partition.frame, row);
             let added = self.aggregates.kept_bytes().saturating_sub(before);
@@ -134,22 +139,35 @@ impl Over {
             }
             out.handle(added + self.calls.len() * size_of::<Value>())?;
         }
+        Ok(())
+    }
+
+    /// Adds rows that share one frame to their partition.
+    fn append(
+        &mut self,
+        partition: &mut Partition,
+        peers: Vec<Row>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        self.shrink_frame(partition, out)?;
+        self.extend_frame(partition, &peers, out)?;
         let results = self.aggregates.result(&partition.frame)?;
         self.aggregates.charge(out)?;
         for mut row in peers {
             let mut results = results.iter().cloned();
             let before = if self.lag > 0 { partition.next.checked_sub(1) } else { None };
             let before = before.and_then(|number| self.rows.get(&(partition.id, number)));
-            let ties = before.filter(|before| {
+            let tied = before.filter(|before| {
                 before[self.time] == row[self.time] && ties(before, &row, &self.ties)
             });
             let ranks = (row.len()..).zip(&self.calls);
             row.reserve_exact(self.calls.len());
             row.extend(ranks.map(|(column, call)| {
-                match (call, ties, before.map(|before| &before[column])) {
+                match (call, tied, before.map(|before| &before[column])) {
                     (OverCall::Aggregate(_), ..) => results.next().unwrap_or_default(),
                     (OverCall::Rank | OverCall::DenseRank, Some(peer), _) => peer[column].clone(),
                     (OverCall::DenseRank, _, Some(Value::Int(rank))) => Value::Int(rank + 1),
+                    // The row's number. For LAG and LEAD it is a placeholder that `emit` replaces.
                     _ => Value::Int(partition.next as i64 + 1),
                 }
             }));
@@ -158,6 +176,7 @@ impl Over {
             self.emit(partition, self.lead, out)?;
         }
         if matches!(self.frame, Frame::Rows(None) | Frame::Range(None)) {
+            // An unbounded frame never retracts a row, so it needs none of them kept.
             partition.framed = partition.next;
         }
         self.forget(partition.id, partition.framed.min(partition.emitted.saturating_sub(self.lag)));

@@ -8,7 +8,11 @@ use crate::expr::Expr;
 use crate::plan::{JoinKind, Plan};
 use crate::value::{Row, Value};
 
-/// Arrays have the left side first.
+/// The sides of a join, as in `Port::side`.
+pub(super) const LEFT: usize = 0;
+pub(super) const RIGHT: usize = 1;
+
+/// Matches and combines the rows of two inputs. Its arrays are indexed by side.
 pub(super) struct Pairing {
     pub(super) kind: JoinKind,
     keys: [Vec<usize>; 2],
@@ -29,13 +33,14 @@ impl Pairing {
         Self {
             kind,
             keys: <(Vec<_>, Vec<_>)>::from_iter(keys.iter().copied()).into(),
-            widths: [0, 1].map(|side| inputs[side].columns.len()),
-            outer: [kind.pads(1), kind.pads(0)],
+            widths: [LEFT, RIGHT].map(|side| inputs[side].columns.len()),
+            outer: [kind.pads(RIGHT), kind.pads(LEFT)],
             condition,
             writer: KeyWriter::default(),
         }
     }
 
+    /// Starts a key in `writer` with the row's join columns. The caller may extend it later.
     pub(super) fn key(&mut self, side: usize, row: &[Value]) -> &mut KeyWriter {
         self.writer.of(row, &self.keys[side])
     }
@@ -52,13 +57,13 @@ impl Pairing {
         other: &[Value],
         out: &mut Out,
     ) -> Result<Option<Row>, Stop> {
-        let pair = if side == 0 { [row, other] } else { [other, row] }.concat();
+        let pair = if side == LEFT { [row, other] } else { [other, row] }.concat();
         let Some(condition) = &self.condition else { return Ok(Some(pair)) };
         out.handle(pair.weight())?;
         Ok(out.holds(condition, &pair)?.then_some(pair))
     }
 
-    /// Whether they make a pair.
+    /// Whether two rows fulfil the condition.
     pub(super) fn meets(
         &self,
         side: usize,
@@ -83,8 +88,8 @@ impl Pairing {
         } else if self.kind.marks() {
             return self.marked(kind, row, false, out);
         }
-        let mut padded = vec![Value::Null; self.widths[0] + self.widths[1]];
-        padded[side * self.widths[0]..][..row.len()].clone_from_slice(row);
+        let mut padded = vec![Value::Null; self.widths[LEFT] + self.widths[RIGHT]];
+        padded[side * self.widths[LEFT]..][..row.len()].clone_from_slice(row);
         out.push(Change { kind, row: padded })
     }
 
@@ -96,7 +101,8 @@ impl Pairing {
         mark: bool,
         out: &mut Out,
     ) -> Result<(), Stop> {
-        if self.kind == if mark { JoinKind::Anti } else { JoinKind::Semi } {
+        let rejecting_kind = if mark { JoinKind::Anti } else { JoinKind::Semi };
+        if self.kind == rejecting_kind {
             return Ok(());
         }
         out.push(Change { kind, row: [row, &[Value::Bool(mark)]].concat() })

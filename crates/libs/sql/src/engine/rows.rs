@@ -26,9 +26,9 @@ impl Stage for Unnest {
         let list = &mut row[self.column];
         let list = if self.kept { list.clone() } else { std::mem::take(list) };
         let base = out.rows.len();
-        let own = size_of::<Change<Row>>() + (row.len() + 2) * size_of::<Value>();
+        let shallow_bytes = size_of::<Change<Row>>() + (row.len() + 2) * size_of::<Value>();
         let mut emit = |added: [Value; 2]| {
-            out.push_counted(Change { kind, row: [&row, &added[..]].concat() }, own)
+            out.push_counted(Change { kind, row: [&row, &added[..]].concat() }, shallow_bytes)
         };
         let mut number = 0;
         for item in items(&list) {
@@ -48,8 +48,8 @@ impl Stage for Unnest {
         // All rows share the texts and lists of the input, so only the last one counts them.
         let last = if out.rows.len() > base { out.rows.pop() } else { None };
         last.map_or(Ok(()), |(change, _)| {
-            out.bytes -= own;
-            out.push_counted(change, own + row.heap_bytes() + list.heap_bytes())
+            out.bytes -= shallow_bytes;
+            out.push_counted(change, shallow_bytes + row.heap_bytes() + list.heap_bytes())
         })
     }
 }
@@ -154,23 +154,28 @@ impl Upsert {
     pub(super) fn new(key: &[usize], is_primary: bool, content: &[usize]) -> Self {
         Self { key: key.to_vec(), is_primary, content: content.to_vec(), ..Self::default() }
     }
+
+    /// Adds a row regardless of its key, or removes one with equal content.
+    fn change_unkeyed(&mut self, kind: ChangeKind, row: Row, out: &mut Out) -> Result<(), Stop> {
+        let content: Row = self.content.iter().map(|&at| row[at].clone()).collect();
+        if kind.adds() {
+            self.unkeyed.add(&content, row.clone());
+            return out.push(Change::insert(row));
+        }
+        let removed = self.unkeyed.remove(&content);
+        removed.map_or(Ok(()), |row| out.push(Change { kind: ChangeKind::Delete, row }))
+    }
 }
 
 impl Stage for Upsert {
     fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let Change { kind, mut row } = change;
         if !self.is_primary && matches!(kind, ChangeKind::Insert | ChangeKind::UpdateBefore) {
-            let content: Row = self.content.iter().map(|&at| row[at].clone()).collect();
-            if kind.adds() {
-                self.unkeyed.add(&content, row.clone());
-                return out.push(Change::insert(row));
-            }
-            let removed = self.unkeyed.remove(&content);
-            return removed
-                .map_or(Ok(()), |row| out.push(Change { kind: ChangeKind::Delete, row }));
+            return self.change_unkeyed(kind, row, out);
         }
         let key = self.writer.of(&row, &self.key).key();
         let old = self.keyed.remove(&key);
+        // A column that the event marks as unchanged takes its value from the old row.
         for (at, value) in row.iter_mut().enumerate() {
             let Some(column) = unchanged_column(value) else { continue };
             let Some((old, _)) = &old else {

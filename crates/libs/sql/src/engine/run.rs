@@ -95,8 +95,8 @@ impl Stateful for Saved {
             match &mut node.work {
                 Work::Stage(stage) => stage.parts(visit),
                 Work::Scan(scan) => {
-                    visit(&mut scan.last.0);
-                    visit(&mut scan.last.1);
+                    visit(&mut scan.event_watermark);
+                    visit(&mut scan.quiet_since);
                 }
                 _ => {}
             }
@@ -132,6 +132,15 @@ fn limit_of(plan: &Plan) -> Option<u64> {
     }
 }
 
+/// Whether log time alone advances a watermark, and the query has a stage that could react to that.
+fn watermarks_follow_log_time(nodes: &[Node]) -> bool {
+    let has_clock = nodes.iter().any(|node| match &node.work {
+        Work::Scan(scan) => scan.source.watermark.is_some_and(|rule| rule.idle_timeout.is_some()),
+        work => matches!(work, Work::LogTime),
+    });
+    has_clock && nodes.iter().any(|node| matches!(node.work, Work::Stage(_)))
+}
+
 impl Engine {
     /// A query before its first event.
     pub fn new(query: &Query, limits: Limits) -> Self {
@@ -146,13 +155,7 @@ impl Engine {
             scans: nodes_of(|work| matches!(work, Work::Scan(_))),
             stages: nodes_of(|work| matches!(work, Work::Stage(_))),
             limits,
-            follows_log_time: nodes.iter().any(|node| match &node.work {
-                Work::Scan(scan) => {
-                    scan.source.watermark.is_some_and(|rule| rule.idle_timeout.is_some())
-                }
-                work => matches!(work, Work::LogTime),
-            }) && nodes.iter().any(|node| matches!(node.work, Work::Stage(_)))
-                || query.plan.slides(),
+            follows_log_time: watermarks_follow_log_time(&nodes) || query.plan.slides(),
             time_max: Time::MAX,
             started: false,
             width: query.columns.len(),
@@ -226,7 +229,7 @@ impl Engine {
             let skips = self.skip_invalid.unwrap_or(scan.source.skip_invalid);
             match scan.read(event, self.saved.log_time, &mut self.out) {
                 Ok(changes) => {
-                    advanced |= scan.last.0 > node.watermark;
+                    advanced |= scan.event_watermark > node.watermark;
                     for change in changes.into_iter().flatten() {
                         self.emit(index, change).map_err(|stop| self.error(stop))?;
                     }
@@ -282,6 +285,7 @@ impl Engine {
     /// # Errors
     /// If an expression fails, or a limit is exceeded.
     pub fn finish(&mut self) -> Result<(), RunError> {
+        // Starts the query if no event has, without passing any time.
         self.advance(Time::MIN)?;
         self.propagate(true).map_err(|stop| self.error(stop))
     }
@@ -314,7 +318,7 @@ impl Engine {
             Work::Scan(scan) => scan
                 .source
                 .watermark
-                .map(|_| if node.watermark == END { scan.last.0 } else { node.watermark }),
+                .map(|_| if node.watermark == END { scan.event_watermark } else { node.watermark }),
             _ => None,
         });
         watermarks.min().filter(|&watermark| watermark > Time::MIN)
@@ -384,7 +388,7 @@ impl Engine {
     fn start_idle_timeouts(&mut self) {
         for node in &mut self.saved.nodes {
             if let Work::Scan(scan) = &mut node.work {
-                scan.last.1 = self.saved.log_time;
+                scan.quiet_since = self.saved.log_time;
             }
         }
     }
@@ -490,6 +494,7 @@ impl Engine {
         } else if !self.is_done() {
             change.row.truncate(self.width);
             self.out.made = 0;
+            // The row passes through `out`, which counts its bytes and checks the limits.
             self.out.push(change)?;
             self.output.extend(self.out.rows.pop());
             self.saved.counts.rows += 1;
@@ -505,9 +510,11 @@ impl Engine {
             let time = match &nodes[index].work {
                 _ if ended => END,
                 Work::View(..) => Time::MIN,
-                Work::Scan(scan) => scan
-                    .idle_watermark(self.saved.log_time)
-                    .map_or(scan.last.0, |own| own.max(pace(nodes, self.saved.log_time))),
+                Work::Scan(scan) => {
+                    scan.idle_watermark(self.saved.log_time).map_or(scan.event_watermark, |own| {
+                        own.max(idle_target(nodes, self.saved.log_time))
+                    })
+                }
                 Work::LogTime => self.saved.log_time - 1,
                 _ => nodes[index].clocks.iter().map(|&at| nodes[at].watermark).min().unwrap_or(END),
             };
@@ -535,10 +542,10 @@ impl Engine {
 }
 
 /// The watermark that idle sources keep up with: the least of the active sources, or else the greatest.
-fn pace(nodes: &[Node], log_time: Time) -> Time {
+fn idle_target(nodes: &[Node], log_time: Time) -> Time {
     let sources = nodes.iter().filter_map(|node| match &node.work {
         Work::Scan(scan) if scan.source.watermark.is_some() => {
-            Some((scan.last.0.max(node.watermark), scan.idle_watermark(log_time)))
+            Some((scan.event_watermark.max(node.watermark), scan.idle_watermark(log_time)))
         }
         _ => None,
     });

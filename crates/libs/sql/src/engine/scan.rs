@@ -18,9 +18,10 @@ pub(super) struct Scan {
     changes: Option<ChangeDecoder>,
     /// Whether a reader takes its rows without `Step::Upsert`, as a temporal join does.
     pub(super) is_read_directly: bool,
-    /// The watermark that the times of the events give, and the log time of the last event, or else
-    /// of the first event of the query.
-    pub(super) last: (Time, Time),
+    /// The watermark that the times of the events give.
+    pub(super) event_watermark: Time,
+    /// The log time of the source's last event, or else of the first event of the query.
+    pub(super) quiet_since: Time,
 }
 
 /// Why an event gives no row.
@@ -45,7 +46,15 @@ impl Scan {
             .for_each(|expr| expr.read_fields(&mut |field, _| used[field] = true));
         let decoder = Decoder::new(&source.fields, &used);
         let changes = ChangeDecoder::new(&source, &used);
-        Self { decoder, changes, source, used, is_read_directly: false, last: (Time::MIN, 0) }
+        Self {
+            decoder,
+            changes,
+            source,
+            used,
+            is_read_directly: false,
+            event_watermark: Time::MIN,
+            quiet_since: 0,
+        }
     }
 
     /// Adds the columns of another reader, so that an event is decoded once for all.
@@ -93,7 +102,7 @@ impl Scan {
             // A deletion without a time of its own follows all versions so far.
             match row[rule.column] {
                 Value::Int(time) => self.observe(time.saturating_sub(rule.delay), log_time),
-                _ => row[rule.column] = Value::Int(self.last.0.saturating_add(rule.delay)),
+                _ => row[rule.column] = Value::Int(self.event_watermark.saturating_add(rule.delay)),
             }
         }
         Ok(changes)
@@ -121,7 +130,8 @@ impl Scan {
     }
 
     fn observe(&mut self, watermark: Time, log_time: Time) {
-        self.last = (self.last.0.max(watermark), log_time);
+        self.event_watermark = self.event_watermark.max(watermark);
+        self.quiet_since = log_time;
     }
 
     /// Adds the computed columns to a new row, and advances the watermark.
@@ -156,8 +166,8 @@ impl Scan {
     /// If the source is idle: its last watermark, continued by log time. Between two events this only
     /// grows, so it does not matter how often it is asked.
     pub(super) fn idle_watermark(&self, log_time: Time) -> Option<Time> {
-        let (watermark, since) = self.last;
-        let idle = log_time.saturating_sub(since);
+        let watermark = self.event_watermark;
+        let idle = log_time.saturating_sub(self.quiet_since);
         let continued =
             if watermark > Time::MIN { watermark.saturating_add(idle) } else { watermark };
         (idle >= self.source.watermark?.idle_timeout?).then_some(continued)

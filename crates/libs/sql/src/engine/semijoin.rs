@@ -6,7 +6,7 @@
 use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time, Weigh};
 
 use super::key::Key;
-use super::pairing::Pairing;
+use super::pairing::{LEFT, Pairing, RIGHT};
 use super::stage::{Out, Port, Stage, Stop};
 use crate::plan::JoinKind;
 use crate::value::Row;
@@ -17,10 +17,10 @@ type Counted = State<Key, (Row, i64)>;
 /// Counts a change of the right side. Returns whether its row has appeared or disappeared.
 fn count(rows: &mut Counted, pairing: &mut Pairing, change: &Change<Row>) -> bool {
     let Change { kind, row } = change;
-    if pairing.has_null_key(1, row) {
+    if pairing.has_null_key(RIGHT, row) {
         return false;
     }
-    let key = pairing.key(1, row).values(row).key();
+    let key = pairing.key(RIGHT, row).values(row).key();
     let before = rows.remove(&key).map_or(0, |(_, count)| count);
     let after = before + if kind.adds() { 1 } else { -1 };
     if after > 0 {
@@ -49,7 +49,7 @@ impl Marking {
 
     /// Whether a left row must be kept.
     fn keeps(&self, partners: i64) -> bool {
-        partners == 0 || self.deferred || self.updating[1]
+        partners == 0 || self.deferred || self.updating[RIGHT]
     }
 
     fn change_left(
@@ -58,16 +58,17 @@ impl Marking {
         out: &mut Out,
     ) -> Result<(), Stop> {
         let mut partners = 0;
-        for (_, (other, _)) in self.right.range(self.pairing.key(0, &row).range()) {
-            partners += i64::from(self.pairing.meets(0, &row, other, out)?);
-            if partners > 0 && !self.updating[1] {
+        for (_, (other, _)) in self.right.range(self.pairing.key(LEFT, &row).range()) {
+            partners += i64::from(self.pairing.meets(LEFT, &row, other, out)?);
+            if partners > 0 && !self.updating[RIGHT] {
                 break;
             }
         }
         if !self.deferred {
             self.pairing.marked(kind, &row, partners > 0, out)?;
         }
-        if self.updating[0] {
+        // The writer still holds the row's join key from the probe above.
+        if self.updating[LEFT] {
             self.pairing.writer.values(&row);
         }
         if !kind.adds() {
@@ -82,22 +83,27 @@ impl Marking {
 
 impl Stage for Marking {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
-        if port.side == 0 {
+        if port.side == LEFT {
             return self.change_left(change, out);
-        } else if !count(&mut self.right, &mut self.pairing, &change) {
+        }
+        let is_distinct_change = count(&mut self.right, &mut self.pairing, &change);
+        if !is_distinct_change {
             return Ok(());
         }
         let adds = change.kind.adds();
-        let kinds = match self.pairing.kind {
-            JoinKind::Mark => [ChangeKind::UpdateBefore, ChangeKind::UpdateAfter],
-            _ => [ChangeKind::Delete, ChangeKind::Insert],
+        let (retraction, addition) = match self.pairing.kind {
+            JoinKind::Mark => (ChangeKind::UpdateBefore, ChangeKind::UpdateAfter),
+            _ => (ChangeKind::Delete, ChangeKind::Insert),
         };
         let mut touched = Vec::new();
-        for (key, (row, partners)) in self.left.range(self.pairing.key(1, &change.row).range()) {
-            if self.pairing.meets(0, row, &change.row, out)? {
-                if !self.deferred && *partners == i64::from(!adds) {
-                    self.pairing.marked(kinds[0], row, !adds, out)?;
-                    self.pairing.marked(kinds[1], row, adds, out)?;
+        for (key, (row, partners)) in self.left.range(self.pairing.key(RIGHT, &change.row).range())
+        {
+            if self.pairing.meets(LEFT, row, &change.row, out)? {
+                // The mark flips when the first partner appears, or the last one disappears.
+                let flips = if adds { *partners == 0 } else { *partners == 1 };
+                if !self.deferred && flips {
+                    self.pairing.marked(retraction, row, !adds, out)?;
+                    self.pairing.marked(addition, row, adds, out)?;
                 }
                 out.handle(key.weight())?;
                 touched.push(key.clone());
@@ -129,7 +135,7 @@ impl Stateful for Marking {
     }
 }
 
-/// `Timing::Recorded`.
+/// The join of `Timing::Recorded`: a left row meets the rows that the table has when it arrives.
 pub(super) struct Probing {
     pairing: Pairing,
     table: Counted,
@@ -145,20 +151,25 @@ impl Probing {
 
 impl Stage for Probing {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
-        if port.side == 1 {
+        if port.side == RIGHT {
             out.bytes += change.weight();
             out.unsettled = true;
             self.unsettled.push(change);
+            // Checks the bytes just added against the memory limit.
             return out.reserve(0);
         }
         let mut is_alone = true;
-        for (_, (other, count)) in self.table.range(self.pairing.key(0, &change.row).range()) {
-            if let Some(pair) = self.pairing.pair(0, &change.row, other, out)? {
+        for (_, (other, count)) in self.table.range(self.pairing.key(LEFT, &change.row).range()) {
+            if let Some(pair) = self.pairing.pair(LEFT, &change.row, other, out)? {
                 is_alone = false;
                 (0..*count).try_for_each(|_| out.push(Change::insert(pair.clone())))?;
             }
         }
-        if is_alone { self.pairing.alone(0, ChangeKind::Insert, &change.row, out) } else { Ok(()) }
+        if is_alone {
+            self.pairing.alone(LEFT, ChangeKind::Insert, &change.row, out)
+        } else {
+            Ok(())
+        }
     }
 
     fn settle(&mut self, out: &mut Out) {

@@ -3,78 +3,134 @@
 //! A row's period follows from its values alone, so a retraction finds its timer. The engine fires the
 //! timers of all filters in one order, so the changes do not depend on when it learns the log time.
 
-use quorate_dataflow::{Change, ChangeKind, Part, State, Stateful, Time};
+use quorate_dataflow::{Change, ChangeKind, Part, State, Stateful, Time, Weigh};
+use serde::{Deserialize, Serialize};
 
 use super::key::{Key, KeyWriter};
-use super::stage::{Out, Port, Stage, Stop};
+use super::stage::{Out, Port, Stage, Stop, Transition};
 use crate::expr::Expr;
-use crate::plan::Edge;
+use crate::plan::{Edge, Inequality};
 use crate::value::{Row, Value};
 
 /// The end of a period that has none.
 const NEVER: Time = Time::MAX;
 const MILLI_NANOS: i128 = 1_000_000;
 
-/// As `Step::Slide`.
+/// The log times at which a row is in the result, without `until` itself.
+#[derive(Clone, Copy)]
+struct Period {
+    from: Time,
+    until: Time,
+}
+
+/// The next change of a row. Checkpoints store the fields in this order.
+#[derive(Clone, Serialize, Deserialize)]
+struct Timer {
+    row: Row,
+    due: Time,
+    /// When the row leaves the result.
+    until: Time,
+}
+
+impl Timer {
+    const fn transition(&self) -> Transition {
+        if self.due < self.until { Transition::Enter } else { Transition::Leave }
+    }
+}
+
+impl Weigh for Timer {
+    fn heap_bytes(&self) -> usize {
+        self.row.heap_bytes()
+    }
+
+    fn size_on_64_bits() -> usize {
+        <(Row, Time, Time)>::size_on_64_bits()
+    }
+}
+
+/// Runs `Step::Slide`.
 pub(super) struct Slide {
     comparisons: Vec<(Expr, Edge)>,
     retracts: bool,
     arrivals: i64,
-    /// Each row with the time of its next change, and the time at which it leaves.
-    timers: State<Key, (Row, Time, Time)>,
+    /// By due time, transition, content if rows can be retracted, and arrival.
+    timers: State<Key, Timer>,
     writer: KeyWriter,
 }
 
 impl Slide {
     pub(super) fn new(times: &[Expr], edges: &[Edge], retracts: bool) -> Self {
         let comparisons = times.iter().cloned().zip(edges.iter().copied()).collect();
-        let (timers, writer) = Default::default();
-        Self { comparisons, retracts, arrivals: 0, timers, writer }
+        Self {
+            comparisons,
+            retracts,
+            arrivals: 0,
+            timers: State::default(),
+            writer: KeyWriter::default(),
+        }
     }
 
-    /// The log times at which all comparisons hold.
-    fn period(&self, row: &[Value], out: &mut Out) -> Result<(Time, Time), Stop> {
+    /// The log times at which all comparisons hold. None if they never do, or a time is NULL.
+    fn period(&self, row: &[Value], out: &mut Out) -> Result<Option<Period>, Stop> {
         let mut from = Time::MIN;
         let mut until = NEVER;
         for (time, Edge { operator, shift }) in &self.comparisons {
             let nanos = match out.eval(time, row)? {
                 Value::Int(millis) => i128::from(millis) * MILLI_NANOS,
                 Value::Decimal(precise) => precise.unscaled().as_i128(),
-                _ => return Ok((NEVER, Time::MIN)),
+                _ => return Ok(None),
             };
-            // The first millisecond at which the comparison has changed its truth.
-            let last = nanos - i128::from(matches!(*operator, ">" | "<="));
-            let change = last.div_euclid(MILLI_NANOS) as Time + 1 - shift;
-            if operator.starts_with('>') {
-                until = until.min(change);
+            // The last nanosecond before the comparison flips, and the first millisecond after that.
+            let last = match operator {
+                Inequality::Greater | Inequality::LessOrEqual => nanos - 1,
+                Inequality::GreaterOrEqual | Inequality::Less => nanos,
+            };
+            let flips_at = last.div_euclid(MILLI_NANOS) as Time + 1 - shift;
+            if operator.expires() {
+                until = until.min(flips_at);
             } else {
-                from = from.max(change);
+                from = from.max(flips_at);
             }
         }
-        Ok((from, until))
+        Ok((from < until).then_some(Period { from, until }))
     }
 
-    /// Rows leave before others enter, so that two versions of a row are never in the result together.
-    fn timer(&mut self, row: &[Value], due: Time, until: Time) -> &mut KeyWriter {
-        let writer = self.writer.start().int(due).int(i64::from(due < until));
+    /// Writes the key of a timer, without its arrival.
+    fn key_prefix(&mut self, row: &[Value], due: Time, transition: Transition) -> &mut KeyWriter {
+        let writer = self.writer.start().int(due).int(transition as i64);
         if self.retracts { writer.values(row) } else { writer }
     }
 
-    fn set(&mut self, row: Row, due: Time, until: Time) {
+    fn schedule(&mut self, timer: Timer) {
         self.arrivals += 1;
         let arrival = self.arrivals;
-        let key = self.timer(&row, due, until).int(arrival).key();
-        self.timers.insert(key, (row, due, until));
+        let key = self.key_prefix(&timer.row, timer.due, timer.transition()).int(arrival).key();
+        self.timers.insert(key, timer);
     }
 
-    fn cancel(&mut self, row: &[Value], due: Time, until: Time) -> bool {
-        let range = self.timer(row, due, until).range();
+    /// Removes one timer of the row, and returns whether there was one.
+    fn cancel(&mut self, row: &[Value], due: Time, transition: Transition) -> bool {
+        let range = self.key_prefix(row, due, transition).range();
         self.timers.pop_in(range).is_some()
+    }
+
+    /// Cancels the row's timer, and passes the retraction on if the row is in the result. The timers
+    /// decide that, not the time, because those of this instant may not have fired yet.
+    fn retract(&mut self, change: Change<Row>, period: Period, out: &mut Out) -> Result<(), Stop> {
+        let was_waiting = self.cancel(&change.row, period.from, Transition::Enter);
+        if was_waiting {
+            return Ok(());
+        }
+        if period.until == NEVER {
+            return out.push(change);
+        }
+        let was_in_result = self.cancel(&change.row, period.until, Transition::Leave);
+        if was_in_result { out.push(change) } else { Ok(()) }
     }
 
     fn enter(&mut self, change: Change<Row>, until: Time, out: &mut Out) -> Result<(), Stop> {
         if until < NEVER {
-            self.set(change.row.clone(), until, until);
+            self.schedule(Timer { row: change.row.clone(), due: until, until });
         }
         out.push(change)
     }
@@ -82,19 +138,15 @@ impl Slide {
 
 impl Stage for Slide {
     fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
-        let (from, until) = self.period(&change.row, out)?;
+        let Some(period) = self.period(&change.row, out)? else { return Ok(()) };
+        if !change.kind.adds() {
+            return self.retract(change, period, out);
+        }
         let now = out.log_time.max(out.began);
-        if from >= until {
-            return Ok(());
-        } else if !change.kind.adds() {
-            // The timers decide, not the time, because those of this instant may not have fired yet.
-            let has_entered = !self.cancel(&change.row, from, until)
-                && (until == NEVER || self.cancel(&change.row, until, until));
-            return if has_entered { out.push(change) } else { Ok(()) };
-        } else if now < from {
-            self.set(change.row, from, until);
-        } else if now < until {
-            return self.enter(change, until, out);
+        if now < period.from {
+            self.schedule(Timer { row: change.row, due: period.from, until: period.until });
+        } else if now < period.until {
+            self.enter(change, period.until, out)?;
         }
         Ok(())
     }
@@ -104,17 +156,15 @@ impl Stage for Slide {
         Ok(Some(Time::MIN))
     }
 
-    fn next_timer(&self) -> Option<(Time, bool)> {
-        self.timers.range(..).next().map(|(_, &(_, due, until))| (due, due < until))
+    fn next_timer(&self) -> Option<(Time, Transition)> {
+        self.timers.range(..).next().map(|(_, timer)| (timer.due, timer.transition()))
     }
 
     fn fire(&mut self, out: &mut Out) -> Result<(), Stop> {
-        match self.timers.pop_if(|_| true) {
-            Some((_, (row, due, until))) if due < until => {
-                self.enter(Change::insert(row), until, out)
-            }
-            Some((_, (row, ..))) => out.push(Change { kind: ChangeKind::Delete, row }),
-            None => Ok(()),
+        let Some((_, timer)) = self.timers.pop_if(|_| true) else { return Ok(()) };
+        match timer.transition() {
+            Transition::Enter => self.enter(Change::insert(timer.row), timer.until, out),
+            Transition::Leave => out.push(Change { kind: ChangeKind::Delete, row: timer.row }),
         }
     }
 }

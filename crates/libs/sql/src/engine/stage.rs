@@ -14,7 +14,7 @@ use crate::zone::Zones;
 pub(super) enum Stop {
     State,
     Memory,
-    /// Also if the pace has ended the work.
+    /// The limit of work is exceeded, or the pace has ended the work.
     Work,
     Evaluation(EvalError),
 }
@@ -105,6 +105,7 @@ impl Out {
         let input = input.paced(&self.pace, self.query_bytes()).zoned(&self.zones);
         let value = expr.eval(&input);
         let steps = input.steps();
+        // A value with a single owner was just allocated, and is not counted yet.
         match &value {
             Ok(new @ Value::String(text)) if Arc::strong_count(text) == 1 => {
                 self.hold(new.heap_bytes())?
@@ -143,6 +144,14 @@ pub(super) struct Port {
     pub(super) watermark: Time,
 }
 
+/// What a timer does to its row. At one instant rows leave before others enter, so that two versions
+/// of a row are never in the result together. The numbers are part of stored keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Transition {
+    Leave = 0,
+    Enter = 1,
+}
+
 /// An operator with state. Unlike `quorate_dataflow::Operator`, it can fail.
 pub(super) trait Stage: Stateful + Send {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop>;
@@ -152,12 +161,12 @@ pub(super) trait Stage: Stateful + Send {
         Ok(Some(time))
     }
 
-    /// The log time at which the next row enters (true) or leaves a filter on the current time.
-    fn next_timer(&self) -> Option<(Time, bool)> {
+    /// The log time at which the next row enters or leaves a filter on the current time.
+    fn next_timer(&self) -> Option<(Time, Transition)> {
         None
     }
 
-    /// Emits that change.
+    /// Emits the change of the timer that [`Stage::next_timer`] returns.
     fn fire(&mut self, _out: &mut Out) -> Result<(), Stop> {
         Ok(())
     }
@@ -167,7 +176,7 @@ pub(super) trait Stage: Stateful + Send {
         None
     }
 
-    /// The engine emits that row.
+    /// Records that the engine emits the row of [`Stage::missing_row`].
     fn mark_row_emitted(&mut self) {}
 
     /// All rows of an event have arrived. It must not emit.

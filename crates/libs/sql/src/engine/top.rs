@@ -81,13 +81,18 @@ pub(super) struct TopN {
     others: State<Key, Row>,
     /// The number of first rows of each partition.
     sizes: State<Key, u64>,
-    /// While a partition is emitted: the number of its last row so far, and its size.
-    emitting: (u64, u64),
+    /// The rows emitted so far of the partition that is closing, and its size.
+    emitted: u64,
+    closing_size: u64,
     writer: KeyWriter,
 }
 
-/// The row that left the first ones, and the row that entered.
-type Exchange = (Option<(Key, Row)>, Option<Key>);
+/// How one change has affected the first rows of a partition.
+#[derive(Default)]
+struct Exchange {
+    left: Option<(Key, Row)>,
+    entered: Option<Key>,
+}
 
 impl TopN {
     pub(super) fn new(ranking: Ranking) -> Self {
@@ -97,7 +102,8 @@ impl TopN {
             first: State::default(),
             others: State::default(),
             sizes: State::default(),
-            emitting: (0, 0),
+            emitted: 0,
+            closing_size: 0,
             writer: KeyWriter::default(),
         }
     }
@@ -107,7 +113,7 @@ impl TopN {
         if size < self.ranking.limit {
             self.sizes.insert(partition.start.clone(), size + 1);
             self.first.insert(key.clone(), row);
-            return (None, Some(key));
+            return Exchange { left: None, entered: Some(key) };
         }
         let Some(last) =
             self.first.range(&key..&partition.end).next_back().map(|(key, _)| key.clone())
@@ -115,36 +121,36 @@ impl TopN {
             if self.ranking.retracts {
                 self.others.insert(key, row);
             }
-            return (None, None);
+            return Exchange::default();
         };
         let displaced = self.first.remove(&last).expect("it was just found");
         if self.ranking.retracts {
             self.others.insert(last.clone(), displaced.clone());
         }
         self.first.insert(key.clone(), row);
-        (Some((last, displaced)), Some(key))
+        Exchange { left: Some((last, displaced)), entered: Some(key) }
     }
 
     fn retract(&mut self, partition: &Range<Key>, equal: Range<Key>) -> Exchange {
         if self.others.pop_in(&equal.start..&equal.end).is_some() {
-            return (None, None);
+            return Exchange::default();
         }
-        let Some(removed) = self.first.pop_in(equal) else { return (None, None) };
+        let Some(removed) = self.first.pop_in(equal) else { return Exchange::default() };
         if let Some((key, row)) = self.others.pop_in(&partition.start..&partition.end) {
             self.first.insert(key.clone(), row);
-            return (Some(removed), Some(key));
+            return Exchange { left: Some(removed), entered: Some(key) };
         }
         if let Some(size @ 2..) = self.sizes.remove(&partition.start) {
             self.sizes.insert(partition.start.clone(), size - 1);
         }
-        (Some(removed), None)
+        Exchange { left: Some(removed), entered: None }
     }
 
     /// Emits a change for each number whose row differs after an exchange.
     fn renumber(
         &self,
         partition: Range<Key>,
-        (left, entered): Exchange,
+        Exchange { left, entered }: Exchange,
         out: &mut Out,
     ) -> Result<(), Stop> {
         let new: Vec<_> = self.first.range(partition).collect();
@@ -175,7 +181,9 @@ impl Stage for TopN {
             return Ok(());
         };
         let exchange = if kind.adds() {
+            // The arrival ends the key, so counting down sorts later rows first among equal ones.
             self.arrivals += if self.ranking.latest_first { -1 } else { 1 };
+            // `locate` has left the row's key in the writer.
             let key = self.writer.int(self.arrivals).key();
             out.handle(key.weight())?;
             self.insert(&partition, key, row)
@@ -184,10 +192,10 @@ impl Stage for TopN {
             self.retract(&partition, equal)
         };
         match exchange {
-            (None, None) => Ok(()),
+            Exchange { left: None, entered: None } => Ok(()),
             _ if self.ranking.emit != Emit::Changes => Ok(()),
             _ if self.ranking.numbered => self.renumber(partition, exchange, out),
-            (left, entered) => {
+            Exchange { left, entered } => {
                 let entered = entered.and_then(|key| self.first.get(&key).cloned());
                 Change::between(left.map(|(_, row)| row), entered)
                     .try_for_each(|change| out.push(change))
@@ -196,7 +204,7 @@ impl Stage for TopN {
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
-        if self.emitting.0 == self.emitting.1 {
+        if self.emitted == self.closing_size {
             let Some(closed) = self.ranking.closed(time, &mut self.writer) else {
                 return Ok(Some(time));
             };
@@ -204,11 +212,12 @@ impl Stage for TopN {
                 while self.others.pop_if(|key| *key < closed).is_some() {}
                 return Ok(Some(time));
             };
-            self.emitting = (0, size);
+            self.emitted = 0;
+            self.closing_size = size;
         }
-        self.emitting.0 += 1;
+        self.emitted += 1;
         let (_, mut row) = self.first.pop_if(|_| true).expect("`sizes` counts the first rows");
-        row.extend(self.ranking.numbered.then_some(Value::Int(self.emitting.0 as i64)));
+        row.extend(self.ranking.numbered.then_some(Value::Int(self.emitted as i64)));
         out.push(Change::insert(row)).map(|()| None)
     }
 }

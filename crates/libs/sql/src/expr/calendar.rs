@@ -13,7 +13,7 @@ pub(super) const WEEK: i64 = 7 * DAY;
 /// The nanoseconds of a millisecond.
 pub(super) const MILLI_NANOS: i64 = 1_000_000;
 
-/// The nanoseconds of the last of so many places of a second.
+/// The nanoseconds that the last digit stands for in a fraction of a second with so many places.
 pub(super) fn unit(places: usize) -> i64 {
     10_i64.pow(9 - places as u32)
 }
@@ -28,6 +28,17 @@ const CYCLE: i64 = 146_097 * DAY;
 
 /// Year, month, day, hour, minute, second and millisecond.
 pub(super) type Parts = [i64; 7];
+
+/// The indexes of [`Parts`].
+pub(super) mod part {
+    pub(in crate::expr) const YEAR: usize = 0;
+    pub(in crate::expr) const MONTH: usize = 1;
+    pub(in crate::expr) const DAY: usize = 2;
+    pub(in crate::expr) const HOUR: usize = 3;
+    pub(in crate::expr) const MINUTE: usize = 4;
+    pub(in crate::expr) const SECOND: usize = 5;
+    pub(in crate::expr) const MILLI: usize = 6;
+}
 
 /// The same day in the 400 years from 1970. A watermark can be outside of `TIMES`.
 pub(super) fn day_in_cycle(time: i64) -> Date {
@@ -94,11 +105,13 @@ pub(super) fn parse(text: &str) -> Option<i64> {
     else {
         return None;
     };
-    (parts[3], parts[4]) = (digits(&clock[1..3])?, digits(&clock[4..])?);
+    parts[part::HOUR] = digits(&clock[1..3])?;
+    parts[part::MINUTE] = digits(&clock[4..])?;
     if let [b':', _, _, after @ ..] = rest {
-        (parts[5], rest) = (digits(&rest[1..3])?, after);
+        parts[part::SECOND] = digits(&rest[1..3])?;
+        rest = after;
         if let [b'.', after @ ..] = rest {
-            (parts[6], rest) = fraction(after)?;
+            (parts[part::MILLI], rest) = fraction(after)?;
         }
     }
     let offset = match rest {
@@ -132,11 +145,11 @@ pub(super) fn push_padded(out: &mut String, number: i64, width: usize) {
     out.push(char::from(b'0' + (number % 10) as u8));
 }
 
-/// The first `parts` of `YYYY-MM-DD HH:MM:SS.fff`.
-pub(super) fn format(time: i64, parts: usize) -> String {
+/// Writes `YYYY-MM-DD HH:MM:SS.fff` up to and including the [`part`] `last`.
+pub(super) fn format(time: i64, last: usize) -> String {
     let layout = [('-', 4), ('-', 2), (' ', 2), (':', 2), (':', 2), ('.', 2), (' ', 3)];
     let mut out = String::with_capacity(24);
-    for (number, (after, width)) in split(time).into_iter().zip(layout).take(parts) {
+    for (number, (after, width)) in split(time).into_iter().zip(layout).take(last + 1) {
         push_padded(&mut out, number, width);
         out.push(after);
     }
@@ -148,7 +161,7 @@ pub(super) fn format(time: i64, parts: usize) -> String {
 pub(super) fn format_places(time: i64, nanos: i64, places: u8) -> String {
     let fraction = format!("{:09}", time.rem_euclid(SECOND) * MILLI_NANOS + nanos);
     match fraction.trim_end_matches('0').len().max(places.into()) {
-        0 => format(time, 6),
-        kept => format!("{}.{}", format(time, 6), &fraction[..kept]),
+        0 => format(time, part::SECOND),
+        kept => format!("{}.{}", format(time, part::SECOND), &fraction[..kept]),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 
-use super::calendar::{self, DAY, MILLI_NANOS};
+use super::calendar::{self, DAY, MILLI_NANOS, part};
 use super::scalar::{
     Argument, BASE64, Outcome, bytes, excerpt, failure, finite, fit_decimal, fit_float,
     fit_instant, fit_integer, hex, map, overflow, string, utf8,
@@ -253,8 +253,8 @@ impl Value {
     pub fn to_text(&self, ty: &Type) -> String {
         match (self, ty) {
             (Self::Bool(value), _) => if *value { "TRUE" } else { "FALSE" }.into(),
-            (Self::Int(time), Type::Date) => calendar::format(*time, 3),
-            (Self::Int(time), Type::Timestamp) => calendar::format(*time, 7),
+            (Self::Int(time), Type::Date) => calendar::format(*time, part::DAY),
+            (Self::Int(time), Type::Timestamp) => calendar::format(*time, part::MILLI),
             (Self::Int(_) | Self::Decimal(_), Type::TimestampOf(places)) => {
                 let (time, nanos) = self.instant();
                 calendar::format_places(time, nanos, *places)
@@ -264,7 +264,7 @@ impl Value {
             }
             (Self::Int(span), Type::Interval) => {
                 let sign = if *span < 0 { '-' } else { '+' };
-                let clock = calendar::format((span % DAY).abs(), 7);
+                let clock = calendar::format((span % DAY).abs(), part::MILLI);
                 format!("{sign}{}{}", (span / DAY).abs(), clock.trim_start_matches("1970-01-01"))
             }
             (Self::Int(number), _) => number.to_string(),

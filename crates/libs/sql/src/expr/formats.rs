@@ -2,7 +2,7 @@
 
 use time::{Month, Weekday};
 
-use super::calendar::{self, DAY, HOUR, MILLI_NANOS, MINUTE, day_in_cycle, join, split};
+use super::calendar::{self, DAY, HOUR, MILLI_NANOS, MINUTE, day_in_cycle, join, part, split};
 use super::input::Input;
 use super::scalar::{Argument, Outcome, excerpt, failure, fit_integer, overflow, string};
 use super::tree::{Expr, Resolved, compiling, constant};
@@ -90,21 +90,24 @@ fn write(time: i64, nanos: i64, pieces: &[Piece]) -> String {
             Piece::Text(c) => out.push(c),
             Piece::Part(part, width) => number(parts[part], width),
             Piece::Letter(letter, width) => match (letter, width) {
-                ('y', _) => number(parts[0] % 100, 2),
-                ('S', _) => number((parts[6] * MILLI_NANOS + nanos) / calendar::unit(width), width),
+                ('y', _) => number(parts[part::YEAR] % 100, 2),
+                ('S', _) => number(
+                    (parts[part::MILLI] * MILLI_NANOS + nanos) / calendar::unit(width),
+                    width,
+                ),
                 ('D', _) => number(day().ordinal().into(), width),
-                ('h', _) => number((parts[3] + 11) % 12 + 1, width),
-                ('k', _) => number((parts[3] + 23) % 24 + 1, width),
-                ('K', _) => number(parts[3] % 12, width),
-                ('Y', 2) => number(split(saturday())[0] % 100, 2),
-                ('Y', _) => number(split(saturday())[0], width),
+                ('h', _) => number((parts[part::HOUR] + 11) % 12 + 1, width),
+                ('k', _) => number((parts[part::HOUR] + 23) % 24 + 1, width),
+                ('K', _) => number(parts[part::HOUR] % 12, width),
+                ('Y', 2) => number(split(saturday())[part::YEAR] % 100, 2),
+                ('Y', _) => number(split(saturday())[part::YEAR], width),
                 ('w', _) => number((i64::from(day_in_cycle(saturday()).ordinal()) + 6) / 7, width),
-                ('W', _) => number((parts[2] + 13 - weekday()) / 7, width),
+                ('W', _) => number((parts[part::DAY] + 13 - weekday()) / 7, width),
                 ('e', _) => number(weekday(), width),
                 ('u', _) => number(day().weekday().number_from_monday().into(), width),
-                ('Q', 3) => out += &format!("Q{}", (parts[1] + 2) / 3),
-                ('Q', _) => number((parts[1] + 2) / 3, width),
-                ('a', _) => out += if parts[3] < 12 { "AM" } else { "PM" },
+                ('Q', 3) => out += &format!("Q{}", (parts[part::MONTH] + 2) / 3),
+                ('Q', _) => number((parts[part::MONTH] + 2) / 3, width),
+                ('a', _) => out += if parts[part::HOUR] < 12 { "AM" } else { "PM" },
                 ('M', _) => out += &name(day().month(), width),
                 ('E', _) => out += &name(day().weekday(), width),
                 ('X', _) => out += "Z",
@@ -138,10 +141,12 @@ fn word(text: &mut &str, words: impl IntoIterator<Item = impl AsRef<str>>) -> Op
 
 /// Takes `Z`, `+HH`, `+HHMM` or `+HH:MM`.
 fn offset(text: &mut &str) -> Option<i64> {
-    let sign = match word(text, ["-", "Z", "+"])? - 1 {
-        0 => return Some(0),
-        sign => sign,
-    };
+    if word(text, ["Z"]).is_some() {
+        return Some(0);
+    }
+    let is_negative = text.starts_with('-');
+    word(text, ["-", "+"])?;
+    let sign = if is_negative { -1 } else { 1 };
     let hours = number(text, 2, 2).filter(|hours| *hours < 24)?;
     let has_minutes = word(text, [":"]).is_some() || text.starts_with(|c: char| c.is_ascii_digit());
     let minutes =
@@ -152,45 +157,47 @@ fn offset(text: &mut &str) -> Option<i64> {
 fn read(mut text: &str, pieces: &[Piece]) -> Option<i64> {
     let text = &mut text;
     let mut parts = [1970, 1, 1, 0, 0, 0, 0];
-    let mut is_afternoon = None;
+    let mut half_of_day = None;
     let mut weekday = None;
-    let mut ahead = 0;
+    let mut utc_offset = 0;
     for piece in pieces {
         match *piece {
             Piece::Text(c) => *text = text.strip_prefix(c)?,
             Piece::Part(part, width) => {
-                parts[part] = number(text, width, if part == 0 { 4 } else { 2 })?;
+                parts[part] = number(text, width, if part == part::YEAR { 4 } else { 2 })?;
             }
-            Piece::Letter('y', _) => parts[0] = 2000 + number(text, 2, 2)?,
+            Piece::Letter('y', _) => parts[part::YEAR] = 2000 + number(text, 2, 2)?,
             Piece::Letter('S', width) => {
-                parts[6] = number(text, width, width)? * calendar::unit(width) / MILLI_NANOS;
+                parts[part::MILLI] =
+                    number(text, width, width)? * calendar::unit(width) / MILLI_NANOS;
             }
             Piece::Letter('h', width) => {
-                parts[3] = number(text, width, 2).filter(|hour| (1..=12).contains(hour))?;
+                parts[part::HOUR] =
+                    number(text, width, 2).filter(|hour| (1..=12).contains(hour))?;
             }
-            Piece::Letter('a', _) => is_afternoon = Some(word(text, ["AM", "PM"])?),
+            Piece::Letter('a', _) => half_of_day = Some(word(text, ["AM", "PM"])?),
             Piece::Letter('M', width) => {
                 let months = (0..12).map(|n| name(Month::January.nth_next(n), width));
-                parts[1] = word(text, months)? + 1;
+                parts[part::MONTH] = word(text, months)? + 1;
             }
             Piece::Letter('E', width) => {
                 let days = (0..7).map(|n| name(Weekday::Monday.nth_next(n), width));
                 weekday = Some(word(text, days)?);
             }
-            Piece::Letter(..) => ahead = offset(text)?,
+            Piece::Letter(..) => utc_offset = offset(text)?,
         }
     }
-    if let Some(half) = is_afternoon
-        && parts[3] <= 12
+    if let Some(half) = half_of_day
+        && parts[part::HOUR] <= 12
     {
-        parts[3] = parts[3] % 12 + 12 * half;
+        parts[part::HOUR] = parts[part::HOUR] % 12 + 12 * half;
     }
     if !text.is_empty() {
         return None;
     }
     let time = join(parts)?;
     let actual = i64::from(day_in_cycle(time).weekday().number_days_from_monday());
-    weekday.is_none_or(|named| named == actual).then_some(time - ahead)
+    weekday.is_none_or(|named| named == actual).then_some(time - utc_offset)
 }
 
 /// Writes a time that is given in units of so many milliseconds.

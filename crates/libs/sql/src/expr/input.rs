@@ -9,6 +9,11 @@ use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::Value;
 use crate::zone::Zones;
 
+// The ticks of reading or making a value. A string adds one for each byte.
+const STRING_TICKS: usize = 8;
+const DECIMAL_TICKS: usize = 16;
+const SCALAR_TICKS: usize = 2;
+
 /// A step of the engine takes about 100 ns; a tick is the work on one byte.
 const STEP_TICKS: u64 = 32;
 
@@ -19,7 +24,7 @@ pub(crate) struct Input<'a> {
     /// The steps beyond which `check` is due, and those at the last report.
     due: Cell<u64>,
     reported: Cell<u64>,
-    /// With the memory of the query.
+    /// Where work is reported, and the bytes of the query's memory to report with it.
     pace: Option<(&'a Pace, usize)>,
     /// None while a query is planned.
     pub(super) zones: Option<&'a Zones>,
@@ -77,6 +82,7 @@ impl<'a> Input<'a> {
             && let Some((pace, bytes)) = self.pace
             && !pace.report(steps - self.reported.replace(steps), bytes)
         {
+            // The pace has ended the work, which callers see as exceeding the limit.
             self.ticks.set((self.max_steps + 1).saturating_mul(STEP_TICKS));
         }
         if self.steps() > self.max_steps {
@@ -90,10 +96,10 @@ impl<'a> Input<'a> {
     #[inline]
     pub(super) fn touch(&self, value: &Value) {
         let ticks = match value {
-            Value::String(text) => 8 + text.len(),
+            Value::String(text) => STRING_TICKS + text.len(),
             Value::List(_) => weight(value),
-            Value::Decimal(_) => 16,
-            _ => 2,
+            Value::Decimal(_) => DECIMAL_TICKS,
+            _ => SCALAR_TICKS,
         };
         self.ticks.update(|spent| spent + ticks as u64);
     }

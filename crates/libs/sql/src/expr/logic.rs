@@ -78,6 +78,7 @@ pub(super) fn in_list(a: &mut [Expr]) -> Resolved {
         constant(expr).unwrap_or(&Value::Null)
     }
     comparable(&mut *a)?;
+    // Only a list of constants without NULL can be sorted once and searched.
     if a[1..].iter().any(|item| known(item).null()) {
         return Ok((Type::Boolean, Code::Lazy(scan_list)));
     }
@@ -137,6 +138,7 @@ pub(super) fn coalesce(a: &[Expr], row: &Input<'_>) -> Outcome {
 /// The result keeps the type of the first argument, whatever the type of the comparison is.
 pub(super) fn null_if(a: &mut [Expr]) -> Resolved {
     adopt_all(&mut Vec::from_iter(&mut *a))?;
+    // A stand-in takes the cast for the comparison, so that a number keeps its own type.
     let mut first = Expr { ty: a[0].ty.clone(), kind: ExprKind::Column(0) };
     comparable([&mut first, &mut a[1]])?;
     if !a[0].ty.is_number() {

@@ -11,6 +11,9 @@ use super::types::{common_type, exact_digits};
 use crate::decimal::{Decimal, MAX_PRECISION, Rounding};
 use crate::value::{Type, Value};
 
+/// The least scale of a quotient.
+const MIN_QUOTIENT_SCALE: u8 = 6;
+
 /// A product keeps a scale up to this one, which leaves 10 digits before the point.
 const MAX_PRODUCT_SCALE: u8 = 28;
 
@@ -37,13 +40,13 @@ fn decimal_type(op: char, (w1, s1): (u8, u8), (w2, s2): (u8, u8)) -> Type {
     let (whole, scale) = match op {
         '+' | '-' => (w1.max(w2) + 1, s1.max(s2)),
         '*' => (w1 + w2 + 1, s1 + s2),
-        '/' => (w1 + s2, (s1 + w2 + s2 + 1).max(6)),
+        '/' => (w1 + s2, (s1 + w2 + s2 + 1).max(MIN_QUOTIENT_SCALE)),
         _ => (w1.min(w2), s1.max(s2)),
     };
     let spare = MAX_PRECISION.saturating_sub(whole);
     let kept = match op {
         '*' if scale > MAX_PRODUCT_SCALE => spare.max(SHORT_PRODUCT_SCALE).max(s1).max(s2),
-        '/' => spare.max(6).max(s1),
+        '/' => spare.max(MIN_QUOTIENT_SCALE).max(s1),
         _ => scale,
     };
     Type::Decimal((whole + scale).min(MAX_PRECISION), kept.min(scale))
@@ -175,6 +178,7 @@ pub(super) fn round(a: &[Expr], rounding: Rounding) -> Resolved {
         (ty, _) => ty.clone(),
     };
     prepared(ty.clone(), move |a| {
+        // No number has a digit 400 places from the point.
         let places = a.get(1).map_or(0, |places| places.int().clamp(-400, 400));
         if let Value::Double(number) = a[0] {
             return fit_float(round_double(*number, places, rounding).unwrap_or(*number), &ty);

@@ -69,7 +69,13 @@ impl Argument {
             Self::Timestamp { seconds, nanos: nanos @ 0..1_000_000_000 } => {
                 let millis = i64::from(*nanos) / MILLI_NANOS;
                 let nanos = i64::from(*nanos) % MILLI_NANOS;
-                let places = 3 + 3 * u8::from(nanos != 0) + 3 * u8::from(nanos % 1_000 != 0);
+                let places = if nanos == 0 {
+                    3
+                } else if nanos % 1_000 == 0 {
+                    6
+                } else {
+                    9
+                };
                 let time = seconds.saturating_mul(SECOND).saturating_add(millis);
                 of(Type::timestamp(places), fit_instant(time, nanos, &Type::timestamp(places)))
             }

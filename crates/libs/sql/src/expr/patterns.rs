@@ -34,7 +34,9 @@ const MAX_CAPTURE_SLOTS: usize = 16 << 10;
 const MAX_STEPS: usize = 1 << 26;
 
 /// The work of compiling a regular expression: for each byte, for each state, and for a Unicode class.
-const COMPILE_TICKS: [usize; 3] = [1 << 10, 1 << 10, 1 << 18];
+const BYTE_TICKS: usize = 1 << 10;
+const STATE_TICKS: usize = 1 << 10;
+const CLASS_TICKS: usize = 1 << 18;
 
 fn check_steps(text_bytes: usize, pattern_size: usize) -> Outcome<()> {
     if text_bytes.saturating_mul(pattern_size) > MAX_STEPS {
@@ -221,8 +223,7 @@ impl Pattern {
             ast::parse::ParserBuilder::new().nest_limit(MAX_NESTING).build().parse(&translated);
         let syntax = syntax.map_err(|error| malformed(error.kind().to_string()))?;
         let classes = ast::visit(&syntax, Classes::default()).map_err(|why| refuse(&why))?;
-        let [byte_ticks, state_ticks, class_ticks] = COMPILE_TICKS;
-        row.spend((16 + pattern.len()) * byte_ticks + classes * class_ticks)?;
+        row.spend((16 + pattern.len()) * BYTE_TICKS + classes * CLASS_TICKS)?;
         let tree = regex_syntax::hir::translate::Translator::new().translate(&translated, &syntax);
         let tree = tree.map_err(|error| malformed(error.kind().to_string()))?;
         let groups = tree.properties().explicit_captures_len();
@@ -230,6 +231,7 @@ impl Pattern {
             return Err(refuse(&format!("has more than {MAX_GROUPS} groups")));
         }
         let limit = Some(MAX_AUTOMATON_BYTES);
+        // This automaton is built only to count its states, which bound the work of a search.
         let automaton =
             NFA::compiler().configure(NFA::config().nfa_size_limit(limit)).build_from_hir(&tree);
         let groups = if extracts { groups } else { 0 };
@@ -244,7 +246,7 @@ impl Pattern {
             (Ok(regex), Ok(automaton))
                 if automaton.states().len() * groups <= MAX_CAPTURE_SLOTS =>
             {
-                row.spend(automaton.states().len() * state_ticks)?;
+                row.spend(automaton.states().len() * STATE_TICKS)?;
                 let states = automaton.states().len() * (1 + groups / 4);
                 Ok(Self { regex, states, is_literal: tree.properties().is_literal() })
             }

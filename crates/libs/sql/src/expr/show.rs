@@ -18,6 +18,8 @@ impl Expr {
                 let mut shown = Vec::new();
                 for argument in arguments {
                     let text = argument.show(columns);
+                    // At equal precedence only a left operand needs no parentheses, except in
+                    // comparisons and signs.
                     let enclosed =
                         precedence(self).zip(precedence(argument)).is_some_and(|(outer, inner)| {
                             inner < outer
@@ -83,6 +85,7 @@ fn call(expr: &Expr, name: &str, arguments: &[Expr], shown: &[String]) -> String
             });
             format!("{name}({a}, {path} RETURNING {} {empty} ON EMPTY {error} ON ERROR)", expr.ty)
         }
+        // The parser passes the clauses as BOOLEAN literals; see `json::write::json_object`.
         ("JSON_OBJECT" | "JSON_ARRAY", [keeps_null, items @ ..]) => {
             let items = items.chunks_exact(if name == "JSON_OBJECT" { 3 } else { 2 }).map(|item| {
                 let (parts, is_json) = item.split_at(item.len() - 1);

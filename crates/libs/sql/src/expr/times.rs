@@ -3,7 +3,7 @@
 use std::cmp::{max, min};
 
 use super::calendar::{
-    self, DAY, HOUR, MILLI_NANOS, MINUTE, SECOND, WEEK, day_in_cycle, join, split,
+    self, DAY, HOUR, MILLI_NANOS, MINUTE, SECOND, WEEK, day_in_cycle, join, part, split,
 };
 use super::numbers::integers;
 use super::scalar::{Argument, Outcome, fit_instant, fit_integer, overflow};
@@ -64,16 +64,16 @@ pub(super) fn extract(part: &str, a: &[Expr]) -> Resolved {
         });
     }
     let read: fn(i64) -> i64 = match part {
-        "MILLENNIUM" => |time| (split(time)[0] + 999) / 1000,
-        "CENTURY" => |time| (split(time)[0] + 99) / 100,
-        "DECADE" => |time| split(time)[0] / 10,
+        "MILLENNIUM" => |time| (split(time)[part::YEAR] + 999) / 1000,
+        "CENTURY" => |time| (split(time)[part::YEAR] + 99) / 100,
+        "DECADE" => |time| split(time)[part::YEAR] / 10,
         // A week belongs to the year of its Thursday, and 1970 began on one.
-        "ISOYEAR" => |time| split(time + 3 * DAY - (time + 3 * DAY).rem_euclid(WEEK))[0],
-        "YEAR" => |time| split(time)[0],
-        "QUARTER" => |time| (split(time)[1] + 2) / 3,
-        "MONTH" => |time| split(time)[1],
+        "ISOYEAR" => |time| split(time + 3 * DAY - (time + 3 * DAY).rem_euclid(WEEK))[part::YEAR],
+        "YEAR" => |time| split(time)[part::YEAR],
+        "QUARTER" => |time| (split(time)[part::MONTH] + 2) / 3,
+        "MONTH" => |time| split(time)[part::MONTH],
         "WEEK" => |time| day_in_cycle(time).iso_week().into(),
-        "DAY" => |time| split(time)[2],
+        "DAY" => |time| split(time)[part::DAY],
         "DOY" => |time| day_in_cycle(time).ordinal().into(),
         "DOW" => |time| day_in_cycle(time).weekday().number_from_sunday().into(),
         "ISODOW" => |time| day_in_cycle(time).weekday().number_from_monday().into(),
@@ -163,7 +163,7 @@ impl Unit {
                 let year = months.div_euclid(12);
                 let month = months.rem_euclid(12) + 1;
                 // In a shorter month it is the last day.
-                let mut days = (1..=split(time)[2]).rev();
+                let mut days = (1..=split(time)[part::DAY]).rev();
                 days.find_map(|day| join([year, month, day, 0, 0, 0, time.rem_euclid(DAY)]))
             }
         }
@@ -182,6 +182,8 @@ impl Unit {
         }
     }
 
+    /// The whole units between two instants, each as milliseconds and the nanoseconds within the
+    /// last.
     fn between(self, from: (i64, i64), to: (i64, i64)) -> Option<i64> {
         match self {
             _ if to < from => Some(-self.between(to, from)?),

@@ -9,6 +9,12 @@ use super::input::Input;
 use super::scalar::{Argument, EvalError, Outcome, weight};
 use crate::value::{Type, Value};
 
+/// The name of the call that holds the readings of an [`untyped`] text.
+const UNTYPED: &str = "?";
+/// The work of any call, and the further work of a strict one.
+const CALL_TICKS: usize = 2;
+const STRICT_CALL_TICKS: usize = 32;
+
 /// A larger constant is computed for each row, so that a short query cannot have a huge plan.
 const MAX_FOLDED_BYTES: usize = 1024;
 
@@ -132,7 +138,7 @@ pub(super) fn text_literal(text: &str) -> Expr {
 /// Text without a type, and the other constants that it can mean. It is a STRING unless its context
 /// chooses one of those, and none remains in a bound expression.
 pub(super) fn untyped(text: &str, others: impl Iterator<Item = Expr>) -> Expr {
-    let function = Function { name: "?", code: Code::Lazy(|a, row| a[0].eval(row)) };
+    let function = Function { name: UNTYPED, code: Code::Lazy(|a, row| a[0].eval(row)) };
     let all = [text_literal(text)].into_iter().chain(others).collect();
     Expr { ty: Type::String, kind: ExprKind::Call(function, all) }
 }
@@ -140,7 +146,7 @@ pub(super) fn untyped(text: &str, others: impl Iterator<Item = Expr>) -> Expr {
 /// The constants of [`untyped`], the STRING first.
 pub(super) fn readings(expr: &Expr) -> Option<&[Expr]> {
     match &expr.kind {
-        ExprKind::Call(Function { name: "?", .. }, all) => Some(all),
+        ExprKind::Call(Function { name: UNTYPED, .. }, all) => Some(all),
         _ => None,
     }
 }
@@ -238,6 +244,7 @@ impl Expr {
     #[inline]
     pub(super) fn peek<'a>(&'a self, row: &Input<'a>) -> Outcome<Cow<'a, Value>> {
         match self.stored(row) {
+            // `stored` has counted the value; spending nothing checks the limit.
             Some(value) => row.spend(0).map(|()| Cow::Borrowed(value)),
             None => self.eval(row).map(Cow::Owned),
         }
@@ -246,7 +253,7 @@ impl Expr {
 
 impl Code {
     fn run(&self, arguments: &[Expr], ty: &Type, row: &Input<'_>) -> Outcome {
-        row.spend(2)?;
+        row.spend(CALL_TICKS)?;
         match self {
             Self::Binary(code) => {
                 let a = match arguments[0].stored(row) {
@@ -290,6 +297,6 @@ fn run_strict(
             return Ok(Value::Null);
         }
     }
-    row.spend(32)?;
+    row.spend(STRICT_CALL_TICKS)?;
     code(&values[..arguments.len()], row)
 }

@@ -2,7 +2,7 @@
 //!
 //! The rules of a zone belong to the running query, so only calls with fixed offsets are folded.
 
-use super::calendar::{self, DAY};
+use super::calendar::{self, DAY, part};
 use super::formats;
 use super::input::Input;
 use super::scalar::{Argument, Outcome, failure, fit_instant, fit_integer, string};
@@ -57,8 +57,9 @@ pub(super) fn convert(a: &mut [Expr]) -> Resolved {
     }
     // As in Flink, the text must have seconds, and the rest of it is ignored.
     metered(Type::String, |a, row| {
-        let text = a[0].str().get(..TEXT_BYTES).filter(|text| text.as_bytes()[10] == b' ');
+        let text =
+            a[0].str().get(..TEXT_BYTES).filter(|text| text.as_bytes()["yyyy-MM-dd".len()] == b' ');
         let Some(time) = text.and_then(calendar::parse) else { return Ok(Value::Null) };
-        string(calendar::format(converted(time, a, row)?.int(), 6))
+        string(calendar::format(converted(time, a, row)?.int(), part::SECOND))
     })
 }

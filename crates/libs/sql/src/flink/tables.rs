@@ -35,7 +35,7 @@ pub(super) struct Script<'a> {
     pub(super) bounded: bool,
     /// Whether an operator needs watermarks.
     pub(super) timed: bool,
-    /// That of all streams, once one is known. Empty stands for none.
+    /// The namespace that all streams must share, once one is seen. It is empty for names without a slash.
     pub(super) namespace: Option<String>,
     pub(super) names: Vec<String>,
 }

@@ -111,9 +111,15 @@ impl Inspector {
 
     /// Inspects the next event.
     pub fn inspect(&mut self, event: &Event<'_>) {
-        let selects = |source: &Source| source.selection.matches(event.stream, event.event_type);
+        self.inspect_declared(event);
+        self.note_changes(event);
+        self.inspect_inferred(event);
+    }
+
+    /// Records which declared columns the event has, and stops watching a source once all have appeared.
+    fn inspect_declared(&mut self, event: &Event<'_>) {
         self.declared.retain_mut(|check| {
-            if selects(&check.source) {
+            if selects(&check.source, event) {
                 let data = match check.source.format {
                     Format::Upsert => Message::of_row(event.data, &check.source.fields).payload,
                     _ => event.data,
@@ -122,10 +128,15 @@ impl Inspector {
             }
             !check.absent.is_empty()
         });
-        let Self { inferred, noted, plain, notes, .. } = self;
+    }
+
+    /// Adds a note for each source that reads this change or tombstone as an ordinary row.
+    fn note_changes(&mut self, event: &Event<'_>) {
+        let Self { plain, notes, .. } = self;
         let is_change = matches!(event.event_type, "UPDATE_BEFORE" | "UPDATE_AFTER" | "DELETE");
         if is_change || event.is_tombstone {
-            for (source, is_inferred) in plain.extract_if(.., |(source, _)| selects(source)) {
+            for (source, is_inferred) in plain.extract_if(.., |(source, _)| selects(source, event))
+            {
                 notes.push(changes(
                     &source.name,
                     is_inferred,
@@ -133,7 +144,12 @@ impl Inspector {
                 ));
             }
         }
-        for (source, read) in inferred.iter().filter(|(source, _)| selects(source)) {
+    }
+
+    /// Adds notes for the fields that an inferred source lacks, or reads with a loss.
+    fn inspect_inferred(&mut self, event: &Event<'_>) {
+        let Self { inferred, noted, notes, .. } = self;
+        for (source, read) in inferred.iter().filter(|(source, _)| selects(source, event)) {
             if noted.len() > MAX_NOTES {
                 continue;
             }
@@ -195,10 +211,15 @@ impl Inspector {
     }
 }
 
+fn selects(source: &Source, event: &Event<'_>) -> bool {
+    source.selection.matches(event.stream, event.event_type)
+}
+
 impl Declared {
     fn inspect(&mut self, data: &[u8]) {
         self.events += 1;
         let is_early = self.events <= NAMED_EVENTS;
+        // An escape could hide a name from the search, so data with a backslash is always parsed.
         let may_have_one = is_early
             || self.absent.len() > MAX_SEARCHES
             || memchr::memchr(b'\\', data).is_some()
@@ -287,8 +308,10 @@ fn compare(ty: &Type, value: &RawValue, path: &[&str], report: &mut dyn FnMut(&[
             report(path, &format!("is rounded to {ty}"));
         }
         (Type::Double | Type::Decimal(..), Form::Text) => report(path, "is a string, not a number"),
-        (Type::Date, Form::Timestamp(_)) => report(path, "loses its time of day in a DATE"),
-        (Type::Timestamp, Form::Timestamp(true)) => report(path, "is cut to milliseconds"),
+        (Type::Date, Form::Timestamp { .. }) => report(path, "loses its time of day in a DATE"),
+        (Type::Timestamp, Form::Timestamp { is_finer_than_millis: true }) => {
+            report(path, "is cut to milliseconds")
+        }
         (Type::Timestamp, Form::Number(_)) => report(path, "is read as milliseconds since 1970"),
         _ => {}
     }

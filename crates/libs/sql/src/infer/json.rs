@@ -16,8 +16,7 @@ pub(super) enum Form {
     Boolean,
     Number(Digits),
     Date,
-    /// Whether it is finer than milliseconds.
-    Timestamp(bool),
+    Timestamp { is_finer_than_millis: bool },
     Text,
     Array,
     Object,
@@ -43,7 +42,8 @@ impl Digits {
             whole: exponent.max(0),
             scale: (count - exponent).max(0),
             is_bigint: text.parse::<i64>().is_ok(),
-            // Some encoders print 17 digits where fewer identify the same DOUBLE.
+            // A DOUBLE keeps any 15 digits, away from the ends of its range. Some encoders print 17
+            // digits where fewer identify the same DOUBLE.
             is_double: (count <= 15 && exponent.abs() < 300)
                 || printed.is_some_and(|number| {
                     let same = |text: String| scientific(&text) == (digits.clone(), exponent);
@@ -71,6 +71,7 @@ fn scientific(text: &str) -> (String, i64) {
     let all = [whole, fraction].concat();
     let digits = all.trim_start_matches('0');
     let point = digits.len() as i64 - fraction.len() as i64;
+    // An exponent beyond 32 bits fits no type, whatever its sign.
     let exponent = exponent.parse().unwrap_or(i32::MAX);
     (
         digits.trim_end_matches('0').into(),
@@ -96,9 +97,9 @@ fn time(text: &str) -> Form {
         return Form::Date;
     }
     let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
-    Form::Timestamp(
-        fraction.bytes().take_while(u8::is_ascii_digit).skip(3).any(|digit| digit != b'0'),
-    )
+    let is_finer_than_millis =
+        fraction.bytes().take_while(u8::is_ascii_digit).skip(3).any(|digit| digit != b'0');
+    Form::Timestamp { is_finer_than_millis }
 }
 
 /// The data of an event, unless it is no JSON object.

@@ -76,7 +76,8 @@ impl Sample {
                 shape.add(value, 0, nested_bytes);
             }
         };
-        *has_invalid |= !object(data).is_some_and(|data| children(data, &mut add));
+        let is_valid = object(data).is_some_and(|data| children(data, &mut add));
+        *has_invalid |= !is_valid;
     }
 
     /// The statement that declares a source with the name of its stream.
@@ -87,6 +88,7 @@ impl Sample {
     /// Like `source`, but for people: with the implicit times as comments, and with another name,
     /// such as `trips_source`, if that of the stream `is_taken`.
     pub fn free_source(&self, stream: &str, is_taken: impl Fn(&str) -> bool) -> String {
+        // The stem leaves 16 bytes for `_source` and a number.
         let stem = &stream[..stream.floor_char_boundary(MAX_NAME_BYTES - 16)];
         let others = (2_u64..).map(|number| format!("{stem}_source{number}"));
         let mut names = [stream.to_owned(), format!("{stem}_source")].into_iter().chain(others);
@@ -187,8 +189,10 @@ impl Shape {
             }
             (_, Array | Object) => *self = TEXT,
             (Self::Scalar(Number(old)), Number(new)) => *old = old.and(new),
-            (Self::Scalar(Timestamp(_)), Date | Timestamp(_)) => {}
-            (Self::Scalar(old @ Null), _) | (Self::Scalar(old @ Date), Timestamp(_)) => *old = new,
+            (Self::Scalar(Timestamp { .. }), Date | Timestamp { .. }) => {}
+            (Self::Scalar(old @ Null), _) | (Self::Scalar(old @ Date), Timestamp { .. }) => {
+                *old = new
+            }
             (Self::Scalar(old), _) if *old == new => {}
             _ => *self = TEXT,
         }
@@ -203,7 +207,7 @@ impl Shape {
                 format!("DECIMAL({MAX_PRECISION}, {})", form.scale)
             }
             Self::Scalar(Form::Date) => "DATE".into(),
-            Self::Scalar(Form::Timestamp(_)) => "TIMESTAMP(3)".into(),
+            Self::Scalar(Form::Timestamp { .. }) => "TIMESTAMP(3)".into(),
             Self::Array(element) => format!("ARRAY<{}>", element.sql()),
             Self::Row(fields) if !fields.all.is_empty() => {
                 format!("ROW<{}>", fields.declarations().join(", "))

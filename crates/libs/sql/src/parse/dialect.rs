@@ -20,6 +20,12 @@ use crate::error::SqlError;
 const MAX_HEIGHT: usize = 100;
 /// The stack for one expression in KiB. The costs of nodes were measured without optimisation.
 const MAX_STACK: usize = 1100;
+const POSITION_STACK: usize = 130;
+const WORD_STACK: usize = 90;
+const INFIX_STACK: usize = 55;
+const OTHER_STACK: usize = 40;
+/// Skipping so many tokens of a subquery counts as parsing one node.
+const TOKENS_PER_ATTEMPT: usize = 16;
 /// How many nodes of one statement are parsed, including those that backtracking discards.
 const MAX_ATTEMPTS: usize = 50_000;
 
@@ -58,6 +64,7 @@ pub(super) struct Flink {
 }
 
 impl Flink {
+    /// Records the first refusal, which the reader reports in place of the returned error.
     fn refuse(&self, parser: &Parser<'_>, message: &str) -> Result<Expr, ParserError> {
         self.refusal.get_or_init(|| SqlError::at(parser.peek_token_ref().span, message));
         Err(ParserError::RecursionLimitExceeded)
@@ -68,7 +75,7 @@ impl Flink {
         let start = parser.index();
         let span = parser.peek_token_ref().span;
         let end = closing(parser, start);
-        self.attempts.update(|attempts| attempts + (end - start) / 16);
+        self.attempts.update(|attempts| attempts + (end - start) / TOKENS_PER_ATTEMPT);
         self.measure(parser, 0, 0, |parser| {
             self.reentered.set(false);
             (start..end).for_each(|_| parser.advance_token());
@@ -78,6 +85,8 @@ impl Flink {
         })
     }
 
+    /// Parses one node within the limits. `left` is the height of its left operand, which is parsed
+    /// already, and `stack` is its cost in KiB.
     fn measure(
         &self,
         parser: &mut Parser<'_>,
@@ -195,9 +204,9 @@ impl Dialect for Flink {
             return Some(parser.expected_ref("an expression", next));
         }
         let stack = match &next.token {
-            word if is_among(word, "POSITION") => 130,
-            Token::Word(_) => 90,
-            _ => 40,
+            word if is_among(word, "POSITION") => POSITION_STACK,
+            Token::Word(_) => WORD_STACK,
+            _ => OTHER_STACK,
         };
         Some(self.measure(parser, 0, stack, |parser| {
             self.reentered.set(own.is_none());
@@ -225,7 +234,7 @@ impl Dialect for Flink {
                 }
                 Ok(parsed)
             };
-            self.measure(parser, self.last.get(), 55, parse)
+            self.measure(parser, self.last.get(), INFIX_STACK, parse)
         })
     }
 }

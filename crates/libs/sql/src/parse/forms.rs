@@ -41,10 +41,11 @@ pub(super) fn sees(parser: &Parser<'_>, phrase: &str) -> bool {
 
 /// Consumes the words if they come next.
 fn eat(parser: &mut Parser<'_>, phrase: &str) -> bool {
-    sees(parser, phrase) && {
+    let seen = sees(parser, phrase);
+    if seen {
         phrase.split(' ').for_each(|_| parser.advance_token());
-        true
     }
+    seen
 }
 
 fn word(text: &str) -> Expr {
@@ -168,7 +169,7 @@ fn case(parser: &mut Parser<'_>) -> Parsed {
     Ok(Expr::Case { case_token, end_token, operand, conditions, else_result })
 }
 
-/// That of IN and BETWEEN in `sqlparser`. Their operands bind more tightly.
+/// The precedence of IN and BETWEEN in `sqlparser`. Their operands bind more tightly.
 const COMPARISON: u8 = 20;
 
 fn position(parser: &mut Parser<'_>) -> Parsed {
@@ -220,6 +221,7 @@ fn json_search(parser: &mut Parser<'_>) -> Parsed {
     let clauses = "NULL ERROR DEFAULT EMPTY WITH WITHOUT";
     let data_type =
         if eat(parser, "RETURNING") { data_type(parser, clauses)? } else { DataType::String(None) };
+    // The type of the result is passed as a NULL of that type.
     arguments.push(Expr::Cast {
         kind: CastKind::Cast,
         expr: null().into(),
@@ -231,7 +233,8 @@ fn json_search(parser: &mut Parser<'_>) -> Parsed {
         arguments.push(wrapper(parser)?);
     }
     let nothing = || if is_query { vec![word("NULL")] } else { vec![word("DEFAULT"), null()] };
-    let mut behaviours = [None, None];
+    let mut on_empty = None;
+    let mut on_error = None;
     while parser.peek_token_ref().token != Token::RParen {
         let behaviour = if is_query {
             vec![one_of(parser, "NULL, ERROR, EMPTY ARRAY, EMPTY OBJECT")?]
@@ -244,9 +247,14 @@ fn json_search(parser: &mut Parser<'_>) -> Parsed {
         };
         parser.expect_keyword_is(Keyword::ON)?;
         let is_error = one_of(parser, "EMPTY, ERROR")? == word("ERROR");
-        behaviours[usize::from(is_error)] = Some(behaviour);
+        if is_error {
+            on_error = Some(behaviour);
+        } else {
+            on_empty = Some(behaviour);
+        }
     }
-    arguments.extend(behaviours.into_iter().flat_map(|given| given.unwrap_or_else(nothing)));
+    arguments.extend(on_empty.unwrap_or_else(nothing));
+    arguments.extend(on_error.unwrap_or_else(nothing));
     close(parser, name, arguments)
 }
 

@@ -8,6 +8,11 @@ use super::forms::is_among;
 use crate::error::{Result, START, fail};
 use crate::expr::Parameters;
 
+// The kinds of placeholders, as error messages name them.
+const ANONYMOUS: &str = "?";
+const NUMBERED: &str = "$1";
+const NAMED: &str = ":name";
+
 /// The placeholders of a statement in their order.
 pub(super) type Placeholders = Vec<(String, Span)>;
 
@@ -45,9 +50,11 @@ pub(super) fn find(tokens: &mut Vec<TokenWithSpan>) -> Result<Placeholders> {
             {
                 continue;
             }
-            (Token::Placeholder(text), _) if text == "?" => ("?", format!("${}", found.len() + 1)),
+            (Token::Placeholder(text), _) if text == "?" => {
+                (ANONYMOUS, format!("${}", found.len() + 1))
+            }
             (Token::Placeholder(text), _) => match text.strip_prefix('$').map(str::parse::<u32>) {
-                Some(Ok(number @ 1..)) => ("$1", format!("${number}")),
+                Some(Ok(number @ 1..)) => (NUMBERED, format!("${number}")),
                 _ => return fail(span, format!("expected ?, $1 or :name, found `{text:.40}`")),
             },
             (Token::Colon, Some(TokenWithSpan { token: Token::Word(word), span: next }))
@@ -56,7 +63,7 @@ pub(super) fn find(tokens: &mut Vec<TokenWithSpan>) -> Result<Placeholders> {
                     && !follows_json_name(tokens, at, enclosing().next_back()) =>
             {
                 span.end = next.end;
-                (":name", format!(":{}", word.value))
+                (NAMED, format!(":{}", word.value))
             }
             _ => continue,
         };
@@ -66,7 +73,8 @@ pub(super) fn find(tokens: &mut Vec<TokenWithSpan>) -> Result<Placeholders> {
                 format!("the placeholders {first} and {kind} are mixed; use one kind"),
             );
         }
-        if kind == ":name" {
+        if kind == NAMED {
+            // The colon and the word become one token.
             tokens.remove(at + 1);
         }
         tokens[at] = TokenWithSpan::new(Token::Placeholder(name.clone()), span);

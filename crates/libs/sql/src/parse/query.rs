@@ -158,6 +158,12 @@ impl Reader<'_> {
         if self.eat("ORDER BY") {
             query.order = self.list(|reader| reader.with(Parser::parse_order_by_expr))?;
         }
+        self.limit_and_offset(&mut query)?;
+        Ok(Box::new(query))
+    }
+
+    /// Reads LIMIT, OFFSET and FETCH, if they come next.
+    fn limit_and_offset(&mut self, query: &mut Query) -> Result<()> {
         if !self.skip("LIMIT ALL") && self.eat("LIMIT") {
             query.limit = Some(self.count()?);
         }
@@ -169,7 +175,9 @@ impl Reader<'_> {
         }
         if self.skip("OFFSET") {
             query.offset = self.count()?;
-            let _ = self.skip("ROWS") || self.skip("ROW");
+            if !self.skip("ROWS") {
+                self.skip("ROW");
+            }
             if query.limit.is_none() && self.skip("LIMIT") {
                 query.limit = Some(self.count()?);
             }
@@ -178,7 +186,7 @@ impl Reader<'_> {
             query.limit = Some(if is_among(self.peek(0), "ROW ROWS") { 1 } else { self.count()? });
             self.expect(if self.sees("ROW") { "ROW ONLY" } else { "ROWS ONLY" })?;
         }
-        Ok(Box::new(query))
+        Ok(())
     }
 
     /// INTERSECT binds more tightly than UNION and EXCEPT.
@@ -197,6 +205,8 @@ impl Reader<'_> {
         let ids = self.dialect.subqueries.borrow_mut().split_off(&start);
         let mut found = Vec::new();
         for id in ids.into_iter().filter(|id| *id < end) {
+            // `id` is the subquery's first token, which follows a parenthesis and perhaps a
+            // keyword.
             let is_scalar =
                 !is_among(&self.parser.token_at(id - 2).token, "IN EXISTS ANY SOME ALL");
             self.seek(id - 1);
@@ -325,8 +335,16 @@ impl Reader<'_> {
             if let Some(clause) = self.recognize()? {
                 table = Table::Recognize(Box::new(table), clause);
             }
-            let (as_of, alias, on, using) = Default::default();
-            let mut join = Join { span, kind, table, as_of, alias, on, using, natural };
+            let mut join = Join {
+                span,
+                kind,
+                table,
+                as_of: None,
+                alias: None,
+                on: None,
+                using: Vec::new(),
+                natural,
+            };
             if self.skip("FOR") {
                 self.expect("SYSTEM_TIME AS OF")?;
                 join.as_of = Some(self.expr()?);
@@ -441,14 +459,14 @@ impl Reader<'_> {
                     format!("expected {word}, found `{found}`; write {form}"),
                 );
             }
-            match index {
-                0 => data = Some(reader.table_argument(name == "SESSION")?),
-                1 => {
+            match parameters[index] {
+                "DATA" => data = Some(reader.table_argument(name == "SESSION")?),
+                "TIMECOL" => {
                     reader.expect("DESCRIPTOR (")?;
                     time = Some(reader.name()?);
                     reader.expect(")")?;
                 }
-                _ if parameters[index] == "ZONE" => zone = Some(reader.string()?),
+                "ZONE" => zone = Some(reader.string()?),
                 _ => intervals[index] = Some(*reader.expr()?),
             }
             Ok(())

@@ -254,6 +254,7 @@ impl<'a> Reader<'a> {
                     || SqlError::at(span, format!("expected a number of rows, found {count}"));
                 return u64::try_from(count).map_err(|_| negative());
             }
+            // The parameter has no valid value. Parsing continues with any count; see `parameter`.
             Some(_) => return Ok(1),
             None => {}
         }

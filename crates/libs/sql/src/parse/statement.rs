@@ -270,7 +270,7 @@ impl Reader<'_> {
         })
     }
 
-    /// What can be paused and resumed.
+    /// Consumes the kind of object after PAUSE or RESUME.
     fn running(&mut self) -> Result<()> {
         if self.eat("MATERIALIZED") { self.expect("VIEW") } else { self.expect("QUERY") }
     }
@@ -308,6 +308,8 @@ impl Reader<'_> {
         Ok(Syntax::Set(members))
     }
 
+    /// Reads the kind of object after `verb`. `words` spell a source, a view and a query, in this
+    /// order.
     fn object(&mut self, verb: &str, words: [&'static str; 3]) -> Result<Object> {
         if let Some(index) = words.iter().position(|word| self.eat(word)) {
             return Ok([Object::Source, Object::View, Object::Query][index]);
@@ -431,6 +433,7 @@ impl Reader<'_> {
         let has_names = matches!(self.peek(2), Token::Comma | Token::RParen);
         let columns = if has_names { self.names()? } else { Vec::new() };
         let query = self.query()?;
+        // EMIT CHANGES is allowed and has no effect: an INSERT is always continuous.
         self.emit()?;
         let query = self.since(query)?;
         let options = Options::new();

@@ -8,12 +8,18 @@ use crate::plan::{
 };
 use crate::value::{Column, MapKind, Type};
 
+/// A computed column with longer SQL is named by its position.
+const MAX_LABEL_BYTES: usize = 60;
+
 /// Projections are not merged into expressions higher than this.
 const MAX_MERGED_HEIGHT: usize = 32;
 
 /// A computed column is named by its SQL, if that is short.
 fn labelled(text: String, index: usize, ty: &Type) -> Column {
-    Column { name: if text.len() <= 60 { text } else { format!("${index}") }, ty: ty.clone() }
+    Column {
+        name: if text.len() <= MAX_LABEL_BYTES { text } else { format!("${index}") },
+        ty: ty.clone(),
+    }
 }
 
 impl Plan {
@@ -24,6 +30,7 @@ impl Plan {
 
     /// An operator with at least one input.
     pub(crate) fn node(step: Step, inputs: Vec<Self>) -> Self {
+        // The inputs whose retractions reach the output.
         let followed = match step {
             Step::Settle { .. } => &[],
             Step::Join { timing: Timing::Latest | Timing::Recorded, .. } => &inputs[..1],
@@ -31,7 +38,7 @@ impl Plan {
         };
         let updating = followed.iter().any(|input| input.updating)
             || match &step {
-                Step::Slide(_, edges) => edges.iter().any(|edge| edge.operator.starts_with('>')),
+                Step::Slide(_, edges) => edges.iter().any(|edge| edge.operator.expires()),
                 Step::Upsert { .. } => true,
                 Step::SetOperation { except, .. } => *except,
                 Step::Analytic { window_end, .. } => window_end.is_none(),
@@ -135,7 +142,8 @@ fn merges(exprs: &[Expr], definitions: &[Expr]) -> bool {
     exprs.iter().all(|expr| {
         let height = expr.height();
         expr.reads().filter(|index| definitions[*index].weight() > 1).all(|index| {
-            !std::mem::replace(&mut read[index], true)
+            let is_repeated = std::mem::replace(&mut read[index], true);
+            !is_repeated
                 && (height == 1 || height + definitions[index].height() <= MAX_MERGED_HEIGHT)
         })
     })

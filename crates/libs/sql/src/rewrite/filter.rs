@@ -143,16 +143,20 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
 /// Turns a mark join into a semi or anti join if a condition tests its mark, and removes that
 /// condition. The mark follows the `width` columns of the left input.
 fn absorb_mark(kind: &mut JoinKind, conditions: &mut Vec<Expr>, width: usize) {
-    conditions.retain(|condition| {
-        let is_mark = |expr: &Expr| expr.as_column() == Some(width);
-        *kind = match condition.as_call() {
-            _ if *kind != JoinKind::Mark => return true,
-            Some(("NOT", [mark])) if is_mark(mark) => JoinKind::Anti,
-            _ if is_mark(condition) => JoinKind::Semi,
-            _ => return true,
-        };
-        false
-    });
+    if *kind != JoinKind::Mark {
+        return;
+    }
+    let is_mark = |expr: &Expr| expr.as_column() == Some(width);
+    let found =
+        conditions.iter().enumerate().find_map(|(at, condition)| match condition.as_call() {
+            Some(("NOT", [mark])) if is_mark(mark) => Some((at, JoinKind::Anti)),
+            _ if is_mark(condition) => Some((at, JoinKind::Semi)),
+            _ => None,
+        });
+    if let Some((at, narrowed)) = found {
+        *kind = narrowed;
+        conditions.remove(at);
+    }
 }
 
 /// Removes and returns the conditions that read only `allowed` columns.
@@ -179,8 +183,10 @@ fn take_limit(conditions: &mut Vec<Expr>, number: usize, mut limit: u64) -> u64 
             _ => return true,
         };
         let Some(bound) = bound.as_integer() else { return true };
-        let most = bound.saturating_sub(i64::from(!operator.ends_with('=')));
+        let is_strict = matches!(operator, "<" | ">");
+        let most = if is_strict { bound.saturating_sub(1) } else { bound };
         limit = limit.min(most.max(1).unsigned_abs());
+        // The condition stays if it rejects even the first row, or selects a single later one.
         most < 1 || operator == "=" && most > 1
     });
     limit

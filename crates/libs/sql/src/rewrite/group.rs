@@ -30,6 +30,8 @@ impl Plan {
         let (input, time, window) = if let Some((input, window, _)) = fused {
             (input, end, window)
         } else {
+            // The rows have their windows already. A tumbling window of 1 ms over the last
+            // millisecond closes at the same time, and the real start stays a key.
             for start in keys.iter().filter(|n| roles[**n] == Role::Start) {
                 intern(&mut own, *start);
             }
@@ -37,6 +39,8 @@ impl Plan {
             let input = self.append(last.expect("the end of a window is a timestamp"));
             (input, roles.len(), Window::Tumble { size: 1, offset: 0 })
         };
+        // The operator gives its keys, the calls and the window columns. This restores the order of
+        // `keys`.
         let start = own.len() + calls.len();
         let position = |key: &usize| match roles[*key] {
             Role::End => start + 1,

@@ -108,9 +108,12 @@ pub(super) fn keyed(
     let width = left.len();
     let total = width + if kind.marks() { 1 } else { right.len() };
     let mut keys = Vec::new();
+    // An accepted equation becomes a key, whose sides the inputs compute as columns.
     conditions.retain(|condition| {
         let key = equation(condition, width).filter(|[_, right]| accept(right));
-        key.map(|[a, b]| keys.push((intern(&mut left, a), intern(&mut right, b)))).is_none()
+        let Some([a, b]) = key else { return true };
+        keys.push((intern(&mut left, a), intern(&mut right, b)));
+        false
     });
     let added = left.len() - width;
     let moved = |n: usize| if n < width { n } else { n + added };
@@ -152,6 +155,7 @@ pub(crate) fn temporal(
         {
             key = inner;
         }
+        // Only an equation with a column of the primary key is accepted, once for each column.
         missing.extract_if(.., |n| key.as_column() == Some(*n)).count() > 0
     });
     match missing.first().map(|n| &columns[*n].name) {
@@ -204,6 +208,7 @@ fn versions(mut plan: Plan, by_clock: bool) -> Result<(Plan, Vec<usize>), &'stat
                     "AS OF and the view's ORDER BY must both use event time, or both PROCTIME()",
                 );
             }
+            // The join replaces the top-1, so the row number is the constant 1.
             Ok((input.append(integer(1, Type::BigInt)), partition))
         }
         Step::Filter(_) | Step::Slide(..) => {

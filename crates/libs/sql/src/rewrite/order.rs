@@ -20,6 +20,7 @@ struct Joins<'a> {
     /// The input of each column.
     owners: Vec<usize>,
     conditions: Vec<Expr>,
+    /// The number of joins without an equation, in the written order.
     keyless: usize,
 }
 
@@ -76,6 +77,7 @@ impl<'a> Joins<'a> {
                 equations.extend([(a, b), (b, a)]);
             }
         }
+        // An equation can add an input only if one side reads exactly that input: a single bit.
         equations.retain(|(known, next)| *known != 0 && next.is_power_of_two());
         let mut order = vec![0];
         let mut joined: Inputs = 1;
@@ -92,6 +94,7 @@ impl<'a> Joins<'a> {
         (keyless < self.keyless).then_some(order)
     }
 
+    /// Joins the inputs in this order, each condition as early as possible, and picks `output`.
     fn build(&self, order: &[usize], output: &[usize]) -> Plan {
         let mut places = vec![0; self.owners.len()];
         let owned = |input: usize| (0..self.owners.len()).filter(move |n| self.owners[*n] == input);
@@ -116,7 +119,7 @@ impl<'a> Joins<'a> {
     }
 }
 
-/// Call it after all filters, and before the keys are found.
+/// Reorders all runs of inner joins. Call it after all filters, and before the keys are found.
 pub(crate) fn reorder(plan: &mut Plan) {
     let mut joins = Joins::default();
     let output = joins.add(plan);

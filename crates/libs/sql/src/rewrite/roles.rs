@@ -198,6 +198,11 @@ impl Plan {
 impl JoinKind {
     /// Whether the columns of the left (0) or right (1) input are NULL or absent in rows without a match.
     pub(crate) fn pads(self, side: usize) -> bool {
-        self == Self::Full || self == [Self::Right, Self::Left][side] || side == 1 && self.marks()
+        match self {
+            Self::Inner => false,
+            Self::Full => true,
+            Self::Right => side == 0,
+            Self::Left | Self::Mark | Self::Semi | Self::Anti => side == 1,
+        }
     }
 }

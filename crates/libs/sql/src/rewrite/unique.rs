@@ -49,6 +49,7 @@ impl Rows {
 struct Facts {
     /// For each attribute, how much it is preferred in a key: most if the last operator groups by it.
     ranks: Vec<usize>,
+    /// Rows that agree on the first attributes of a pair also agree on the second ones.
     dependencies: Vec<(Vec<usize>, Vec<usize>)>,
     /// The results of ROW_NUMBER, which are at least 1.
     numbers: BTreeSet<usize>,
@@ -72,6 +73,7 @@ impl Facts {
 
     fn add_key(&mut self, key: &[usize], identity: usize) {
         self.add(key, &[identity]);
+        // The number of dependencies only grows, so a later key gets a higher rank.
         key.iter().for_each(|part| self.ranks[*part] = self.dependencies.len());
     }
 
@@ -83,6 +85,7 @@ impl Facts {
         identity
     }
 
+    /// Whether the identity of `rows` is in the closure of `given` under the dependencies.
     fn identifies(&mut self, given: &[usize], rows: &Rows) -> bool {
         let mut known: BTreeSet<_> = given.iter().copied().collect();
         let mut open: Vec<_> = self.dependencies[rows.first..].iter().collect();
@@ -94,7 +97,9 @@ impl Facts {
             open.retain(|(given, implied)| {
                 self.steps += 1 + given.len() + implied.len();
                 let applies = given.iter().all(|part| known.contains(part));
-                known.extend(if applies { &implied[..] } else { &[] });
+                if applies {
+                    known.extend(implied.iter().copied());
+                }
                 !applies
             });
             if open.len() == count {
@@ -104,9 +109,12 @@ impl Facts {
         true
     }
 
+    /// Starts with all columns, and drops each that is not needed, the least preferred first.
     fn key(&mut self, rows: &Rows) -> Option<Vec<usize>> {
         let mut key: Vec<_> = (0..rows.columns.len()).collect();
-        self.identifies(&rows.columns, rows).then_some(())?;
+        if !self.identifies(&rows.columns, rows) {
+            return None;
+        }
         let mut candidates: Vec<_> = key.iter().copied().rev().collect();
         candidates.sort_by_key(|n| self.ranks[rows.columns[*n]]);
         for candidate in candidates {

@@ -15,10 +15,16 @@ const RIGHTS: &str = "SELECT, UPDATE, DELETE ON quorate_outbox TO";
 const HIDDEN: &str = "row-level security may hide rows of quorate_outbox; give this role a policy \
                       with USING (true), or BYPASSRLS";
 
-/// Checks all that a relay needs. Returns a number that changes if the name leads to another table.
-pub(super) async fn check_relay(connection: &mut Connection) -> Result<i64, Error> {
+/// MySQL's SQLSTATE for a missing privilege.
+const ACCESS_DENIED: &str = "42000";
+
+/// The SQLSTATE for a write in a read-only transaction.
+const READ_ONLY_TRANSACTION: &str = "25006";
+
+/// Checks all that a relay needs. In PostgreSQL, returns the table's oid.
+pub(super) async fn check_relay(connection: &mut Connection) -> Result<Option<i64>, Error> {
     if !connection.dialect().is_postgres {
-        return check_mysql(connection).await.map(|()| 0);
+        return check_mysql(connection).await.map(|()| None);
     }
     let problems = [
         ("pg_is_in_recovery()", "the server is a standby; connect to the primary"),
@@ -43,7 +49,7 @@ pub(super) async fn check_relay(connection: &mut Connection) -> Result<i64, Erro
         ),
         (&hides_rows("r, w, d"), HIDDEN),
     ];
-    refuse_any(connection, &problems).await
+    refuse_any(connection, &problems).await.map(Some)
 }
 
 /// Checks that a count of the rows is complete.
@@ -102,12 +108,12 @@ async fn check_mysql(connection: &mut Connection) -> Result<(), Error> {
     );
     match connection.query(&statements).await {
         Err(Error::Database(sqlx::Error::Database(error))) => Err(match error.code().as_deref() {
-            Some("42000") => Error::Unfit(format!(
+            Some(ACCESS_DENIED) => Error::Unfit(format!(
                 "{}; run GRANT {RIGHTS} '{}'",
                 error.message(),
                 session.text(1).unwrap_or_default().replace('@', "'@'")
             )),
-            Some("25006") => {
+            Some(READ_ONLY_TRANSACTION) => {
                 Error::Unfit("transactions are read-only; turn tx_read_only off".to_owned())
             }
             _ => Error::Database(sqlx::Error::Database(error)),

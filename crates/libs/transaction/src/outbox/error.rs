@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+/// The SQLSTATEs for a missing privilege.
+const POSTGRES_DENIED: &str = "42501";
+const MYSQL_DENIED: &str = "42000";
+
 /// A failure of an outbox. No row is lost by any of them.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -59,7 +63,7 @@ impl Error {
     pub(super) fn if_denied(self, remedy: &str) -> Self {
         match &self {
             Self::Database(sqlx::Error::Database(error))
-                if matches!(error.code().as_deref(), Some("42501" | "42000")) =>
+                if matches!(error.code().as_deref(), Some(POSTGRES_DENIED | MYSQL_DENIED)) =>
             {
                 Self::Unfit(format!("{}; {remedy}", error.message()))
             }

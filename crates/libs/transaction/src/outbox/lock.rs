@@ -24,28 +24,45 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The beat of a relay in MySQL that is seen between two beats.
 pub(super) const UNKNOWN_BEAT: i64 = 0;
 
-/// The second key of PostgreSQL's locks. The first is 20820, plus the beat.
+/// How long a lease lasts without a beat. The view `quorate_outbox_lease` has the same limit.
+const LEASE_SECONDS: u32 = 10;
+
+/// The server closes a session after this much silence, so that a frozen relay loses its lock.
+const IDLE_TIMEOUT_SECONDS: u32 = 60;
+
+/// How long a relay's statement waits for a locked row.
+const LOCK_TIMEOUT_SECONDS: u32 = 10;
+
+/// A session of MySQL that holds the lock without a beat is no relay after this much silence.
+const BETWEEN_BEATS_SECONDS_MAX: u32 = 5;
+
+/// The first key of PostgreSQL's session lock: "QT" in ASCII. The lock of a beat adds 1 or 2.
+const LOCK_CLASS: u32 = 20820;
+
+/// The second key of PostgreSQL's locks.
 const TABLE: &str = "'quorate_outbox'::regclass::oid::int";
 
 /// The name of MySQL's lock, which belongs to the whole server and has at most 64 characters.
 const NAME: &str = "concat('quorate_outbox:', left(sha2(database(), 256), 40))";
 
-/// Whether the lease is held. A clock that was set back does not prolong it.
-const IS_LEASED: &str = "abs(extract(epoch FROM clock_timestamp() - renew_time)) < 10";
+/// SQL for the seconds since the lease was renewed. A clock that was set back does not prolong it.
+const LEASE_AGE: &str = "abs(extract(epoch FROM clock_timestamp() - renew_time))";
 
 /// Selects the lease of this table.
 const OF_TABLE: &str = "outbox = 'quorate_outbox'::regclass";
 
-/// The beat of the session that has PostgreSQL's lock. There is none if it does not beat, or if
+/// SQL for the beat of the session that has PostgreSQL's lock. There is none if it does not beat, or if
 /// the session's user cannot be a relay: any role may take an advisory lock.
-const POSTGRES_BEAT: &str = "(WITH locks AS (
-        SELECT pid, classid::bigint - 20820 AS beat FROM pg_locks
+fn postgres_beat() -> String {
+    format!("(WITH locks AS (
+        SELECT pid, classid::bigint - {LOCK_CLASS} AS beat FROM pg_locks
         WHERE locktype = 'advisory' AND granted AND objsubid = 2 AND objid = 'quorate_outbox'::regclass
         AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))
     SELECT (SELECT min(beat) FROM locks WHERE pid = holder.pid AND beat IN (1, 2))
     FROM locks holder LEFT JOIN pg_stat_activity USING (pid) WHERE beat = 0 AND EXISTS (
         SELECT FROM pg_roles WHERE pg_has_role(usesysid, oid, 'MEMBER')
-        AND has_table_privilege(oid, 'quorate_outbox'::regclass, 'DELETE')) LIMIT 1)";
+        AND has_table_privilege(oid, 'quorate_outbox'::regclass, 'DELETE')) LIMIT 1)")
+}
 
 /// Whether the session is this client's own, and its search path. sqlx sends both settings when it
 /// connects; a pooler applies them with SET, which gives them another source.
@@ -53,14 +70,7 @@ const POSTGRES_SESSION: &str = "SELECT
     (SELECT count(*) FROM pg_settings WHERE name IN ('DateStyle', 'TimeZone') AND source = 'client'),
     (SELECT string_agg(quote_ident(name), ', ') FROM unnest(current_schemas(false)) name)";
 
-/// The server closes a session after a minute of silence, so that a frozen relay loses its lock.
-const POSTGRES_CONFIGURE: &str =
-    "SELECT set_config(name, '60s', false) FROM pg_settings WHERE name = 'idle_session_timeout'";
-const MYSQL_CONFIGURE: &str =
-    "SET SESSION innodb_lock_wait_timeout = 10, wait_timeout = 60, autocommit = 1;
-    SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
-
-/// What shows of the relays of a table.
+/// The sign of life of a table's working relay, as another connection sees it.
 pub(super) struct Pulse {
     /// The beat of the relay that has the lock or the lease.
     pub(super) beat: Option<i64>,
@@ -71,8 +81,9 @@ pub(super) struct Pulse {
 impl Pulse {
     pub(super) async fn read(connection: &mut Connection) -> Result<Self, Error> {
         let select = if connection.dialect().is_postgres {
+            let session_beat = postgres_beat();
             format!(
-                "SELECT {POSTGRES_BEAT},
+                "SELECT {session_beat},
                 has_table_privilege(to_regclass('quorate_outbox_relay'), 'SELECT')::int"
             )
         } else {
@@ -80,14 +91,15 @@ impl Pulse {
                 "SELECT CASE WHEN IS_USED_LOCK({NAME}) IS NULL THEN NULL
                 WHEN IS_USED_LOCK(concat({NAME}, 1)) THEN 1 WHEN IS_USED_LOCK(concat({NAME}, 2)) THEN 2
                 WHEN NOT EXISTS (SELECT 1 FROM information_schema.processlist
-                    WHERE id = IS_USED_LOCK({NAME}) AND time > 5) THEN {UNKNOWN_BEAT} END, 0"
+                    WHERE id = IS_USED_LOCK({NAME}) AND time > {BETWEEN_BEATS_SECONDS_MAX}) THEN {UNKNOWN_BEAT} END, 0"
             )
         };
         let session = connection.row(&select).await?;
+        let may_read_leases = session.number(1) == Some(1);
         let mut lease = None;
-        if session.number(1) == Some(1) {
+        if may_read_leases {
             let select = format!(
-                "SELECT CASE WHEN {IS_LEASED} THEN beat END FROM quorate_outbox_relay WHERE {OF_TABLE}"
+                "SELECT CASE WHEN {LEASE_AGE} < {LEASE_SECONDS} THEN beat END FROM quorate_outbox_relay WHERE {OF_TABLE}"
             );
             lease = connection.query(&select).await?.pop();
         }
@@ -111,7 +123,8 @@ pub(super) struct Lock {
     /// When the next beat is due.
     pub(super) due: Instant,
     hold: Hold,
-    table: i64,
+    /// The table's oid in PostgreSQL, which changes if the table is replaced.
+    table_oid: Option<i64>,
 }
 
 impl Lock {
@@ -119,7 +132,7 @@ impl Lock {
     pub(super) async fn take(outbox: &Outbox) -> Result<Self, Error> {
         let connection = outbox.connect().await?;
         let due = Instant::now() + BEAT_INTERVAL;
-        let mut lock = Self { connection, due, hold: Hold::Nothing, table: 0 };
+        let mut lock = Self { connection, due, hold: Hold::Nothing, table_oid: None };
         match lock.acquire().await {
             Ok(()) => Ok(lock),
             Err(error) => {
@@ -129,42 +142,31 @@ impl Lock {
         }
     }
 
+    /// Takes the session lock if possible, and otherwise the lease.
     async fn acquire(&mut self) -> Result<(), Error> {
         let connection = &mut self.connection;
-        let is_postgres = connection.dialect().is_postgres;
-        let is_own = configure(connection).await?;
-        self.table = check_relay(connection).await?;
+        let has_own_session = configure(connection).await?;
+        self.table_oid = check_relay(connection).await?;
         check_layout(connection).await?;
-        let mut pulse = Pulse::read(connection).await?;
+        let pulse = Pulse::read(connection).await?;
         if pulse.beat.is_some() {
             return Err(Error::Busy);
         }
-        if is_own {
-            let select = if is_postgres {
-                format!(
-                    "SELECT CASE WHEN pg_try_advisory_lock(20820, {TABLE})
-                    THEN pg_try_advisory_lock_shared(20821, {TABLE})::int END"
-                )
-            } else {
-                format!("SELECT IF(GET_LOCK({NAME}, 0), GET_LOCK(concat({NAME}, 1), 0), 0)")
-            };
-            if connection.row(&select).await?.number(0) == Some(1) {
-                self.hold = Hold::Session { beat: 1 };
-                return Ok(());
-            }
+        if has_own_session && try_session_lock(connection).await? {
+            self.hold = Hold::Session { beat: 1 };
+            return Ok(());
         }
-        // So it is behind a pooler, or the lock is held by a session without a relay.
+
+        // The relay is behind a pooler, or a session that is no relay holds the lock.
         let Some(create) = connection.dialect().create_lease else { return Err(Error::Busy) };
-        if !pulse.has_lease_row && !is_own {
-            match connection.query(create).await {
-                Ok(_) => pulse = Pulse::read(connection).await?,
-                Err(Error::Database(sqlx::Error::Database(_))) => {}
-                Err(error) => return Err(error),
-            }
+        let mut has_lease_row = pulse.has_lease_row;
+        if !has_lease_row && !has_own_session {
+            has_lease_row = try_create_lease_row(connection, create).await?;
         }
-        if pulse.has_lease_row {
+        if has_lease_row {
             self.hold = Hold::Lease { holder: quorate_runtime::random() };
         }
+        // The first beat takes the lease, or finds that another relay has it.
         self.beat().await
     }
 
@@ -179,22 +181,23 @@ impl Lock {
             return Ok(());
         }
         self.due = Instant::now() + BEAT_INTERVAL;
-        if check_relay(&mut self.connection).await? != self.table {
+        if check_relay(&mut self.connection).await? != self.table_oid {
             return Err(Error::Unfit("the table quorate_outbox was replaced".to_owned()));
         }
         self.beat().await
     }
 
+    /// Shows that this relay runs. Fails with [`Error::Busy`] if it has lost its turn.
     async fn beat(&mut self) -> Result<(), Error> {
         let is_held = match &mut self.hold {
             Hold::Session { beat } => {
                 let old = *beat;
-                let new = 3 - *beat;
+                let new = if old == 1 { 2 } else { 1 };
                 *beat = new;
                 let select = if self.connection.dialect().is_postgres {
                     format!(
-                        "SELECT pg_try_advisory_lock_shared(20820 + {new}, {TABLE}),
-                        pg_advisory_unlock_shared(20820 + {old}, {TABLE})::int"
+                        "SELECT pg_try_advisory_lock_shared({LOCK_CLASS} + {new}, {TABLE}),
+                        pg_advisory_unlock_shared({LOCK_CLASS} + {old}, {TABLE})::int"
                     )
                 } else {
                     format!(
@@ -204,12 +207,13 @@ impl Lock {
                 self.connection.row(&select).await?.number(1) == Some(1)
             }
             Hold::Lease { holder } => {
+                let session_beat = postgres_beat();
                 let update = format!(
                     "SET LOCAL synchronous_commit = off; UPDATE quorate_outbox_lease
                     SET holder = '{holder}', holder_role = current_user, beat = beat + 1,
                     renew_time = clock_timestamp()
-                    WHERE {OF_TABLE} AND (holder = '{holder}' OR NOT {IS_LEASED})
-                    AND {POSTGRES_BEAT} IS NULL RETURNING 1"
+                    WHERE {OF_TABLE} AND (holder = '{holder}' OR NOT {LEASE_AGE} < {LEASE_SECONDS})
+                    AND {session_beat} IS NULL RETURNING 1"
                 );
                 !self.connection.query(&update).await?.is_empty()
             }
@@ -229,6 +233,7 @@ impl Lock {
                     "UPDATE quorate_outbox_lease SET renew_time = 'epoch'
                     WHERE {OF_TABLE} AND holder = '{holder}'"
                 );
+                // If this fails, the lease expires by itself.
                 let _expires = self.connection.query(&update).await;
             }
             self.connection.close().await;
@@ -237,21 +242,58 @@ impl Lock {
     }
 }
 
+/// Takes the session lock and the lock of beat 1 without waiting. Returns whether it got both.
+async fn try_session_lock(connection: &mut Connection) -> Result<bool, Error> {
+    let select = if connection.is_postgres() {
+        let first_beat = LOCK_CLASS + 1;
+        format!(
+            "SELECT CASE WHEN pg_try_advisory_lock({LOCK_CLASS}, {TABLE})
+            THEN pg_try_advisory_lock_shared({first_beat}, {TABLE})::int END"
+        )
+    } else {
+        format!("SELECT IF(GET_LOCK({NAME}, 0), GET_LOCK(concat({NAME}, 1), 0), 0)")
+    };
+    Ok(connection.row(&select).await?.number(0) == Some(1))
+}
+
+/// Runs the statement that creates the row of the lease. Returns whether the row exists then.
+async fn try_create_lease_row(connection: &mut Connection, create: &str) -> Result<bool, Error> {
+    match connection.query(create).await {
+        Ok(_) => Ok(Pulse::read(connection).await?.has_lease_row),
+        // The role may lack the right to create tables. Safety needs no lease, so the relay
+        // works without one.
+        Err(Error::Database(sqlx::Error::Database(_))) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Sets up a relay's connection, and returns whether it has a session of its own.
 async fn configure(connection: &mut Connection) -> Result<bool, Error> {
     if !connection.dialect().is_postgres {
-        return connection.query(MYSQL_CONFIGURE).await.map(|_| true);
+        let settings = format!(
+            "SET SESSION innodb_lock_wait_timeout = {LOCK_TIMEOUT_SECONDS}, \
+            wait_timeout = {IDLE_TIMEOUT_SECONDS}, autocommit = 1;
+            SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
+        );
+        connection.query(&settings).await?;
+        return Ok(true);
     }
     let mut session = connection.row(POSTGRES_SESSION).await?;
     let is_own = session.number(0).is_some_and(|settings| settings > 0);
     let path = session.take(1).ok_or(Error::NoTable)?;
     // Other clients of a pooler may leave another path, and with it another table.
     connection.begin_each_with(format!(
-        "SET LOCAL lock_timeout = '10s'; SET LOCAL bytea_output = hex; SET LOCAL search_path = {}; ",
+        "SET LOCAL lock_timeout = '{LOCK_TIMEOUT_SECONDS}s'; SET LOCAL bytea_output = hex; \
+        SET LOCAL search_path = {}; ",
         String::from_utf8_lossy(&path)
     ));
     if is_own {
-        connection.query(POSTGRES_CONFIGURE).await?;
+        // Unlike SET, this also succeeds on a server that lacks the setting.
+        let set_timeout = format!(
+            "SELECT set_config(name, '{IDLE_TIMEOUT_SECONDS}s', false) FROM pg_settings \
+            WHERE name = 'idle_session_timeout'"
+        );
+        connection.query(&set_timeout).await?;
     }
     Ok(is_own)
 }

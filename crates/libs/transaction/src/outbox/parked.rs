@@ -55,7 +55,7 @@ impl Outbox {
         let select = "SELECT id, stream, event_type, reason FROM quorate_outbox_parked ORDER BY id";
         let rows = connection.query(select).await;
         connection.close().await;
-        let rows = rows.map_err(outdated)?.into_iter().map(|row| Parked {
+        let rows = rows.map_err(with_remedy)?.into_iter().map(|row| Parked {
             id: row.number(0).unwrap_or_default(),
             stream: row.text(1),
             event_type: row.text(2).unwrap_or_default(),
@@ -79,7 +79,7 @@ impl Outbox {
         };
         let changed = connection.execute(&statements).await;
         connection.close().await;
-        Ok(changed.map_err(outdated)? > 0)
+        Ok(changed.map_err(with_remedy)? > 0)
     }
 }
 
@@ -95,13 +95,15 @@ pub(super) async fn forget(
     match connection.execute(&delete).await {
         Ok(0) => {}
         Ok(rows) => tracing::warn!(rows, "parked rows were already appended, and are removed"),
+        // A relay must also work if this table is missing, or if it has no grant for it.
         Err(error) if error.is_refusal() => {}
         Err(error) => return Err(error),
     }
     Ok(())
 }
 
-fn outdated(error: Error) -> Error {
+/// Adds the remedy to a failure that a missing table or grant has caused.
+fn with_remedy(error: Error) -> Error {
     let remedy = "grant this user SELECT, INSERT, UPDATE and DELETE on quorate_outbox, \
                   quorate_outbox_parked and quorate_outbox_state";
     if matches!(error, Error::NoTable) { Error::Outdated } else { error.if_denied(remedy) }

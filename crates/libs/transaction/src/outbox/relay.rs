@@ -30,6 +30,18 @@ const BATCH_BYTES_MAX: i64 = 2 << 20;
 /// The pause after a failure, and between the attempts of a relay that stands by.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The indexes in a row that has `id` and then [`EVENT_COLUMNS`].
+mod column {
+    pub(super) const EVENT_ID: usize = 1;
+    pub(super) const STREAM: usize = 2;
+    pub(super) const KEY: usize = 3;
+    pub(super) const TYPE: usize = 4;
+    pub(super) const DATA: usize = 5;
+    pub(super) const CONTENT_TYPE: usize = 6;
+    pub(super) const TAGS: usize = 7;
+    pub(super) const METADATA: usize = 8;
+}
+
 /// Moves the rows of an outbox into streams, each once, the lowest ids first.
 ///
 /// Any number of relays may run for a table: one works, and the others stand by. It takes one connection
@@ -51,6 +63,19 @@ struct Memory {
     /// The blocking row and the reason that `status` can read.
     stored: Option<(i64, String)>,
     has_warned: bool,
+}
+
+impl Memory {
+    /// Logs the first refusal to store the state. Only `status` reads that, so the relay continues.
+    fn warn_once(&mut self, refusal: &Error) {
+        if self.has_warned {
+            return;
+        }
+        self.has_warned = true;
+        let error =
+            if matches!(refusal, Error::NoTable) { Error::Outdated } else { Error::NoGrant };
+        tracing::warn!(%error, "cannot store the relay's state");
+    }
 }
 
 impl Relay {
@@ -178,6 +203,7 @@ impl Relay {
 
     /// Relays one batch, and returns its number of rows; 0 if the table is empty.
     async fn relay_batch(&self, connection: &mut Connection) -> Result<usize, Error> {
+        // The memory is put back only at the end, so an early return or a cancellation resets it.
         let mut memory = mem::take(&mut *self.memory());
         let result = self.relay_next(connection, &mut memory.window).await;
         let blocked = match &result {
@@ -189,15 +215,7 @@ impl Relay {
             match state::store(connection, memory.window.unread(), blocked.as_ref()).await {
                 Ok(()) => memory.stored = blocked,
                 Err(error) if !error.is_refusal() => return result.and(Err(error)),
-                Err(_) if mem::replace(&mut memory.has_warned, true) => {}
-                Err(error) => {
-                    let error = if matches!(error, Error::NoTable) {
-                        Error::Outdated
-                    } else {
-                        Error::NoGrant
-                    };
-                    tracing::warn!(%error, "cannot store the relay's state")
-                }
+                Err(refusal) => memory.warn_once(&refusal),
             }
         }
         *self.memory() = memory;
@@ -260,26 +278,31 @@ impl Relay {
     }
 
     fn event(&self, mut row: Row) -> Result<Event, String> {
-        let data = row.take(5).map(Into::into);
+        let data = row.take(column::DATA).map(Into::into);
         // Both databases send text columns as UTF-8.
         let text = |column| row.text(column);
         // Without an id, a repeated append would not be recognised.
-        let id = text(1).filter(|id| !id.is_empty()).ok_or("its `event_id` is empty")?;
-        let stream = text(2).or_else(|| self.stream.clone());
+        let id =
+            text(column::EVENT_ID).filter(|id| !id.is_empty()).ok_or("its `event_id` is empty")?;
+        let stream = text(column::STREAM).or_else(|| self.stream.clone());
         Ok(Event {
             id,
             stream: stream.ok_or("it has no `stream`, and the relay has none either (--stream)")?,
-            key: text(3).map(Into::into),
-            r#type: text(4).unwrap_or_default(),
+            key: text(column::KEY).map(Into::into),
+            r#type: text(column::TYPE).unwrap_or_default(),
             data,
-            content_type: text(6).unwrap_or_default(),
+            content_type: text(column::CONTENT_TYPE).unwrap_or_default(),
             // Serializers write a missing list or map as JSON's `null`.
-            tags: serde_json::from_str::<Option<_>>(text(7).as_deref().unwrap_or("null"))
-                .map_err(|error| format!("its `tags` are no JSON array of strings: {error}"))?
-                .unwrap_or_default(),
-            metadata: serde_json::from_str::<Option<_>>(text(8).as_deref().unwrap_or("null"))
-                .map_err(|error| format!("its `metadata` is no JSON object of strings: {error}"))?
-                .unwrap_or_default(),
+            tags: serde_json::from_str::<Option<_>>(
+                text(column::TAGS).as_deref().unwrap_or("null"),
+            )
+            .map_err(|error| format!("its `tags` are no JSON array of strings: {error}"))?
+            .unwrap_or_default(),
+            metadata: serde_json::from_str::<Option<_>>(
+                text(column::METADATA).as_deref().unwrap_or("null"),
+            )
+            .map_err(|error| format!("its `metadata` is no JSON object of strings: {error}"))?
+            .unwrap_or_default(),
             ..Event::default()
         })
     }
@@ -307,6 +330,7 @@ impl Relay {
         if connection.change("DELETE FROM quorate_outbox", ids).await? >= ids.len() as u64 {
             return Ok(());
         }
+        // Fewer rows were deleted than appended: something keeps them, or they were removed meanwhile.
         if !connection.select("id", ids).await?.is_empty() {
             let why = "rows of quorate_outbox remain after their DELETE; remove the trigger or rule that keeps them";
             return Err(Error::Unfit(why.to_owned()));

@@ -16,8 +16,8 @@ use super::{
 /// How long the next beat of a relay is awaited.
 const BEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause between two looks at its beat.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two reads of a relay's beat.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What waits in an outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +92,7 @@ async fn count(connection: &mut Connection) -> Result<Status, Error> {
     let state = state::load(connection).await?;
     let is_current = state.is_some();
     let state::State { unread, blocked, parked } = state.unwrap_or_default();
+    // The count mentions `batch` because `Unread::rows` needs a column other than `id`.
     let select = format!(
         "{} SELECT total, lowest, (SELECT {} FROM quorate_outbox WHERE id = lowest)
         FROM (SELECT count(coalesce(batch, 0)) AS total, min(id) AS lowest FROM {}) counted",
@@ -111,7 +112,7 @@ async fn has_relay(connection: &mut Connection) -> Result<bool, Error> {
     let deadline = Instant::now() + BEAT_TIMEOUT;
     let Some(first) = Pulse::read(connection).await?.beat else { return Ok(false) };
     while Instant::now() < deadline {
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         let Some(beat) = Pulse::read(connection).await?.beat else { break };
         if beat != first || beat == UNKNOWN_BEAT {
             return Ok(true);

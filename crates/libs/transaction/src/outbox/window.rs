@@ -37,16 +37,27 @@ const ID_STEP_MAX: i64 = 64;
 /// The shortest pause between two scans of the whole table.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// The pause after a scan of the whole table, as a multiple of its duration, and the longest pause.
+const MYSQL_SCAN_PAUSE_FACTOR: u32 = 1_000;
+const MYSQL_SCAN_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// In PostgreSQL a scan hardly ever finds a row, so the pauses are longer.
+const POSTGRES_SCAN_PAUSE_FACTOR: u32 = 10_000;
+const POSTGRES_SCAN_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Reading one late id costs as much as passing this many ids in a range.
+const LATE_ID_COST: i64 = 64;
+
 /// Where all rows are that are not yet relayed.
 #[derive(Clone, Debug)]
 pub(super) struct Unread {
     /// The server of which this is true. Another one may use the same numbers again.
     server: String,
-    /// Those with this id or a higher one,
+    /// Rows with this id or a higher one are unread; `i64::MAX` selects none.
     from: i64,
-    /// those with these ids,
+    /// The lower ids that are unread too.
     late: Vec<i64>,
-    /// and those that this snapshot of PostgreSQL did not show.
+    /// The rows that this snapshot of PostgreSQL did not show are unread too.
     snapshot: Option<String>,
 }
 
@@ -70,6 +81,7 @@ impl Unread {
             return Ok(None);
         };
         let unread = Self { server, from, late, snapshot };
+        // The snapshot becomes part of a statement, so it must not be able to inject SQL.
         let mut bytes = unread.snapshot.iter().flat_map(|snapshot| snapshot.bytes());
         let is_safe = bytes.all(|byte| b"0123456789:,".contains(&byte));
         let is_true = is_safe && unread.fits(&Head::read(connection).await?);
@@ -152,7 +164,7 @@ pub(super) struct Window {
     progress: i64,
     /// The first id of PostgreSQL's last batch.
     last_id: i64,
-    /// Whether the end of this round counts as such progress, because the middle did.
+    /// Whether `unread` was stored during this round. It is then stored again at the round's end.
     is_long_round: bool,
 }
 
@@ -161,15 +173,20 @@ impl Window {
     pub(super) async fn poll(&mut self, connection: &mut Connection) -> Result<Vec<Row>, Error> {
         let start = Instant::now();
         let is_due = self.next_scan.is_none_or(|time| time <= start);
-        let mut is_pending = is_due;
-        // Scans get a fixed small share of the time. In PostgreSQL they hardly ever find a row.
-        let (rows, factor, seconds_max) = if !connection.is_postgres() {
-            (self.poll_mysql(connection, mem::take(&mut is_pending)).await?, 1_000, 60)
+        let mut is_scan_pending = is_due;
+        let rows = if connection.is_postgres() {
+            self.poll_postgres(connection, &mut is_scan_pending).await?
         } else {
-            (self.poll_postgres(connection, &mut is_pending).await?, 10_000, 3_600)
+            is_scan_pending = false;
+            self.poll_mysql(connection, is_due).await?
         };
-        if is_due && !is_pending {
-            let pause = (start.elapsed() * factor).min(Duration::from_secs(seconds_max));
+        if is_due && !is_scan_pending {
+            // Scans get a fixed small share of the time.
+            let pause = if connection.is_postgres() {
+                (start.elapsed() * POSTGRES_SCAN_PAUSE_FACTOR).min(POSTGRES_SCAN_PAUSE_MAX)
+            } else {
+                (start.elapsed() * MYSQL_SCAN_PAUSE_FACTOR).min(MYSQL_SCAN_PAUSE_MAX)
+            };
             self.next_scan = Some(Instant::now() + pause.max(SCAN_INTERVAL_MIN));
         }
         Ok(rows)
@@ -189,6 +206,7 @@ impl Window {
         is_far
     }
 
+    /// Continues the round, or begins one. Only a new round can scan the whole table; it clears `scans`.
     async fn poll_postgres(
         &mut self,
         connection: &mut Connection,
@@ -295,20 +313,22 @@ impl Window {
         }
         if !scans {
             let rows = first_rows(connection, &self.unread.rows(connection)).await?;
-            if !self.finds_neighbour(connection, &rows).await? {
+            if !self.rewind_to_neighbour(connection, &rows).await? {
                 return Ok(rows);
             }
         }
         let rows = first_rows(connection, "quorate_outbox").await?;
-        if !self.take_back(&rows) {
-            self.finds_neighbour(connection, &rows).await?;
+        if !self.rewind_to_missed(&rows) {
+            self.rewind_to_neighbour(connection, &rows).await?;
         }
         Ok(rows)
     }
 
-    /// Whether a row beside these was left behind. The ids of a statement have no gaps, and its rows
+    /// Rewinds to a missed row beside these, and returns whether there is one.
+    ///
+    /// The ids of a statement have no gaps, and its rows
     /// commit together, so this finds those that it wrote after their ids had settled.
-    async fn finds_neighbour(
+    async fn rewind_to_neighbour(
         &mut self,
         connection: &mut Connection,
         rows: &[Row],
@@ -324,11 +344,11 @@ impl Window {
             "SELECT id, batch FROM quorate_outbox FORCE INDEX (PRIMARY) WHERE id IN ({}) ORDER BY id",
             beside.join(", ")
         );
-        Ok(self.take_back(&connection.query(&select).await?))
+        Ok(self.rewind_to_missed(&connection.query(&select).await?))
     }
 
     /// Reads on from the first of these rows that was left behind, and returns whether there is one.
-    fn take_back(&mut self, rows: &[Row]) -> bool {
+    fn rewind_to_missed(&mut self, rows: &[Row]) -> bool {
         let Unread { from, late, .. } = &mut self.unread;
         let mut ids = rows.iter().filter_map(|row| row.number(0));
         let Some(missed) = ids.find(|id| id < from && !late.contains(id)) else { return false };
@@ -351,9 +371,8 @@ impl Window {
         let from = late.get(LATE_IDS_MAX).map_or(settled, |id| settled.min(*id));
         self.unread.from = self.unread.from.max(from);
         late.retain(|id| *id < self.unread.from);
-        // Reading one id costs as much as passing many.
         let gone = self.unread.late.iter().filter(|id| late.binary_search(id).is_err());
-        self.progress = self.progress.saturating_add(gone.map(|_| 64).sum());
+        self.progress = self.progress.saturating_add(gone.map(|_| LATE_ID_COST).sum());
         self.unread.late = late;
         Ok(())
     }

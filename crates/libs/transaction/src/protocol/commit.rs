@@ -159,6 +159,7 @@ impl Commit {
             (Phase::Deciding, Input::Answered(Ok(decision))) => self.follow(decision),
             (Phase::Deciding, Input::Answered(Err(failure))) => self.ask(failure),
             (Phase::Asking(failure), Input::Answered(Ok(mut decision))) => {
+                // The abort was requested only because Commit was refused, so report that cause.
                 if let Some(refusal) = failure.refusal
                     && decision.cause == REQUESTED
                 {
@@ -239,7 +240,7 @@ impl Commit {
                 self.complete(Outcome::Committed(decision), operations, false)
             }
             State::Aborted => {
-                // After the second, all later numbers of the session may be aborted too.
+                // After FORGOTTEN, all later numbers of the session may be aborted too.
                 self.retire_session =
                     matches!(decision.cause.as_str(), "SESSION_ENDED" | "FORGOTTEN");
                 let outcome = Outcome::Aborted { cause: decision.cause, reason: decision.reason };

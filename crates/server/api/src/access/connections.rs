@@ -22,7 +22,8 @@ impl Api {
             return;
         }
         if let Ok(rights) = self.auth.rights(&self.node.view(), principal, None) {
-            let _refused_with_its_call = self.classify(connection, principal, &rights);
+            // If the tenant has too many connections, `note_rights` refuses the call.
+            let _ = self.classify(connection, principal, &rights);
         }
     }
 
@@ -38,6 +39,7 @@ impl Api {
         classified.map_err(|full| self.admission().quotas.refuse(full, "connections", class))
     }
 
+    /// Moves a connection with a valid credential to its tenant's share.
     fn classify(
         &self,
         connection: &Caller,
@@ -50,6 +52,7 @@ impl Api {
         {
             return Ok(());
         }
+        // The node acts as a user here, and the client itself has shown no credential.
         if matches!(principal, Principal::User(_)) {
             connection.admit_as_guest();
             return Ok(());
@@ -65,10 +68,13 @@ impl Api {
         let admission = self.admission().clone();
         let mut changes = node.feed().watch_permissions();
         let requires_auth = self.requires_auth;
+        // Returns false if the state cannot be read.
         let apply = move || {
             let Ok(head) = node.view().auth_head() else { return false };
-            let is_early = requires_auth && head.version == 0;
-            admission.connection_memory().set_enforced(is_early || head.mode == Mode::Enforce);
+            let awaits_administrator = requires_auth && head.version == 0;
+            admission
+                .connection_memory()
+                .set_enforced(awaits_administrator || head.mode == Mode::Enforce);
             true
         };
         apply();

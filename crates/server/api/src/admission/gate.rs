@@ -102,13 +102,18 @@ impl Admission {
     pub fn admit(&self, arrival: Arrival) -> Result<(AdmittedCall, Ticket), Rejection> {
         let Arrival { operation, principal, connection, timeout } = arrival;
         let Operation { kind, class, needs, .. } = *operation;
+        if let Some(connection) = &connection
+            && kind.is_exempt()
+            && operation.name.starts_with(HEALTH_SERVICE)
+        {
+            connection.admit_as_probe();
+        }
+        // Callers without a valid credential have a separate budget, so that they displace no tenant.
         let is_unproven = connection.as_ref().is_some_and(|connection| {
-            if kind.is_exempt() && operation.name.starts_with(HEALTH_SERVICE) {
-                connection.admit_as_probe();
-            }
             connection.is_budgeted()
                 || (principal == Principal::Anonymous && self.quotas.memory.is_enforced())
         });
+        // A forwarded read was admitted by its first node, and is not shed here.
         let is_forwarded = matches!(principal, Principal::Forwarded(..));
         let overload = if is_forwarded || is_unproven { None } else { self.overload.as_ref() };
         let mut slot = None;

@@ -140,6 +140,7 @@ impl Memory {
         }
         let mut grown = held.take();
         self.hold_read(&mut grown, bytes)?;
+        // One more step is taken and released at once, to check that the quota is not full.
         self.hold_read(&mut grown, bytes + READ_STEP_BYTES)?;
         drop(grown.as_mut().map(|grown| grown.split(READ_STEP_BYTES)));
         *held = grown;

@@ -89,6 +89,7 @@ impl Watch for SaveSnapshotRequest {
         }
         let replacements = api.node.replacements();
         let mut view = api.view(self.stale, &call).await?;
+        // A node without a state refuses the call before the stream begins.
         header(&view)?;
         let node = api.node.clone();
         let save = move |queue| async move {

@@ -186,6 +186,7 @@ impl Api {
         call: Call,
     ) -> Result<ScrubResponse, Refusal> {
         self.barrier(call.deadline).await?;
+        // The empty read authorizes the call on the current state.
         self.scan_as(&call, &call.operation.permission, |_| Ok(())).await?;
         let report = self.node.outages().guard(Needs::CurrentState, self.peers.scrub()).await;
         report.flatten().map_err(|refusal| self.refused(refusal))
@@ -386,6 +387,7 @@ impl Read for ListMembersRequest {
 pub(crate) fn hide_names(status: &mut NodeStatus) {
     status.settings_problem.clear();
     status.problem = ApplyFailure::without_user(&status.problem);
+    // Only the part after the colon may name keys (`RepairStatus::text`).
     status.repair.truncate(status.repair.find(": ").unwrap_or(usize::MAX));
     if !status.state_difference.is_empty() {
         const HIDDEN: &str = "the state differs or is damaged; an administrator sees where";

@@ -37,6 +37,8 @@ use quorate_types::KeyRange;
 
 /// How often a version is validated if the schema keeps changing meanwhile.
 const VALIDATIONS_MAX: u32 = 4;
+/// The version number that selects the newest version of a document.
+const NEWEST_VERSION: u64 = 0;
 /// The maximum number of bytes of a fault's path and of its reason in a refusal; both may quote the
 /// document.
 const FAULT_BYTES_MAX: usize = 400;
@@ -78,7 +80,7 @@ impl Api {
             render(&|name: &str| {
                 let request = GetRequest { name: name.to_owned(), ..GetRequest::default() };
                 api.authorized_view(whole.clone(), &call, &request)?;
-                match view.document(name, 0).map_err(to_refusal) {
+                match view.document(name, NEWEST_VERSION).map_err(to_refusal) {
                     Err(missing) if missing.reason() == Reason::ConfigNotFound => Ok(None),
                     found => found.map(Some),
                 }
@@ -155,7 +157,8 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
             if let Some(schema) = &request.schema {
                 validate(schema, format, content)?;
             } else {
-                let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
+                let Document { schema, schema_revision, .. } =
+                    stored(&request.name, NEWEST_VERSION)?;
                 let mut refusal = validate(&schema, format, content).err();
                 if view
                     .viewer()
@@ -169,7 +172,7 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
         Op::RollbackConfig(RollbackConfig { request: Some(request), check })
             if !request.with_schema =>
         {
-            let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
+            let Document { schema, schema_revision, .. } = stored(&request.name, NEWEST_VERSION)?;
             let old = stored(&request.name, request.version)?;
             let parsed = parse(&request.name, old.format(), &old.content);
             let refusal = parsed.and_then(|()| validate(&schema, old.format(), &old.content)).err();

@@ -116,24 +116,7 @@ impl Watch for ReadRequest {
         let mut last = if self.stream.is_empty() {
             opened.position.value()
         } else {
-            if self.last_position > 0 {
-                let version =
-                    if self.backwards { self.from.saturating_add(1) } else { self.from - 1 };
-                let position = Position::new(self.last_position);
-                check_not_erased(
-                    &view,
-                    &self.stream,
-                    EventPosition { position, version, ..opened },
-                )?;
-            }
-            let bounds = bounds(&view, &self.stream)?;
-            if !bounds.exists {
-                let message = format!("stream {:?} does not exist", self.stream);
-                let refusal = refusal(Reason::StreamNotFound, message);
-                return Err(refusal.with("stream", &self.stream));
-            }
-            bounds.start(&self.stream, self.from)?;
-            bounds.last
+            check_stream_read(&view, &self, opened)?
         };
         let mut request = Self::clone(&self);
         match self.from_time {
@@ -173,6 +156,7 @@ impl Watch for SubscribeRequest {
             let EventPosition { position, version, .. } = end(view, &self.stream)?;
             let last = if self.stream.is_empty() { position.value() } else { version };
             check_start(&self.stream, self.from, last)?;
+            // The empty name stands for all streams, whose events are counted by position.
             check_start("", self.last_position.saturating_add(1), position.value())
         };
         if check(&api.node.view()).is_err() {
@@ -207,6 +191,7 @@ impl Watch for SubscribeRequest {
             SubscriptionPosition { events, next_notice: first_notice(&view, &self, from)? };
         let source = Events::new(api.node.clone(), &self.stream, self.filters.clone());
         let cursor = Subscription::cursor(source, read_position, self.from_end);
+        // Only the first response names the cluster.
         let cluster_id = Cell::new(cluster_id);
         let respond = move |update| subscribe_response(update, cluster_id.take());
         let registered = Update {
@@ -219,6 +204,28 @@ impl Watch for SubscribeRequest {
         let opening = Vec::from_iter(self.from_end.then(|| respond(registered)));
         Ok(follow(api.scope(call), opening, cursor, respond))
     }
+}
+
+/// Checks that the stream of a read exists and still has its start. Returns its last version.
+fn check_stream_read(
+    view: &View,
+    request: &ReadRequest,
+    opened: EventPosition,
+) -> Result<u64, Refusal> {
+    if request.last_position > 0 {
+        let version =
+            if request.backwards { request.from.saturating_add(1) } else { request.from - 1 };
+        let position = Position::new(request.last_position);
+        check_not_erased(view, &request.stream, EventPosition { position, version, ..opened })?;
+    }
+    let bounds = bounds(view, &request.stream)?;
+    if !bounds.exists {
+        let message = format!("stream {:?} does not exist", request.stream);
+        let refusal = refusal(Reason::StreamNotFound, message);
+        return Err(refusal.with("stream", &request.stream));
+    }
+    bounds.start(&request.stream, request.from)?;
+    Ok(bounds.last)
 }
 
 fn check_last_position(position: u64, stream: &str, from: u64) -> Result<(), Refusal> {
@@ -255,6 +262,7 @@ fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u6
     }
     let selected =
         Selection { stream: &request.stream, filters: &request.filters, backwards: false };
+    // The read only checks that the notice is still retained.
     if request.from_deletion > 0 {
         return view
             .notices(&selected, request.from_deletion, 1)

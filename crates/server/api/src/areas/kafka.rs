@@ -148,10 +148,10 @@ impl Kafka<'_> {
     /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMES_MAX`] names.
     pub async fn topics(self, names: Vec<String>, call: &Call) -> Result<Each<TopicInfo>, Refusal> {
         check_count(names.len())?;
-        let is_current = self.try_catch_up(call).await;
+        let catch_up = self.try_catch_up(call).await;
         let read = move |view: &View| view.topics(&names).map_err(to_refusal);
         let topics = self.api.scan_as(call, &Permission::Credential, read).await?;
-        Ok(replace_unconfirmed(topics, &is_current))
+        Ok(replace_unconfirmed(topics, &catch_up))
     }
 
     /// The topics of the caller's namespace that it may read or write, ordered by name and without
@@ -256,20 +256,19 @@ impl Kafka<'_> {
         let until = now.checked_add(fetch.wait).unwrap_or(now);
         self.api.learn_deferred_commits().await;
         let fetch = Arc::new(fetch);
-        let mut is_current = None;
+        let mut catch_up = None;
         let mut is_due = false;
         let mut outage = core::pin::pin!(self.api.node.outages().wait(Needs::CurrentState));
         loop {
             let (found, FetchStatus { position, is_enough }) =
                 self.api.read_each(call, || self.fetch_once(&fetch, call)).await?;
+            // A refusal may only show that this node lags, so it catches up once and reads again.
             if found.iter().any(Result::is_err) {
-                match is_current {
-                    Some(is_current) => {
-                        return Ok(
-                            self.report_denial(replace_unconfirmed(found, &is_current), call)
-                        );
+                match catch_up {
+                    Some(catch_up) => {
+                        return Ok(self.report_denial(replace_unconfirmed(found, &catch_up), call));
                     }
-                    None => is_current = Some(self.try_catch_up(call).await),
+                    None => catch_up = Some(self.try_catch_up(call).await),
                 }
                 continue;
             }
@@ -460,8 +459,8 @@ fn unexpected_result() -> Refusal {
 }
 
 /// Replaces the refusals of a state that may be out of date.
-fn replace_unconfirmed<T>(results: Each<T>, is_current: &Result<(), Refusal>) -> Each<T> {
-    let Err(unconfirmed) = is_current else { return results };
+fn replace_unconfirmed<T>(results: Each<T>, catch_up: &Result<(), Refusal>) -> Each<T> {
+    let Err(unconfirmed) = catch_up else { return results };
     results.into_iter().map(|result| result.map_err(|_| unconfirmed.clone())).collect()
 }
 

@@ -71,6 +71,7 @@ impl Ranges for LeaseKeys {
     }
 
     fn respond(&self, view: &View, range: RangeReader<'_>) -> Result<Self::Response, Error> {
+        // The request is a placeholder: `list` ignores it, and lists the keys of the lease.
         let keys = range(&RangeRequest::default(), None)?.kvs.into_iter().map(|kv| kv.key);
         let lease = view.lease(self.lease_id)?.filter(|lease| lease.session == self.session);
         Ok(lease.map(|_| LeaseTime { keys: keys.collect(), ..self.time }))

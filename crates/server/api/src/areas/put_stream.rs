@@ -94,6 +94,7 @@ impl InFlight {
     /// succeeds. If it is refused again, or the state no longer knows the stream, the stream was
     /// forgotten.
     fn arrived_early(&self, refusal: &Refusal, first: u64) -> bool {
+        // The state expects the first put of a stream that it does not know.
         let forgotten =
             || refusal.metadata.get("expected_sequence").is_some_and(|next| next == "1");
         refusal.reason() == Reason::PutStreamGap
@@ -462,9 +463,9 @@ where
     fn with_position(&self, mut refusal: Refusal) -> Refusal {
         let entry = self.window.front().expect("it is still there");
         let acknowledged = entry.batch.first_sequence - 1;
-        let applied_sequence =
+        let is_definite =
             matches!(refusal.reason(), Reason::PutStreamGap | Reason::SessionNotFound);
-        if entry.unknown && !applied_sequence {
+        if entry.unknown && !is_definite {
             refusal.reason = Reason::OutcomeUnknown.into();
             refusal.message = format!(
                 "the outcome of puts after {acknowledged} is unknown; continue from there with the same \

@@ -48,7 +48,7 @@ impl Watch for RangeStream {
         let request = self.0.clone();
         request.check(&call)?;
         if request.whole.is_some() && request.limit == 1 {
-            // One key needs no turn.
+            // A single key does not wait in the queue of large reads.
             let reader = Arc::clone(api);
             return Ok(updates(api.scope(call.clone()), async move |queue: Queue<_>| {
                 let Ok(slot) = queue.reserve_read().await else { return Ok(()) };
@@ -82,6 +82,7 @@ async fn send_sorted(
     let size = |kv: &KeyValue, value_bytes| kv.encoded_len() + value_bytes;
     let (summary, pages) = api.open_pages(&Arc::new(request), &call, size).await?;
     if pages.is_empty() {
+        // A client that has left needs no error.
         return queue.send(summary).await.or(Ok(()));
     }
     let part = |kvs, is_last| {

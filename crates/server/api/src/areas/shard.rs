@@ -41,6 +41,7 @@ impl Watch for WatchRequest {
         call: Call,
     ) -> Result<Updates<WatchResponse>, Refusal> {
         let view = api.view(false, &call).await?;
+        // This read only refuses a set that does not exist.
         view.shard_set(&self.name).map_err(to_refusal)?;
         let revision = revision(&view, Keyspace::Shards)?;
         let changes = Changes::new(api.node.clone(), Keyspace::Shards, shard_rows(&self.name));

@@ -103,6 +103,7 @@ impl Subscriber {
         let current =
             api.node.read(call.deadline, |view| revision(view, Keyspace::Instances)).await?;
         *lock(&self.wanted.0) = wanted;
+        // The guard would skip its check for rights that it has allowed before.
         *lock(&self.guard.allowed) = None;
         self.guard.check_intact().await?;
         self.hold_permits(services.len().saturating_sub(1))?;
@@ -123,7 +124,7 @@ impl Subscriber {
     pub fn reader(&self, service: &str) -> ServiceReader {
         let api = Arc::clone(&self.api);
         let service = service.to_owned();
-        ServiceReader { api, service, tenant: Tenant::UNLIMITED, policy: (0, Arc::default()) }
+        ServiceReader { api, service, tenant: Tenant::UNLIMITED, policy: CachedPolicy::default() }
     }
 }
 
@@ -140,14 +141,21 @@ pub struct ServiceState {
     pub policy: Arc<Policy>,
 }
 
+/// A parsed policy, which is reused until its document changes.
+#[derive(Clone, Debug, Default)]
+struct CachedPolicy {
+    /// The revision of the document; 0 without one.
+    revision: u64,
+    policy: Arc<Policy>,
+}
+
 /// Reads a service from this node's state, and waits for its changes.
 #[derive(Debug)]
 pub struct ServiceReader {
     api: Arc<Api>,
     service: String,
     tenant: Tenant,
-    /// The last policy, with the revision of its document; 0 without one.
-    policy: (u64, Arc<Policy>),
+    policy: CachedPolicy,
 }
 
 impl ServiceReader {
@@ -162,7 +170,7 @@ impl ServiceReader {
         let work =
             move |view: &View| read(view, service.clone(), known.clone()).map_err(to_refusal);
         let (policy_revision, state) = self.api.scan(self.tenant, None, work).await?;
-        self.policy = (policy_revision, Arc::clone(&state.policy));
+        self.policy = CachedPolicy { revision: policy_revision, policy: Arc::clone(&state.policy) };
         Ok(state)
     }
 
@@ -193,11 +201,12 @@ impl ServiceReader {
 fn read(
     view: &View,
     service: String,
-    known: (u64, Arc<Policy>),
+    known: CachedPolicy,
 ) -> Result<(u64, ServiceState), StoreError> {
     let document =
         catch_refusal(view.document(&traffic::document_of(&service), 0))?.unwrap_or_default();
-    let policy = if document.revision == known.0 { known.1 } else { policy_in(&document) };
+    let policy =
+        if document.revision == known.revision { known.policy } else { policy_in(&document) };
     let mut state = ServiceState { revision: 0, instances: Vec::new(), has_more: true, policy };
     let mut request = ResolveRequest { service, ..ResolveRequest::default() };
     while state.has_more && state.instances.len() < INSTANCES_MAX {

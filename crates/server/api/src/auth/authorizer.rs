@@ -92,6 +92,7 @@ impl Authorizer {
 
     /// The log time by this node's clock, unless that is known to be wrong. Log time does not advance while the cluster is idle.
     pub(crate) fn now(&self, rights: &Rights) -> LogTime {
+        // Rights that never expire need no time, so the clock is not read.
         rights.expires().map_or(LogTime::ZERO, |_| rights.log_time(self.node.time_of_day()))
     }
 

@@ -29,13 +29,21 @@ use quorate_types::{Duration, WeakMap, lock};
 /// How many hashes a node runs at once.
 const HASHES_MAX: usize = 2;
 
-/// How many wrong passwords an address may send at once, and the time for each further one: for one user,
-/// and for all.
-const GUESSES: [(u32, Duration); 2] = [(10, Duration::from_secs(3)), (30, Duration::from_secs(1))];
+/// The limits of an address, in the order of [`Counts`]: for one user, and for all users.
+const GUESSES: [GuessLimit; 2] = [
+    GuessLimit { burst: 10, cost: Duration::from_secs(3) },
+    GuessLimit { burst: 30, cost: Duration::from_secs(1) },
+];
 
 /// How many counts of guesses, and how many right passwords a node remembers.
 const COUNTS_MAX: usize = 16_384;
 const REMEMBERED_MAX: usize = 8_192;
+
+/// Allows `burst` wrong passwords at once, and one more after each `cost`.
+struct GuessLimit {
+    burst: u32,
+    cost: Duration,
+}
 
 /// The settings of passwords.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +94,8 @@ impl Passwords {
         self.run(turn, move || password::hash(text.as_bytes(), iterations)).await
     }
 
-    /// The key of a password if it is right. Without a `stored` one, that takes as long.
+    /// The key of a password if it is right. Without a `stored` one, a decoy is checked, so that
+    /// the time does not reveal whether the user exists.
     pub(crate) async fn check(
         self: &Arc<Self>,
         from: Source,
@@ -110,6 +119,7 @@ impl Passwords {
         let check = move || {
             let key = Some(DerivedKey::of(text.as_bytes(), &stored))
                 .filter(|key| key.matches(&stored))?;
+            // The password is right, so its attempt is refunded.
             passwords.count(counts, |until, cost| until.checked_sub(cost).unwrap_or(until));
             lock(&passwords.remembered).insert(fingerprint, key, 1);
             Some(key)
@@ -138,7 +148,7 @@ impl Passwords {
     fn admit(&self, counts: Counts) -> Result<(), Refusal> {
         let guesses = lock(&self.guesses);
         let now = Instant::now();
-        for (key, (burst, cost)) in counts.iter().zip(GUESSES) {
+        for (key, GuessLimit { burst, cost }) in counts.iter().zip(GUESSES) {
             if guesses.get(key).is_some_and(|(until, _)| *until > now + cost * (burst - 1)) {
                 let message = format!("too many wrong passwords from this address: wait {cost:?}");
                 return Err(refusal(Reason::RateLimited, message));
@@ -150,7 +160,7 @@ impl Passwords {
     fn count(&self, counts: Counts, change: fn(Instant, Duration) -> Instant) {
         let mut guesses = lock(&self.guesses);
         let now = Instant::now();
-        for (key, (_, cost)) in counts.into_iter().zip(GUESSES) {
+        for (key, GuessLimit { cost, .. }) in counts.into_iter().zip(GUESSES) {
             let until = guesses.get(&key).map_or(now, |(until, _)| now.max(*until));
             guesses.insert(key, change(until, cost), 1);
         }

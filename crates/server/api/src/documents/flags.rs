@@ -53,6 +53,7 @@ pub(crate) fn check(document: &Value) -> Result<(), Fault> {
         }
         Ok(())
     };
+    // The frame is the document without its flags and evaluators, which are validated one by one.
     let empty = json!({});
     let frame = document.as_object().into_iter().flatten().map(|(name, value)| {
         let is_table = matches!(name.as_str(), "flags" | "$evaluators") && value.is_object();
@@ -151,7 +152,8 @@ fn outline(key: &str, value: &Value) -> Value {
     }
 }
 
-/// The schema's error would name the first variant that is no boolean.
+/// Checks that all variants have one type. The schema's own error would only name the first variant
+/// that is no boolean.
 fn check_types(path: &str, flag: &Value) -> Result<(), Fault> {
     let mut variants = flag["variants"].as_object().into_iter().flatten();
     let Some((first, model)) = variants.next() else { return Ok(()) };

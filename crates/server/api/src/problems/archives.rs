@@ -30,6 +30,7 @@ pub(crate) fn archive_problems(
             found.push(problem(ProblemCode::ArchiveLagging, behind_since, text));
         }
         let next = archive.last_index.saturating_add(1);
+        // An archive that has no entry yet needs no particular one, so it has no gap.
         if !lag.is_zero() && next > 1 && first.is_some_and(|first| first > next) {
             let text = format!(
                 "needs entry {next}, which no member has any more: its archiver must take a new base"

@@ -35,12 +35,18 @@ impl Found {
     }
 }
 
+/// The last progress of an object, such as a group's position. A change restarts its delay.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    progress: Option<u64>,
+    since: LogTime,
+}
+
 #[derive(Debug)]
 struct Entry {
     finding: Finding,
     first_seen: LogTime,
-    /// The last mark of progress, and since when this node has seen it.
-    mark: (Option<u64>, LogTime),
+    mark: Mark,
     is_listed: bool,
     /// Whether the current round has reported it.
     is_confirmed: bool,
@@ -50,9 +56,11 @@ struct Entry {
 #[derive(Debug, Default)]
 struct Share {
     entries: BTreeMap<String, Entry>,
-    /// How many findings the last round could not keep, and the current one so far.
-    dropped: (u64, u64),
-    /// The kind of names by which those are authorized.
+    /// How many findings the last round could not keep.
+    dropped_last_round: u64,
+    /// How many findings the current round could not keep so far.
+    dropped_this_round: u64,
+    /// The kind of names by which the dropped findings are authorized.
     kind: Option<Kind>,
 }
 
@@ -73,23 +81,24 @@ impl Board {
         let limit = if self.count < KEPT_PER_SOURCE { KEPT_PER_SHARE } else { KEPT_PER_SHARE_MIN };
         if known.is_none() && share.entries.len() >= limit {
             let (Delay::Age(age) | Delay::Observed(age, _)) = finding.delay;
-            share.dropped.1 += u64::from(since.is_none_or(|since| page.is_older(since, age)));
+            share.dropped_this_round +=
+                u64::from(since.is_none_or(|since| page.is_older(since, age)));
             if let Audience::Readers(kind, _) = finding.audience {
                 share.kind = Some(kind);
             }
             return;
         }
         self.count += usize::from(known.is_none());
-        let (first_seen, mut mark) =
-            known.map_or((now, (None, now)), |entry| (entry.first_seen.min(now), entry.mark));
+        let first_seen = known.as_ref().map_or(now, |entry| entry.first_seen.min(now));
+        let mut mark = known.map_or(Mark { progress: None, since: now }, |entry| entry.mark);
         let is_listed = match finding.delay {
             Delay::Age(age) if age.is_zero() => true,
             Delay::Age(age) => page.is_older(since.unwrap_or(first_seen), age),
             Delay::Observed(age, seen) => {
-                if (seen.is_some() && seen != mark.0) || now < mark.1 {
-                    mark = (seen, now);
+                if (seen.is_some() && seen != mark.progress) || now < mark.since {
+                    mark = Mark { progress: seen, since: now };
                 }
-                page.is_older(mark.1, age)
+                page.is_older(mark.since, age)
             }
         };
         let entry = Entry { finding, first_seen, mark, is_listed, is_confirmed: true };
@@ -99,7 +108,7 @@ impl Board {
     /// Starts a round, also after one that has failed.
     pub(super) fn begin_round(&mut self) {
         for share in self.shares.values_mut() {
-            share.dropped.1 = 0;
+            share.dropped_this_round = 0;
             share.entries.values_mut().for_each(|entry| entry.is_confirmed = false);
         }
     }
@@ -108,12 +117,12 @@ impl Board {
     pub(super) fn end_round(&mut self) -> bool {
         self.shares.retain(|_, share| {
             share.entries.retain(|_, entry| entry.is_confirmed);
-            share.dropped.0 = share.dropped.1;
-            !share.entries.is_empty() || share.dropped.0 > 0
+            share.dropped_last_round = share.dropped_this_round;
+            !share.entries.is_empty() || share.dropped_last_round > 0
         });
         let before = self.count;
         self.count = self.shares.values().map(|share| share.entries.len()).sum();
-        self.count < before && self.shares.values().any(|share| share.dropped.0 > 0)
+        self.count < before && self.shares.values().any(|share| share.dropped_last_round > 0)
     }
 
     /// Adds what a caller sees; `None` sees all.
@@ -129,7 +138,7 @@ impl Board {
                 *count += 1;
                 ranked.extend((rank < LISTED_PER_CODE).then_some((rank, entry)));
             }
-            let dropped = share.dropped.0.max(share.dropped.1);
+            let dropped = share.dropped_last_round.max(share.dropped_this_round);
             match rights.filter(|rights| dropped > 0 && !share.is_readable(namespace, rights)) {
                 None => *count += dropped,
                 Some(rights) if rights.home().map_or("", |home| &*home.name) == namespace => {

@@ -37,6 +37,12 @@ const NAMESPACE_REMEMBERED_MAX: usize = REMEMBERED_MAX / 4;
 const QUEUE_WEIGHT: usize = 100;
 /// One of so many rounds lists the groups, to find the queues whose events are removed.
 const GROUP_ROUNDS: u64 = 64;
+/// The work of a page is counted in objects. This many bytes count as one more.
+const BYTES_PER_WORK: usize = 4_096;
+/// The work of reading a queue's consumer group.
+const GROUP_WORK: usize = 8;
+/// The most bytes of a summary that explain why a saga is stuck.
+const CAUSE_BYTES_MAX: usize = 1_024;
 
 /// The events after which a saga is running, and those after which it is not.
 const WAKE_UPS: [EventType; 2] = [EventType::SagaStarted, EventType::SagaRetried];
@@ -119,6 +125,23 @@ impl Usage {
         true
     }
 
+    /// Reports the namespaces whose sagas did not all fit into memory.
+    fn report_overflows(&self, view: &View, page: &mut Page) -> Result<(), Error> {
+        for share in self.overflows.keys() {
+            let (place, namespace) = match share {
+                None => (String::new(), None),
+                Some(name) if view.namespace_number(&format!("{name}/"))?.is_some() => {
+                    (format!(" in namespace {name:?}"), Some(name.clone()))
+                }
+                Some(_) => (" outside of namespaces".to_owned(), Some(String::new())),
+            };
+            let reason =
+                format!("too many sagas or queues are open{place} for this node to check all");
+            page.gaps.insert(Gap { reason, namespace });
+        }
+        Ok(())
+    }
+
     fn release(&mut self, queue: &str, weight: usize) {
         self.total -= weight;
         let used = self.shares.get_mut(share_of(queue)).expect("it was taken");
@@ -152,17 +175,7 @@ pub(super) fn scan(
         // This asks for another round.
         page.is_older(page.now(), Duration::from_millis(1));
     }
-    for share in memory.usage.overflows.keys() {
-        let (place, namespace) = match share {
-            None => (String::new(), None),
-            Some(name) if view.namespace_number(&format!("{name}/"))?.is_some() => {
-                (format!(" in namespace {name:?}"), Some(name.clone()))
-            }
-            Some(_) => (" outside of namespaces".to_owned(), Some(String::new())),
-        };
-        let reason = format!("too many sagas or queues are open{place} for this node to check all");
-        page.gaps.insert(Gap { reason, namespace });
-    }
+    memory.usage.report_overflows(view, page)?;
     let mut work = 0;
     while let Some(name) =
         memory.queues.range(current.clone()..).next().map(|(name, _)| name.clone())
@@ -198,6 +211,7 @@ impl Memory {
                 self.add_queue(&group.name, self.next);
             }
         }
+        // Once a share has space again, the events that did not fit are read again.
         for (share, (position, queue)) in core::mem::take(&mut self.usage.overflows) {
             if self.usage.has_space(&queue, NAMESPACE_REMEMBERED_MAX / 2) {
                 self.next = self.next.min(position);
@@ -263,7 +277,7 @@ impl Memory {
         let mut work = 0;
         let mut has_group = None;
         for stored in &response.kvs {
-            work += 1 + stored.value.len() / 4_096;
+            work += 1 + stored.value.len() / BYTES_PER_WORK;
             let id = String::from_utf8_lossy(&stored.key[prefix.len()..]);
             // A key whose rest is no id belongs to a queue with a longer name, or to no saga.
             if queue.filter(&id).is_err() {
@@ -278,7 +292,7 @@ impl Memory {
             if saga.is_err() {
                 if known.is_some() && has_group.is_none() {
                     has_group = Some(group_of(view, queue.name())?.is_some());
-                    work += 8;
+                    work += GROUP_WORK;
                 }
                 if known.is_none() || has_group != Some(true) {
                     continue;
@@ -300,7 +314,7 @@ impl Memory {
                 }
                 Err(_) => "because its key holds no saga".to_owned(),
             };
-            let cause = &cause[..cause.floor_char_boundary(1_024)];
+            let cause = &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)];
             let summary = format!("saga {id:?} of queue {:?} is stuck {cause}", queue.name());
             let operation = saga.map_or("", |saga| saga.operation.as_str());
             let stuck =
@@ -333,7 +347,7 @@ impl Memory {
                 return Ok(Some(hash));
             }
             let event = view.event_page(&any, saga.position, 1, 0)?.events.pop();
-            *work += 1 + event.as_ref().map_or(0, |event| event.encoded_len() / 4_096);
+            *work += 1 + event.as_ref().map_or(0, |event| event.encoded_len() / BYTES_PER_WORK);
             let id = event.filter(|event| event.position == saga.position).as_ref().and_then(parse);
             if let Some((_, id)) = &id {
                 let key = queue.key(id).into();
@@ -382,7 +396,7 @@ impl Memory {
             (Some(progress), None) if progress.lag < count => {
                 ("wake-ups are lost, so `quorate saga retry` must wake them", progress.through)
             }
-            (Some(_), None) => return Ok(8),
+            (Some(_), None) => return Ok(GROUP_WORK),
         };
         let plural = if count == 1 { "" } else { "s" };
         let summary = format!("queue {name:?} has {count} running saga{plural}, and {cause}");
@@ -390,7 +404,7 @@ impl Memory {
         let finding = Finding::new(ProblemCode::SagaRunnerMissing, name, audience, summary);
         let delay = Delay::Observed(WAIT_MAX, Some(mark));
         page.report(Finding { delay, ..finding.with("queue", name) });
-        Ok(8)
+        Ok(GROUP_WORK)
     }
 }
 

@@ -18,6 +18,8 @@ const IDLE_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_FACTOR: u32 = 19;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pause after a step has panicked.
+const PANIC_PAUSE: Duration = Duration::from_secs(60);
 /// How long a call waits for a scan that includes what was committed before it.
 const FRESH_WAIT: Duration = Duration::from_secs(1);
 
@@ -51,7 +53,7 @@ impl Scan {
                 // A step that panics leaves its round unfinished, which lists report.
                 pause = match quorate_runtime::blocking(step).await {
                     Ok(()) => (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX),
-                    Err(_) => Duration::from_secs(60),
+                    Err(_) => PANIC_PAUSE,
                 };
                 self.scanned.send_replace(self.scanner.scanned());
             }

@@ -17,7 +17,7 @@ use quorate_types::{Duration, LogIndex, LogTime, lock};
 
 /// The shortest time between the starts of two rounds of a source.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// The same after a round that has failed.
+/// The shortest such time after a round that has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A round that takes longer is reported.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(60);
@@ -41,8 +41,9 @@ struct Round {
     board: Board,
     /// Where the round continues; `None` between rounds.
     next: Next,
-    /// The applied index and the time at its start.
-    began: (LogIndex, LogTime),
+    /// The applied index at the start of the round.
+    began_index: LogIndex,
+    began_at: LogTime,
     /// When another round is needed although the state is the same.
     expires: Option<LogTime>,
     /// The index at the start of the last round that has ended.
@@ -54,12 +55,32 @@ struct Round {
 
 impl Round {
     fn is_due(&self, index: LogIndex, now: LogTime) -> bool {
-        let (seen, began) = self.began;
+        let began = self.began_at;
         let interval = if self.has_failed { RETRY_INTERVAL } else { ROUND_INTERVAL };
-        let is_stale = index != seen || self.expires.is_some_and(|expires| expires <= now);
+        let is_stale =
+            index != self.began_index || self.expires.is_some_and(|expires| expires <= now);
         // The clock may have been set back.
         let has_rested = !(began..began.after(interval)).contains(&now);
         self.next.is_some() || self.ended.is_none() || (is_stale && has_rested)
+    }
+
+    /// Records the findings of a page, each in its namespace, and ends the round after the last page.
+    fn add_page(&mut self, mut page: Page, namespaces: Vec<String>, next: Next) {
+        let findings = core::mem::take(&mut page.findings);
+        for (namespace, finding) in namespaces.into_iter().zip(findings) {
+            self.board.add(namespace, finding, &mut page);
+        }
+        self.next = next;
+        self.expires = self.expires.into_iter().chain(page.expires).min();
+        if self.next.is_some() {
+            return;
+        }
+        if self.board.end_round() {
+            self.expires = Some(page.now());
+        }
+        self.gaps = page.gaps;
+        self.has_failed = false;
+        self.ended = Some(self.began_index);
     }
 }
 
@@ -89,7 +110,8 @@ impl Scanner {
                 continue;
             }
             if round.next.is_none() {
-                round.began = (index, now);
+                round.began_index = index;
+                round.began_at = now;
                 round.expires = None;
                 round.board.begin_round();
             }
@@ -107,24 +129,7 @@ impl Scanner {
             });
             let mut round = lock(state);
             match result {
-                Ok((next, namespaces)) => {
-                    let findings = core::mem::take(&mut page.findings);
-                    for (namespace, finding) in namespaces.into_iter().zip(findings) {
-                        round.board.add(namespace, finding, &mut page);
-                    }
-                    round.next = next;
-                    if round.next.is_none() {
-                        round.gaps = page.gaps;
-                    }
-                    round.expires = round.expires.into_iter().chain(page.expires).min();
-                    if round.next.is_some() {
-                        continue;
-                    }
-                    round.has_failed = false;
-                    if round.board.end_round() {
-                        round.expires = Some(now);
-                    }
-                }
+                Ok((next, namespaces)) => round.add_page(page, namespaces, next),
                 Err(error) => {
                     if !round.has_failed {
                         tracing::warn!(what, ?error, "cannot scan for problems");
@@ -132,9 +137,9 @@ impl Scanner {
                     round.next = None;
                     round.expires = Some(now);
                     round.has_failed = true;
+                    round.ended = Some(round.began_index);
                 }
             }
-            round.ended = Some(round.began.0);
         }
     }
 
@@ -146,7 +151,7 @@ impl Scanner {
         for ((what, _), round) in SOURCES.iter().zip(&self.rounds) {
             let round = lock(round);
             round.board.list(rights, &mut found);
-            let is_late = round.next.is_some() && now.since(round.began.1) > ROUND_TIME_MAX;
+            let is_late = round.next.is_some() && now.since(round.began_at) > ROUND_TIME_MAX;
             if round.has_failed {
                 found.add_unchecked(format!("this node cannot read its {what}"));
             } else if round.ended.is_none() || is_late {

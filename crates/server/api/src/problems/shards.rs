@@ -38,6 +38,7 @@ pub(super) fn scan(view: &View, from: &[u8], page: &mut Page) -> Result<Next, Er
                 .with("service", &set.service),
         );
     }
+    // The appended zero byte makes the smallest name after this set's.
     Ok(Some([set.name.as_bytes(), &[0]].concat()))
 }
 

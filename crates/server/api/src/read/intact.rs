@@ -111,6 +111,7 @@ impl Api {
                     return Ok((results, rest));
                 }
             }
+            // One repair may heal several parts, so the read is repeated after the first success.
             for (part, refusal) in damaged {
                 match self.node.await_repair(refusal, deadline).await {
                     Ok(()) => break,

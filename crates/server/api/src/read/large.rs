@@ -139,6 +139,7 @@ impl Ranges for TxnRequest {
 struct Written<C> {
     request: C,
     outline: Outline,
+    /// The state right after the write, until the first attempt takes it.
     view: Arc<Mutex<Option<View>>>,
 }
 
@@ -327,6 +328,7 @@ fn read_small<R: Ranges>(
     let response = request.respond(view, &mut |range, writes| {
         let listing = request.list(view, (range, writes), size, &mut |cost: ListingCost| {
             is_large = used + cost.kept + cost.listed > SMALL_BYTES_MAX;
+            // The empty refusal only stops the listing, and never reaches the caller.
             if is_large { Err(Refusal::default()) } else { Ok(()) }
         })?;
         used += listing.cost.listed;

@@ -90,6 +90,7 @@ impl Api {
 /// that it knows of with a cluster that is not its ancestor, such as another restore of its backup.
 fn shared(ancestors: &[Ancestor], others: &[String]) -> Option<Ancestor> {
     let places = others.iter().map(|id| ancestors.iter().position(|known| known.cluster_id == *id));
+    // An unknown cluster is `None`, which sorts first and yields the empty history.
     Some(places.min()?.map(|place| ancestors[place].clone()).unwrap_or_default())
 }
 

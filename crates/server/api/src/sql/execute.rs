@@ -80,18 +80,7 @@ impl Watch for ExecuteRequest {
             Planned::Responses(responses) => responses,
             Planned::Behind(..) => unreachable!("the loop has waited"),
             Planned::Change(op, notes) => {
-                let done = match api.propose((*op).clone(), &call).await? {
-                    outcome::Result::CatalogChanged(done) => done,
-                    _ => CatalogChanged::default(),
-                };
-                let replaced = done.replaced;
-                let mut message = quorate_persistent_query::message(&op, done, &api.node.view());
-                if let Op::CreateDefinition(create) = &*op
-                    && let Some(new) = &create.definition
-                    && replaced
-                {
-                    message = api.await_replacement(new, message, &*self, &call, began).await;
-                }
+                let message = change_catalog(api, &op, &self, &call, began).await?;
                 vec![ExecuteResponse { notes, ..show::response(Part::Message(message)) }]
             }
             Planned::Streams => {
@@ -139,6 +128,29 @@ impl Read for ListQueriesRequest {
     }
 }
 
+/// Proposes a change, waits briefly if it replaces a view, and returns the message for the client.
+async fn change_catalog(
+    api: &Api,
+    op: &Op,
+    request: &ExecuteRequest,
+    call: &Call,
+    began: Instant,
+) -> Result<String, Refusal> {
+    let done = match api.propose(op.clone(), call).await? {
+        outcome::Result::CatalogChanged(done) => done,
+        _ => CatalogChanged::default(),
+    };
+    let replaced = done.replaced;
+    let mut message = quorate_persistent_query::message(op, done, &api.node.view());
+    if let Op::CreateDefinition(create) = op
+        && let Some(new) = &create.definition
+        && replaced
+    {
+        message = api.await_replacement(new, message, request, call, began).await;
+    }
+    Ok(message)
+}
+
 /// SHOW STREAMS. Each page is read when the client is ready for it, with the grants of that moment.
 async fn list_streams(
     api: Arc<Api>,
@@ -153,6 +165,7 @@ async fn list_streams(
             let token = token.clone();
             lease.run(move || show::streams(&view, token)).await?
         };
+        // Each page begins with a header, but only that of the first is sent.
         let headers = usize::from(!token.is_empty());
         let (parts, next) = api.node.retry_after_repair(call.deadline, page).await?;
         for part in parts.into_iter().skip(headers) {

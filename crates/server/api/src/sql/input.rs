@@ -39,7 +39,8 @@ const TIME_DELAY: Duration = Duration::from_millis(250);
 
 /// A commit of a view is an entry like any other, so its readers look at the state after each. In a
 /// busy log, they do so only this often in each interval.
-const VIEW_CHECKS: (u32, Duration) = (5, Duration::from_millis(100));
+const VIEW_CHECKS_MAX: u32 = 5;
+const VIEW_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// [`Batch::trimmed`] and [`Batch::removed_tombstone`].
 #[derive(Default)]
@@ -171,7 +172,7 @@ impl Input {
             i64::try_from(self.head().await?.time_of_day().as_millis()).ok()
         };
         let mut read = Vec::new();
-        for name in names(&self.selections, false) {
+        for name in stream_names(&self.selections) {
             let events = page.events.iter().filter(|event| event.stream == name);
             read.push((name, Vec::from_iter(events.map(|event| (event.position, event.version)))));
         }
@@ -203,6 +204,7 @@ impl Input {
         {
             return Err(refusal(Reason::QueryFailed, format!("{gap}: start the query again")));
         }
+        // The merge with views may have ended the batch early. Later events do not count as read.
         for (name, events) in read {
             let waiting = events.iter().find(|(position, _)| *position > batch.position);
             let version = waiting.map(|(_, next)| next - 1).or(events.last().map(|last| last.1));
@@ -270,8 +272,8 @@ impl Input {
     async fn wait_for_views(&self, has_events: bool) {
         let mut feed = self.node.feed().subscribe();
         loop {
-            let until = Instant::now() + VIEW_CHECKS.1;
-            for _ in 0..VIEW_CHECKS.0 {
+            let until = Instant::now() + VIEW_CHECK_INTERVAL;
+            for _ in 0..VIEW_CHECKS_MAX {
                 feed.mark_unchanged();
                 let has_news = self.views.has_news(&self.node.view(), self.position, has_events);
                 if has_news.unwrap_or(true) || feed.changed().await.is_err() {
@@ -291,16 +293,15 @@ impl Input {
                     || (self.follows_log_time && head.index > index)
             });
             // The deadline survives a cancellation, because it counts from the last batch.
-            let delay_end = self.caught_up_at.map_or(Duration::ZERO, |(since, _)| since.elapsed());
-            if self.follows_log_time && delay_end >= TICK && self.pool.claim_tick(TICK) {
+            let idle_for = self.caught_up_at.map_or(Duration::ZERO, |(since, _)| since.elapsed());
+            if self.follows_log_time && idle_for >= TICK && self.pool.claim_tick(TICK) {
                 let node = self.node.clone();
                 // After a failure, the next tick tries again.
                 tokio::spawn(async move {
                     node.propose(Op::AdvanceTime(AdvanceTime {}), Some(Instant::now() + TICK)).await
                 });
             }
-            if timeout(if delay_end < TICK { TICK - delay_end } else { TICK }, grown).await.is_ok()
-            {
+            if timeout(if idle_for < TICK { TICK - idle_for } else { TICK }, grown).await.is_ok() {
                 return;
             }
         }
@@ -356,7 +357,7 @@ impl Input {
                 };
                 return Ok((page, versions, ends, removed));
             }
-            for name in names(&selections, false) {
+            for name in stream_names(&selections) {
                 let bounds = view.stream_bounds(name)?;
                 let read =
                     *versions.entry(name.to_owned()).or_insert(bounds.first.saturating_sub(1));
@@ -387,8 +388,8 @@ impl Input {
 
 /// At least the selected events after a position, and all those of named streams.
 fn read_page(view: &View, selections: &[Selection], after: u64) -> Result<EventPage, StoreError> {
-    let named = names(selections, false);
-    let prefixes = names(selections, true);
+    let named = stream_names(selections);
+    let prefixes = stream_prefixes(selections);
     let mut page = match view.merged_page(&named, &prefixes, after, BATCH_BYTES)? {
         Some(page) => page,
         None => {
@@ -408,7 +409,11 @@ fn read_page(view: &View, selections: &[Selection], after: u64) -> Result<EventP
     Ok(page)
 }
 
-/// The prefixes of the selections, or else their whole names.
-fn names(selections: &[Selection], prefix: bool) -> Vec<&str> {
-    selections.iter().filter(|of| of.prefix == prefix).map(|of| of.stream.as_str()).collect()
+/// The streams that are selected by their whole names.
+fn stream_names(selections: &[Selection]) -> Vec<&str> {
+    selections.iter().filter(|of| !of.prefix).map(|of| of.stream.as_str()).collect()
+}
+
+fn stream_prefixes(selections: &[Selection]) -> Vec<&str> {
+    selections.iter().filter(|of| of.prefix).map(|of| of.stream.as_str()).collect()
 }

@@ -19,6 +19,8 @@ const SAMPLE_BYTES: usize = 2 << 20;
 const PAGE_BYTES: usize = 128 << 10;
 /// The maximum number of streams in one statement whose names or columns are checked thoroughly.
 const CHECKED_STREAMS_MAX: usize = 8;
+/// Lets the state machine choose the size of a page of streams.
+const DEFAULT_PAGE_SIZE: u32 = 0;
 
 /// The streams of one state.
 pub(super) struct Streams<'a> {
@@ -95,8 +97,11 @@ impl Streams<'_> {
         if let Some((_, advice)) = self.topic_advice(name)? {
             return Ok(format!("; {advice}"));
         }
-        let mut names = self.names("", 0)?;
-        names.extend(self.names(&name[..name.floor_char_boundary(name.len() / 2)], 0)?);
+        let mut names = self.names("", DEFAULT_PAGE_SIZE)?;
+        names.extend(
+            self.names(&name[..name.floor_char_boundary(name.len() / 2)], DEFAULT_PAGE_SIZE)?,
+        );
+        // This only yields to other jobs before the names are compared.
         (self.proceed)();
         Ok(suggest(name, names.iter().map(String::as_str)))
     }

@@ -59,28 +59,35 @@ pub(super) fn change(
     let old = definitions.local(name).filter(|old| statements.contains(&old.sql));
     let is_same_kind = old.is_some_and(|old| old.kind() == kind(*object));
     let what = format!("temporary {} {name}", kind_name(kind(*object)));
-    let (message, removes, adds) = match statement {
-        Statement::Create { .. } if old.is_none() => (format!("created {what}"), false, true),
+    let is_other = |sql: &String| old.is_none_or(|old| old.sql != *sql);
+    let message = match statement {
+        Statement::Create { .. } if old.is_none() => {
+            statements.push(request.sql.trim().to_owned());
+            format!("created {what}")
+        }
         Statement::Create { or_replace: true, .. } if is_same_kind => {
-            (format!("replaced {what}"), true, true)
+            statements.retain(is_other);
+            statements.push(request.sql.trim().to_owned());
+            format!("replaced {what}")
         }
         Statement::Create { if_not_exists: true, .. } if is_same_kind => {
-            (format!("{what} exists already"), false, false)
+            format!("{what} exists already")
         }
         Statement::Create { .. } => {
             let message =
                 format!("the temporary \"{name}\" exists: drop it first, or choose another name");
             return Err(refusal(Reason::DefinitionExists, message).with("name", name));
         }
-        _ if is_same_kind => (format!("dropped {what}"), true, false),
-        Statement::Drop { if_exists: true, .. } => (format!("{what} does not exist"), false, false),
+        _ if is_same_kind => {
+            statements.retain(is_other);
+            format!("dropped {what}")
+        }
+        Statement::Drop { if_exists: true, .. } => format!("{what} does not exist"),
         _ => {
             let message = format!("there is no {what}: SHOW SOURCES and SHOW VIEWS list the names");
             return Err(refusal(Reason::DefinitionNotFound, message).with("name", name));
         }
     };
-    statements.retain(|sql| !removes || old.is_none_or(|old| old.sql != *sql));
-    statements.extend(adds.then(|| request.sql.trim().to_owned()));
     check_size(&statements)?;
     let part = Some(Part::Message(message));
     let temporaries = Some(Temporaries { statements });

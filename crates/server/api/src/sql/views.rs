@@ -43,16 +43,23 @@ pub(super) fn pause_note(name: &str, state: &ViewState) -> Option<String> {
     ))
 }
 
+/// A range of keys of the materialized view with this id.
+struct UnreadRange {
+    id: u64,
+    start: Bytes,
+    end: Option<Vec<u8>>,
+}
+
 /// The rows that a SELECT has yet to read, all from one state.
 pub(super) struct PinnedRows {
     view: View,
-    /// The id of a materialized view, and the start and end of a range of its keys.
-    ranges: VecDeque<(u64, Bytes, Option<Vec<u8>>)>,
+    ranges: VecDeque<UnreadRange>,
     /// The lowest position of the views.
     pub(super) position: u64,
     /// The log time at that position, in milliseconds since 1970.
     pub(super) log_time_ms: u64,
     life: Duration,
+    /// Lets [`PinnedRows::expiry`] see whether these rows were dropped.
     held: Arc<()>,
 }
 
@@ -76,7 +83,11 @@ impl PinnedRows {
             };
             let keys = keys.into_iter().map(|(start, end)| (cut(start), end.map(cut)));
             let keys = keys.filter(|(start, end)| end.as_ref().is_none_or(|end| start < end));
-            ranges.extend(keys.map(|(start, end)| (id, Bytes::from(start), end)));
+            ranges.extend(keys.map(|(start, end)| UnreadRange {
+                id,
+                start: Bytes::from(start),
+                end,
+            }));
         }
         Ok(reached.into_iter().min().map(|(position, log_time_ms)| Self {
             view: view.clone(),
@@ -90,12 +101,12 @@ impl PinnedRows {
 
     /// The next rows as insertions, each with the id of its view; `None` after the last.
     pub(super) fn next_page(&mut self) -> Result<Option<VecDeque<(u64, ViewChange)>>, Refusal> {
-        let Some((id, start, end)) = self.ranges.pop_front() else { return Ok(None) };
+        let Some(UnreadRange { id, start, end }) = self.ranges.pop_front() else { return Ok(None) };
         let page = self.view.view_rows(id, &start, end.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES);
         let page = page.map_err(to_refusal)?;
         let position = self.position;
         if let Some(next) = page.next {
-            self.ranges.push_front((id, next, end));
+            self.ranges.push_front(UnreadRange { id, start: next, end });
         }
         let insertion = |(_, after)| (id, ViewChange { after, position, ..ViewChange::default() });
         Ok(Some(page.rows.into_iter().map(insertion).collect()))
@@ -127,13 +138,20 @@ impl fmt::Debug for PinnedRows {
     }
 }
 
+#[derive(Debug)]
+struct WatchedView {
+    id: u64,
+    name: String,
+    /// Whether the view was paused at the last check.
+    was_paused: bool,
+}
+
 /// Reports each pause of a query's views once.
 #[derive(Debug)]
 pub(super) struct Pauses {
     auth: Arc<Authorizer>,
     principal: Principal,
-    /// The id and name of each view, and whether it was paused at the last check.
-    views: Vec<(u64, String, bool)>,
+    views: Vec<WatchedView>,
     checked: Instant,
 }
 
@@ -142,7 +160,14 @@ impl Pauses {
         Self {
             auth: Arc::clone(&api.auth),
             principal: call.principal.clone(),
-            views: inputs.iter().map(|input| (input.id, input.name.clone(), false)).collect(),
+            views: inputs
+                .iter()
+                .map(|input| WatchedView {
+                    id: input.id,
+                    name: input.name.clone(),
+                    was_paused: false,
+                })
+                .collect(),
             checked: Instant::now(),
         }
     }
@@ -150,7 +175,7 @@ impl Pauses {
     /// The notes on the views that were paused since the last check.
     pub(super) fn notes(&mut self, view: &View) -> Result<Vec<String>, Refusal> {
         let mut notes = Vec::new();
-        for (id, name, was_paused) in &mut self.views {
+        for WatchedView { id, name, was_paused } in &mut self.views {
             let state = view.view_state(*id).map_err(to_refusal)?;
             let note = state.and_then(|state| pause_note(name, &state));
             let is_paused = note.is_some();

@@ -88,6 +88,7 @@ impl Scrapes {
         caller: &Caller,
         permit: OwnedSemaphorePermit,
     ) -> Response<Body> {
+        // A scrape needs no permission, so the check only authenticates.
         let nothing = Vec::<RequiredAccess<'_>>::new();
         let from = caller.address();
         match principal.map(|principal| self.api.check(principal, &nothing, "metrics", from)) {

@@ -49,6 +49,7 @@ impl Transcoder {
     pub(super) fn write(&mut self, out: &mut dyn Write, data: &[u8]) -> Result<usize, fmt::Error> {
         let start = self.offset;
         while self.step(out, &data[self.offset - start..])? {}
+        // A message that is still open after its last byte is malformed.
         let has_all = self.open.first().is_some_and(|all| start + data.len() >= all.end);
         if has_all { Err(fmt::Error) } else { Ok(self.offset - start) }
     }
@@ -85,6 +86,8 @@ impl Transcoder {
         let (Ok(key), Ok(number)) = (decode_varint(&mut rest), decode_varint(&mut rest)) else {
             return if data.len() < FIELD_HEAD_BYTES_MAX { Ok(false) } else { Err(fmt::Error) };
         };
+        // A key is the field's number, then three bits of wire type. For the type 0, `number` is
+        // the value; otherwise it is the length of the value.
         let field = message.descriptor.get_field((key >> 3) as u32).ok_or(fmt::Error)?;
         let kind = field.kind();
         let start = self.offset + data.len() - rest.len();

@@ -78,9 +78,9 @@ impl Kv for Translator {
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
         let (call, request) = parts(request);
-        let size = check_size(&request);
+        let size_check = check_size(&request);
         let request = convert::put(request)?;
-        size?;
+        size_check?;
         let done = self.api.change_retried(request, call).await.map_err(refused)?;
         Ok(Response::new(convert::put_response(done, |at| self.header(at))))
     }
@@ -103,9 +103,9 @@ impl Kv for Translator {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let (call, request) = parts(request);
-        let size = if is_read_only(&request) { Ok(()) } else { check_size(&request) };
+        let size_check = if is_read_only(&request) { Ok(()) } else { check_size(&request) };
         let request = convert::txn(request)?;
-        size?;
+        size_check?;
         let done = if only_reads(&request) {
             Box::pin(self.api.read_ranges(request, call, encoded_size)).await
         } else {
@@ -128,7 +128,8 @@ impl Kv for Translator {
     }
 }
 
-/// etcd checks the size of a write after its fields.
+/// Checks the size of a write. Callers return the error only after the conversion, because etcd
+/// checks the size after the fields.
 fn check_size(request: &impl Message) -> Result<(), Status> {
     let bytes = request.encoded_len();
     if bytes <= WRITE_BYTES_MAX {

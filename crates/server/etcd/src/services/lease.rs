@@ -31,6 +31,7 @@ impl Lease for Translator {
         }
         let ttl = request.ttl.max(TTL_MIN);
         let id = match request.id {
+            // The client leaves the id to the server, which draws a positive one.
             0 => signed(quorate_runtime::seed() >> 1).max(1),
             id => id,
         };
@@ -92,6 +93,7 @@ impl Lease for Translator {
                 granted_ttl: signed(lease.ttl.as_secs()),
                 keys: lease.keys,
             },
+            // etcd reports a missing lease by a TTL of -1, not by an error.
             None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() },
         }))
     }

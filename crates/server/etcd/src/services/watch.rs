@@ -76,7 +76,7 @@ struct Watches {
     translator: Translator,
     call: Call,
     requests: Streaming<WatchRequest>,
-    /// The watches continue after the last request.
+    /// Whether the client may send more requests. The watches continue after the last one.
     has_requests: bool,
     end: Updates<Infallible>,
     multiplexer: Multiplexer<OpenWatch>,
@@ -86,6 +86,7 @@ struct Watches {
     sources: FuturesUnordered<StreamFuture<Source>>,
     /// The source that is in the middle of a revision; no other is read meanwhile.
     split: Option<Source>,
+    /// Passes [`Multiplexer::demand`] to the sources.
     demand: watch::Sender<u64>,
     ticks: Interval,
     /// Runs while the multiplexer holds changes back.
@@ -266,6 +267,7 @@ impl Watches {
         revision: i64,
     ) -> Result<(), Status> {
         if create.key.is_empty() {
+            // As in etcd, an empty key stands for the smallest one.
             create.key = Bytes::from_static(&[0]);
         }
         if let Some(reason) = self.multiplexer.rejection_reason(&create) {

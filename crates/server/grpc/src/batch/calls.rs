@@ -131,6 +131,7 @@ pub(super) async fn answer(id: u64, response: ResponseFuture, outbox: &Outbox) {
                 let skipped = prefix_bytes.min(next.len());
                 next.advance(skipped);
                 prefix_bytes -= skipped;
+                // One frame is held back, so that the last one goes out with the final answer.
                 let part = replace(&mut data, next);
                 if !part.is_empty() {
                     outbox.add_part(id, part).await;

@@ -61,6 +61,7 @@ impl Outbox {
     /// Adds the last answer of a call, with the headers of its response.
     pub(super) fn add(&self, mut answer: Answer, headers: HeaderMap) {
         let mut queue = lock(&self.queue);
+        // Metadata is sent only if it differs from the last that was sent.
         if queue.headers != headers {
             answer.metadata = Some(metadata(&headers));
             queue.headers = headers;
@@ -70,6 +71,7 @@ impl Outbox {
 
     /// Adds a part of a response, once it is its turn.
     pub(super) async fn add_part(&self, id: u64, response: Bytes) {
+        // `take` returns the permit when the part leaves the queue.
         self.parts.acquire().await.expect("it is never closed").forget();
         let part = Answer { id, response, more: true, ..Answer::default() };
         lock(&self.queue).push(part, &self.memory);

@@ -79,7 +79,7 @@ impl Certificates {
     pub fn in_dir(dir: &Path, nodes: u8, names: &[&str]) -> io::Result<Self> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         let certificates = Self { dir: dir.join(FOLDER), names, nodes };
-        if !(1..=nodes).all(|id| certificates.are_good(id)) {
+        if !(1..=nodes).all(|id| certificates.has_valid_files(id)) {
             certificates.make(nodes)?;
         }
         Ok(certificates)
@@ -98,7 +98,7 @@ impl Certificates {
         NodeFiles { cert: file(""), key: file("-key"), ca: self.ca() }
     }
 
-    fn are_good(&self, id: u8) -> bool {
+    fn has_valid_files(&self, id: u8) -> bool {
         let files = self.of_node(u64::from(id));
         let read = |file: &Path| fs::read(file).ok();
         let Some(((ca, cert), key)) = read(&files.ca).zip(read(&files.cert)).zip(read(&files.key))
@@ -127,7 +127,7 @@ fn authority() -> Result<CertifiedIssuer<'static, KeyPair>, rcgen::Error> {
     params.distinguished_name.push(DnType::CommonName, format!("quorate up {}", Uuid::new_v4()));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    limit(&mut params);
+    set_validity(&mut params);
     CertifiedIssuer::self_signed(params, KeyPair::generate()?)
 }
 
@@ -143,12 +143,12 @@ fn signed(
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    limit(&mut params);
+    set_validity(&mut params);
     let key = KeyPair::generate()?;
     Ok((params.signed_by(&key, ca)?.pem(), key.serialize_pem()))
 }
 
-fn limit(params: &mut CertificateParams) {
+fn set_validity(params: &mut CertificateParams) {
     let at = |since: Duration| {
         let seconds = i64::try_from(since.as_secs()).expect("not that far away");
         OffsetDateTime::from_unix_timestamp(seconds).expect("not that far away")
@@ -192,7 +192,7 @@ mod tests {
         fs::write(made.of_node(2).cert, "spoilt").expect("written");
         Certificates::in_dir(dir.path(), 2, &LOOPBACK).expect("made");
         assert_ne!(fs::read(made.ca()).expect("there"), ca, "all are made anew");
-        assert!(made.are_good(1) && made.are_good(2));
+        assert!(made.has_valid_files(1) && made.has_valid_files(2));
     }
 
     #[test]

@@ -215,28 +215,28 @@ impl NodeProcess {
         self.signal(Signal::STOP);
         let look = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
         let pid = self.pid;
-        blink_until(|| !matches!(waitid(WaitId::Pid(pid), look), Ok(None)));
+        poll_until(|| !matches!(waitid(WaitId::Pid(pid), look), Ok(None)));
     }
 
     /// Kills it and waits, without a runtime, until it has exited and released all files.
     pub fn kill_and_reap(&mut self) {
         self.signal(Signal::KILL);
-        blink_until(|| !matches!(self.child.try_wait(), Ok(None)));
+        poll_until(|| !matches!(self.child.try_wait(), Ok(None)));
     }
 }
 
 /// How long a process may take to react to SIGSTOP or SIGKILL.
-const OBEY_LIMIT: Duration = Duration::from_secs(5);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The polling interval in the meantime.
-const BLINK: Duration = Duration::from_millis(1);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Polls until the process has reacted, or until the time limit.
-fn blink_until(mut obeyed: impl FnMut() -> bool) {
-    let mut left = OBEY_LIMIT;
-    while !obeyed() && !left.is_zero() {
-        std::thread::sleep(BLINK);
-        left = left.saturating_sub(BLINK);
+fn poll_until(mut has_reacted: impl FnMut() -> bool) {
+    let mut left = SIGNAL_TIMEOUT;
+    while !has_reacted() && !left.is_zero() {
+        std::thread::sleep(SIGNAL_POLL_INTERVAL);
+        left = left.saturating_sub(SIGNAL_POLL_INTERVAL);
     }
 }
 
@@ -348,7 +348,7 @@ mod tests {
         assert!(early.is_err(), "it has not ended");
         assert_eq!(said(), before, "it continued");
         node.signal(Signal::CONT);
-        blink_until(|| said() > before);
+        poll_until(|| said() > before);
         assert!(said() > before, "it does not continue");
         node.kill_and_reap();
         node.freeze();

@@ -17,15 +17,17 @@ use quorate_proto::{
     event::v1::{SetTopicDefaultsRequest, TopicDefault},
 };
 
+/// Kinds that are only reported, and never parsed, so their bounds do not matter.
 const TEXT: Kind = Kind::Choice(&[]);
 const INT: Kind = Kind::Int(0, 0);
+/// Kafka's source `STATIC_BROKER_CONFIG`.
 const SOURCE_STATIC: i8 = 4;
 
 /// A setting of a topic or broker in DescribeConfigs.
 #[derive(Debug)]
 pub(super) struct Entry<'a> {
     pub(super) name: &'a str,
-    /// At least one. The first one applies.
+    /// The setting's values by precedence: at least one, and the first applies.
     pub(super) values: Vec<Value<'a>>,
     pub(super) is_read_only: bool,
     pub(super) kind: Kind,
@@ -100,6 +102,7 @@ pub(super) async fn alter(
     let mut request = SetTopicDefaultsRequest::default();
     let is_deleted = |name| edits.iter().any(|edit| (edit.0, edit.1) == (name, DELETE));
     for setting in cluster.iter().filter(|set| set.is_set && (replaces || is_deleted(&*set.name))) {
+        // An empty value returns a setting to its default.
         request.settings.insert(setting.name.clone(), String::new());
     }
     for (name, operation, value) in edits.iter().filter(|edit| edit.1 != DELETE) {

@@ -24,7 +24,9 @@ const STORED: &str = "Only stored: it tunes a broker of Kafka.";
 pub(super) enum Kind {
     Switch,
     Choice(&'static [&'static str]),
+    /// The minimum and the maximum.
     Int(i64, i64),
+    /// The minimum.
     Long(i64),
     Ratio,
     Policies,
@@ -151,7 +153,7 @@ impl Setting {
             }
             Choice(all) => (all.contains(&text).then(|| text.to_owned()), all.join(", ")),
             Int(min, max) => {
-                // Of all levels, only gzip's have a gap.
+                // The bounds -1 to 9 are those of `compression.gzip.level`, which must not be 0.
                 let value = number(min, max).filter(|value| (*value, min, max) != (0, -1, 9));
                 (value.map(|value| value.to_string()), format!("{unit} from {min} to {max}"))
             }

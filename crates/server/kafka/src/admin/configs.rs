@@ -167,9 +167,10 @@ pub(crate) async fn describe(
 ) -> Decoded<()> {
     let request = Description::decode(context.version, request)?;
     let names = request.resources.iter().map(|(kind, name, _)| topic(context, *kind, name));
+    // Any other resource gets the empty name, which no topic has, so the indexes stay aligned.
     let names = names.map(Result::unwrap_or_default).collect();
     let found = async {
-        // This makes the node catch up if it can.
+        // Reading the topics makes the node catch up if it can, so the settings may be read stale.
         let topics = context.api.kafka().topics(names, &context.call()?).await?;
         Ok::<_, Failure>((topics, metadata::settings(context, true).await?))
     };

@@ -103,6 +103,8 @@ impl Settings {
         }
         for (index, (name, actual)) in numbers(limits).into_iter().enumerate() {
             let differs = |all: &Self| numbers(all.limits())[index].1 != actual;
+            // Make the settings yield the actual limit: by the default, or else by a value. A lag
+            // that the stream lacks can then only come from `LAG_MAX`.
             if differs(&all) {
                 all.0.remove(name);
             }
@@ -191,7 +193,7 @@ impl Settings {
         self.get(POLICY).unwrap_or("delete").contains(policy)
     }
 
-    /// All limits, with 0 for none. So a setting of 0 becomes 1.
+    /// The limits that the settings express. A limit of 0 means none, so a setting of 0 becomes 1.
     fn limits(&self) -> StreamLimits {
         let limit = |number: Option<i128>| {
             number.and_then(|number| u64::try_from(number).ok()).map_or(0, |number| number.max(1))

@@ -78,6 +78,7 @@ fn check_count(count: i32) -> Result<u32, Failure> {
 impl NewTopic<'_> {
     /// The number of partitions; `None` leaves it to the cluster.
     fn partitions(&self) -> Result<Option<u32>, Failure> {
+        // The protocol has -1 for a number that the client does not give.
         if self.assignments.is_empty() {
             if self.replicas == 0 || self.replicas < -1 {
                 let message = format!("a replication factor of {}: leave it out", self.replicas);
@@ -315,10 +316,14 @@ pub(crate) fn trimmed_topic<'a>(request: &mut Reader<'a>) -> Decoded<(&'a str, V
 }
 
 /// Deletes the records before an offset, or all for -1, and returns the first retained offset.
-async fn trim_one(context: &Context, topic: &str, at: (i32, i64)) -> Result<u64, Failure> {
+async fn trim_one(
+    context: &Context,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+) -> Result<u64, Failure> {
     let topic = context.topic(topic)?;
-    let partition = at.0.cast_unsigned();
-    let offset = at.1;
+    let partition = partition.cast_unsigned();
     // Any other negative offset becomes one that is out of range.
     let before_offset = (offset != -1).then_some(offset.cast_unsigned());
     let op = Op::DeleteRecords(DeleteRecordsRequest { topic, partition, before_offset });
@@ -340,9 +345,9 @@ pub(crate) async fn trim(
     for (topic, partitions) in topics {
         response.string(topic);
         response.count(partitions.len());
-        for at in partitions {
-            let start = trim_one(context, topic, at).await;
-            response.i32(at.0);
+        for (partition, offset) in partitions {
+            let start = trim_one(context, topic, partition, offset).await;
+            response.i32(partition);
             response.i64(start.as_ref().map_or(-1, |start| start.cast_signed()));
             response.note(topic, &start);
             response.code_of(&start);

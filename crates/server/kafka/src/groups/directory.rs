@@ -20,9 +20,12 @@ const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 
 /// The state of a group that does not exist.
 const DEAD: &str = "Dead";
+/// The type of a key of FindCoordinator that names a group.
+const GROUP_KEY: i8 = 0;
 
+/// The id, the host and the port of the coordinator.
 async fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Failure> {
-    if key_type != 0 {
+    if key_type != GROUP_KEY {
         // Only at this code do both Java and librdkafka give up at once and print the message. Java
         // drops it at TRANSACTIONAL_ID_AUTHORIZATION_FAILED, and librdkafka retries at the others.
         let message = "Quorate has no Kafka transactions or share groups: unset transactional.id";
@@ -41,7 +44,7 @@ pub(crate) fn decode_find(version: i16, mut request: Reader<'_>) -> Decoded<(i8,
         return Ok((request.i8()?, request.array(Reader::string)?));
     }
     let key = request.string()?;
-    Ok((if version >= 1 { request.i8()? } else { 0 }, vec![key]))
+    Ok((if version >= 1 { request.i8()? } else { GROUP_KEY }, vec![key]))
 }
 
 /// Handles FindCoordinator. All groups have the same one.
@@ -54,7 +57,8 @@ pub(crate) async fn find(
     let (key_type, keys) = decode_find(version, request)?;
     let found = coordinator(context, key_type).await;
     let write_node = |response: &mut Writer| {
-        let (id, host, port) = found.as_ref().map_or((-1, "", -1), |at| (at.0, &*at.1, at.2));
+        let (id, host, port) =
+            found.as_ref().map_or((-1, "", -1), |(id, host, port)| (*id, host.as_str(), *port));
         response.i32(id);
         response.string(host);
         response.i32(port);

@@ -179,6 +179,7 @@ async fn resume(shared: Arc<GroupsShared>) {
     loop {
         let now = checks.tick().await;
         lock(&shared.table).survivors.retain(|_, expires| *expires > now);
+        // The flag is set before the read, so that a task that fails meanwhile can clear it again.
         let complete =
             |mut table: MutexGuard<'_, Table>| core::mem::replace(&mut table.is_complete, true);
         if shared.current().map_or(true, complete) {
@@ -249,6 +250,7 @@ impl GroupTask {
             Coordinator::new(group, revision, clock.now(), quorate_runtime::seed());
         for ticket in 0.. {
             self.account(&mut coordinator);
+            // `None` means that the deadline has passed, and `Some(None)` that the queue is closed.
             let next = match coordinator.deadline() {
                 // Queued requests come first, so that a slow save expires no session.
                 Some(due) => timeout_at(clock.at(due), self.requests.recv()).await.ok(),
@@ -267,7 +269,8 @@ impl GroupTask {
             self.account(&mut coordinator);
             let ready = coordinator.step(clock.now(), ticket, input);
             if let Some(save) = ready.save {
-                // A node that was frozen would expire members whose heartbeats went to its successor.
+                // The read only makes this node catch up before its term is checked. A node that
+                // was frozen would otherwise expire members whose heartbeats went to its successor.
                 api.kafka().load_group(&self.name).await?;
                 if api.kafka().coordinator_term() != self.term {
                     break;

@@ -52,7 +52,7 @@ async fn send_to_coordinator(
     context: &Context,
     group: &str,
     input: Input,
-    is_throttled: bool,
+    has_throttle_time: bool,
     response: &mut Writer,
 ) -> Option<GroupResponse> {
     let asked = async {
@@ -69,7 +69,7 @@ async fn send_to_coordinator(
             }
             _ => None,
         };
-        // The original holds the permit for waiting.
+        // The group gets a clone, because `call` must keep its permit during the wait.
         let answer = groups.send_to_coordinator(&group, input, call.clone()).await?;
         if matches!(answer, GroupResponse::Rejected(Rejection::UnknownMember)) {
             // A join has no generation. Its id is as old as the group's last one, or older.
@@ -85,7 +85,7 @@ async fn send_to_coordinator(
         Ok(answer)
     };
     let answer: Result<GroupResponse, Code> = asked.await;
-    if is_throttled {
+    if has_throttle_time {
         response.throttle();
     }
     response.code(match &answer {
@@ -127,6 +127,7 @@ pub(crate) async fn join(
     join.client_host = context.client_host();
     let own_id = join.identity.member_id.clone();
     let kind = join.protocol_type.clone();
+    // `u32::MAX` is sent as -1, which means no generation.
     let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
     let input = Input::Join(join);
     let answer = send_to_coordinator(groups, context, group, input, version >= 2, response);

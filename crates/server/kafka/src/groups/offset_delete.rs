@@ -50,7 +50,7 @@ async fn delete(context: &Context, group: &str, topics: &Topics<'_>) -> Result<V
     }
     // As in Kafka, a member whose metadata cannot be read subscribes to everything.
     let subscribed = subscriptions(&group).ok();
-    // No topic has an empty name.
+    // An illegal name becomes the empty one, which no topic has.
     let names = topics.iter().map(|(topic, _)| context.topic(topic).unwrap_or_default()).collect();
     let found = kafka.topics(names, &call).await.map_err(refused)?;
     let mut codes = Vec::new();

@@ -12,7 +12,7 @@ use prost_types::{
 /// lists of transactions it is the limit in each message, and the memory of the connection bounds the sum.
 pub(super) const ELEMENTS_MAX: usize = 2_048;
 
-/// The start of the names of those lists. Their numbers are 1 to 3.
+/// The prefixes of the names of a transaction's lists, whose field numbers are 1 to 3.
 const NESTED_LISTS: [&str; 2] = ["quorate.kv.v1.TxnRequest.", "etcdserverpb.TxnRequest."];
 
 /// The lists that may be longer, by the start of their names.

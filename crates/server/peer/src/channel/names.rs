@@ -88,7 +88,13 @@ impl Lookups {
             answers.send_modify(|answer| {
                 if answer.name == name {
                     answer.pending_since = None;
-                    answer.failure = result.map(|found| answer.addresses = found).err();
+                    match result {
+                        Ok(found) => {
+                            answer.addresses = found;
+                            answer.failure = None;
+                        }
+                        Err(reason) => answer.failure = Some(reason),
+                    }
                 }
             });
         }));

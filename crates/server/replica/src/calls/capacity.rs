@@ -22,6 +22,7 @@ impl Capacity {
         self.0.send_if_modified(|in_flight| {
             fits = *in_flight == 0 || *in_flight + bytes <= PUT_STREAM_BYTES_MAX;
             *in_flight += if fits { bytes } else { 0 };
+            // A reservation frees nothing, so no waiter is woken.
             false
         });
         fits.then(|| Reserved { capacity: self.clone(), bytes })

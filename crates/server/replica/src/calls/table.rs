@@ -16,11 +16,14 @@ use quorate_types::{Duration, Instant, LogIndex, NodeId, SessionId, Term};
 
 /// Marks calls that the node makes itself; no client waits for them.
 const INTERNAL: u64 = 1 << 63;
+/// The approximate size of a forwarded call without its command, in bytes.
+const CALL_OVERHEAD_BYTES: usize = 32;
 
 /// The number of a process's first call. Each process starts at a different number, because the
 /// leader may still answer calls from before a restart. Such a response must not match a new call:
 /// its read index does not cover what was written since.
 pub const fn first_sequence(boot: u64) -> u64 {
+    // The two highest bits start clear, so that counting never reaches `INTERNAL`.
     boot >> 2
 }
 
@@ -41,8 +44,8 @@ impl Call {
     /// The call's approximate size in a message to the leader, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match &self.kind {
-            CallKind::Propose { command, .. } => command.len() + 32,
-            _ => 32,
+            CallKind::Propose { command, .. } => command.len() + CALL_OVERHEAD_BYTES,
+            _ => CALL_OVERHEAD_BYTES,
         }
     }
 }

@@ -69,31 +69,18 @@ impl Reconciler {
         let (_, goal) = *self.commits.front()?;
         let healthy = peers.iter().filter(|peer| peer.recent && peer.matched >= goal);
         let healthy: BTreeSet<NodeId> = healthy.map(|peer| peer.id).chain([own_id]).collect();
-        let state = |node| roster.get(node).map_or(MemberState::Removed, |member| member.state());
+        let state = |node| state_of(roster, node);
 
-        let mut voters = current.voters.clone();
-        voters.retain(|&node| state(node) == MemberState::Voter);
-        // Storing the log is not enough for a vote: the member must have applied it too.
-        let proven = peers.iter().filter(|peer| peer.intact && healthy.contains(&peer.id));
-        for member in proven.filter_map(|peer| roster.get(peer.id)) {
-            if member.state() == MemberState::CatchingUp {
-                voters.insert(NodeId::new(member.node_id));
-                voters.remove(&NodeId::new(member.replaces));
-            }
-        }
-        // A leader never removes its own vote.
-        voters.insert(own_id);
-        // Voters without a healthy majority would stop all writes, including the one that undoes it.
-        if voters.intersection(&healthy).count() * 2 <= voters.len() {
-            voters.clone_from(&current.voters);
-        }
+        let voters = next_voters(own_id, roster, peers, &healthy);
 
         self.removed_since.retain(|node, _| current.learners.contains(node));
         let mut learners: BTreeSet<NodeId> =
             ids().filter(|&node| state(node) != MemberState::Reserved).collect();
         for peer in peers.iter().filter(|peer| roster.is_removed(peer.id)) {
             let since = now.since(*self.removed_since.entry(peer.id).or_insert(now));
-            if since < if peer.recent { REMOVAL_GRACE_PERIOD } else { UNREACHABLE_GRACE_PERIOD } {
+            let grace_period =
+                if peer.recent { REMOVAL_GRACE_PERIOD } else { UNREACHABLE_GRACE_PERIOD };
+            if since < grace_period {
                 learners.insert(peer.id);
             }
         }
@@ -104,6 +91,7 @@ impl Reconciler {
         if state(own_id) == MemberState::Voter {
             return None;
         }
+        // The leader itself is leaving, and only another leader can remove it.
         let successors = peers
             .iter()
             .filter(|peer| healthy.contains(&peer.id) && state(peer.id) == MemberState::Voter);
@@ -112,6 +100,37 @@ impl Reconciler {
         };
         successors.max_by_key(rank).map(|peer| MembershipStep::HandOver(peer.id))
     }
+}
+
+fn state_of(roster: &Roster, node: NodeId) -> MemberState {
+    roster.get(node).map_or(MemberState::Removed, |member| member.state())
+}
+
+/// The voters without those that leave, and with the new members that have caught up.
+fn next_voters(
+    own_id: NodeId,
+    roster: &Roster,
+    peers: &[Peer],
+    healthy: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
+    let current = roster.membership();
+    let mut voters = current.voters.clone();
+    voters.retain(|&node| state_of(roster, node) == MemberState::Voter);
+    // Storing the log is not enough for a vote: the member must have applied it too.
+    let proven = peers.iter().filter(|peer| peer.intact && healthy.contains(&peer.id));
+    for member in proven.filter_map(|peer| roster.get(peer.id)) {
+        if member.state() == MemberState::CatchingUp {
+            voters.insert(NodeId::new(member.node_id));
+            voters.remove(&NodeId::new(member.replaces));
+        }
+    }
+    // A leader never removes its own vote.
+    voters.insert(own_id);
+    // Voters without a healthy majority would stop all writes, including the one that undoes it.
+    if voters.intersection(healthy).count() * 2 <= voters.len() {
+        voters.clone_from(&current.voters);
+    }
+    voters
 }
 
 /// Whether a learner is being replaced in its place. Its files may still exist, so erasures must wait

@@ -22,6 +22,8 @@ use quorate_types::{Duration, LogIndex, LogTime, NodeId, lock};
 const CANDIDATES_MAX: usize = 3;
 /// What an entry counts towards an anchor beside its payload, in bytes.
 const ENTRY_BYTES: u64 = 64;
+/// 2^64 divided by the golden ratio. Multiplying by it scatters consecutive indexes evenly.
+const FIBONACCI_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The bases of a member, which its applier and its worker share.
 #[derive(Debug)]
@@ -54,7 +56,7 @@ pub(crate) const fn anchor_request(node: NodeId) -> Op {
     Op::ReportPurge(ReportPurge { node_id: node.value(), purge: 0 })
 }
 
-/// The only field of a command that matters for anchors.
+/// The only field of a `Command` that matters for anchors, so that the rest is not decoded.
 #[derive(prost::Message)]
 struct Reported {
     #[prost(message, optional, tag = "142")]
@@ -65,6 +67,20 @@ pub(super) fn requests_anchor(entry: &Entry) -> bool {
     let Payload::Command(bytes) = &entry.payload else { return false };
     let report = Reported::decode(&bytes[..]).ok().and_then(|command| command.report);
     report.is_some_and(|report| report.purge == 0)
+}
+
+/// Whether the state before `entry` is an anchor. `before` is the time of the previous entry.
+fn follows_anchor(limits: &RepairLimits, entry: &Entry, before: LogTime) -> bool {
+    // The hash maps the index to `0..anchor_bytes`. So an entry is chosen in proportion to its size,
+    // without a count of bytes on which the members would have to agree.
+    let hash = entry.index.value().wrapping_mul(FIBONACCI_MULTIPLIER) >> 32;
+    let sample = (hash * limits.anchor_bytes) >> 32;
+    let is_sampled = sample < entry.payload.len() as u64 + ENTRY_BYTES;
+
+    let period_ms = u64::try_from(limits.anchor_period.as_millis()).unwrap_or(u64::MAX).max(1);
+    let begins_period = entry.time.as_millis() / period_ms != before.as_millis() / period_ms;
+    let pause = Duration::from_millis(entry.time.as_millis().saturating_sub(before.as_millis()));
+    is_sampled || begins_period || pause >= limits.anchor_pause || requests_anchor(entry)
 }
 
 impl Inner {
@@ -146,27 +162,16 @@ impl Bases {
         head: &Head,
         entries: &'e [Entry],
     ) -> (&'e [Entry], Option<&'e Entry>) {
-        let RepairLimits { anchor_bytes, anchor_period, anchor_pause, .. } = self.limits;
-        let period_ms = u64::try_from(anchor_period.as_millis()).unwrap_or(u64::MAX).max(1);
-        let period = |time: LogTime| time.as_millis() / period_ms;
-        let follows_anchor = |entry: &Entry, before: LogTime| {
-            let hash = entry.index.value().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-            (hash * anchor_bytes) >> 32 < entry.payload.len() as u64 + ENTRY_BYTES
-                || period(entry.time) != period(before)
-                || Duration::from_millis(entry.time.as_millis().saturating_sub(before.as_millis()))
-                    >= anchor_pause
-                || requests_anchor(entry)
-        };
         let first = entries.partition_point(|entry| entry.index <= head.index);
         let Some(next) = entries.get(first) else { return (entries, None) };
-        let is_anchor = follows_anchor(next, head.time);
+        let is_anchor = follows_anchor(&self.limits, next, head.time);
         if is_anchor {
             let mut inner = lock(&self.inner);
             let checkpoint = inner.store.as_ref().and_then(|store| store.checkpoint());
             inner.add(checkpoint.map(|checkpoint| (head.index, checkpoint)));
         }
         let pairs = entries[first..].windows(2);
-        let more = pairs.take_while(|pair| !follows_anchor(&pair[1], pair[0].time));
+        let more = pairs.take_while(|pair| !follows_anchor(&self.limits, &pair[1], pair[0].time));
         (&entries[..first + 1 + more.count()], is_anchor.then_some(next))
     }
 
@@ -198,6 +203,8 @@ impl Bases {
         drop((inner, dropped));
     }
 
+    /// Replaces the retained bases durably. The lock is not held during disk access, so each step
+    /// checks that no snapshot has replaced the store meanwhile.
     fn change_retained(
         &self,
         change: impl FnOnce(BTreeMap<LogIndex, Arc<dyn Checkpoint>>) -> Vec<Arc<dyn Checkpoint>>,
@@ -206,8 +213,8 @@ impl Bases {
         let is_open = |inner: &Inner| inner.store.iter().any(|open| Arc::ptr_eq(open, &store));
         let bases = change(retained_in(&*store));
         let inner = lock(&self.inner);
-        let is_changed = !bases.is_empty() || !store.retained().is_empty();
-        let is_changed = is_changed && is_open(&inner) && store.retain(&bases);
+        let has_bases = !bases.is_empty() || !store.retained().is_empty();
+        let is_changed = has_bases && is_open(&inner) && store.retain(&bases);
         drop((inner, bases));
         if is_changed {
             store.persist()?;

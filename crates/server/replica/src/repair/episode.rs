@@ -34,13 +34,16 @@ const REBUILD_AFTER: Duration = Duration::from_secs(5);
 const SNAPSHOT_AFTER: Duration = Duration::from_secs(15);
 /// The interval at which the request for a snapshot is repeated.
 const SNAPSHOT_ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a snapshot has failed. A stuck applier waits a tenth of it.
+/// The delay after a snapshot has failed.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(20);
+/// The delay after a snapshot has failed, if the applier is stuck anyway.
+const STUCK_SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 enum Stage {
     /// The next round may begin at this time.
     Waiting(Instant),
+    /// The applier was asked to stop, and has not reported its index yet.
     Holding,
     Fetching(Fetch),
     /// The applier is held until a snapshot of this member is installed.
@@ -48,17 +51,37 @@ enum Stage {
         source: NodeId,
         ask_at: Instant,
     },
-    /// With the ranges that the store tries to correct.
+    /// The applier stores the fetched rows, and lets the store try to correct these ranges.
     Resuming(Vec<KeyRange>),
+}
+
+/// The progress of the search for further damage in the state's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verification {
+    /// The next step begins at position `from` of the file, at time `at`.
+    Scheduled {
+        from: u64,
+        at: Instant,
+    },
+    /// The worker executes a step.
+    Running,
+    Done,
+}
+
+/// Where and since when the applier has been stopped.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stall {
+    pub(super) since: Instant,
+    index: LogIndex,
 }
 
 /// A repair in progress.
 #[derive(Debug)]
 pub(super) struct Episode {
     pub(super) since: Instant,
+    /// Whether the applier has met damage, and cannot continue without a repair.
     pub(super) is_stuck: bool,
-    /// Since when the applier has been stopped at this index.
-    pub(super) held: Option<(Instant, LogIndex)>,
+    pub(super) held: Option<Stall>,
     /// The ranges that neither a member nor a correction has repaired.
     pub(super) unrepaired: Vec<KeyRange>,
     /// The bytes of all fetched rows.
@@ -69,8 +92,7 @@ pub(super) struct Episode {
     last_fetched: Vec<KeyRange>,
     stage: Stage,
     rebuild: Rebuild,
-    /// The position and time of the next step of the verification.
-    verify: Option<(u64, Instant)>,
+    verification: Verification,
     poll_at: Instant,
     /// The rounds since the last progress. Each doubles the pause.
     rounds: u32,
@@ -96,7 +118,7 @@ impl Episode {
             last_fetched: Vec::new(),
             stage: Stage::Waiting(now),
             rebuild: Rebuild::default(),
-            verify: Some((0, now)),
+            verification: Verification::Scheduled { from: 0, at: now },
             poll_at: now,
             rounds: 0,
             failing_since: None,
@@ -113,7 +135,9 @@ impl Episode {
 
     /// New damage is fetched at once, and may be a sign of more.
     pub(super) fn on_new_damage(&mut self, now: Instant) {
-        self.verify.get_or_insert((0, now));
+        if self.verification == Verification::Done {
+            self.verification = Verification::Scheduled { from: 0, at: now };
+        }
         self.hurry(now);
     }
 
@@ -126,8 +150,11 @@ impl Episode {
     }
 
     pub(super) fn on_verified(&mut self, now: Instant, next: Option<u64>) {
-        if self.verify.is_some_and(|(_, at)| at == Instant::FAR) {
-            self.verify = next.map(|next| (next, now.after(VERIFY_PAUSE)));
+        if self.verification == Verification::Running {
+            self.verification = match next {
+                Some(from) => Verification::Scheduled { from, at: now.after(VERIFY_PAUSE) },
+                None => Verification::Done,
+            };
         }
     }
 
@@ -184,7 +211,7 @@ impl Episode {
         self.is_too_old = false;
         if is_whole {
             self.kind = "snapshot";
-            self.verify = None;
+            self.verification = Verification::Done;
         }
         if matches!(self.stage, Stage::Holding | Stage::Fetching(_) | Stage::Snapshot { .. }) {
             self.resume(Resume::default(), jobs);
@@ -194,7 +221,8 @@ impl Episode {
     pub(super) fn on_snapshot_failed(&mut self, now: Instant, from: NodeId, jobs: &mut RepairJobs) {
         if self.snapshot_source() == Some(from) {
             tracing::warn!(peer = from.value(), "the snapshot for a repair has failed");
-            let delay = SNAPSHOT_RETRY_DELAY / if self.is_stuck { 10 } else { 1 };
+            let delay =
+                if self.is_stuck { STUCK_SNAPSHOT_RETRY_DELAY } else { SNAPSHOT_RETRY_DELAY };
             self.snapshot_at = now.after(delay);
             self.resume(Resume::default(), jobs);
         }
@@ -204,9 +232,11 @@ impl Episode {
     pub(super) fn step(&mut self, inputs: &Inputs<'_>, jobs: &mut RepairJobs) -> bool {
         let Inputs { context, reports, damage, .. } = *inputs;
         let now = context.now;
-        if let Some((from, at)) = self.verify.as_mut().filter(|(_, at)| *at <= now) {
-            *at = Instant::FAR;
-            jobs.work.push(WorkerJob::Verify(*from));
+        if let Verification::Scheduled { from, at } = self.verification
+            && at <= now
+        {
+            self.verification = Verification::Running;
+            jobs.work.push(WorkerJob::Verify(from));
         }
         if self.poll_at <= now {
             self.poll_at = now.after(POLL_INTERVAL);
@@ -221,7 +251,7 @@ impl Episode {
         match &mut self.stage {
             Stage::Waiting(_) if !needs_rows && inputs.majority.is_empty() => {
                 self.held = None;
-                return self.verify.is_none();
+                return self.verification == Verification::Done;
             }
             Stage::Waiting(until) if *until <= now => self.begin_round(needs_rows, inputs, jobs),
             Stage::Fetching(fetch) => {
@@ -240,8 +270,9 @@ impl Episode {
             _ => {}
         }
         let is_held = self.is_stuck || !matches!(self.stage, Stage::Waiting(_));
-        let unmoved = self.held.filter(|(_, index)| *index == context.applied);
-        self.held = is_held.then(|| unmoved.unwrap_or((now, context.applied)));
+        let unmoved = self.held.filter(|stall| stall.index == context.applied);
+        self.held =
+            is_held.then(|| unmoved.unwrap_or(Stall { since: now, index: context.applied }));
         false
     }
 
@@ -249,6 +280,7 @@ impl Episode {
         self.failing_since.is_some_and(|since| now.since(since) >= span)
     }
 
+    /// Holds the applier only if a round can achieve something, because a hold delays clients.
     fn begin_round(&mut self, needs_rows: bool, inputs: &Inputs<'_>, jobs: &mut RepairJobs) {
         let context = inputs.context;
         let now = inputs.context.now;

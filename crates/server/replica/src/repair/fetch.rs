@@ -42,12 +42,13 @@ pub(super) struct Fetch {
 struct Source {
     /// The member has sent all that it can read below this key.
     next: Bytes,
-    /// Set by its last page.
+    /// The outcome of the member's last page; `None` while it may send more.
     end: Option<Outcome>,
     ask_at: Instant,
 }
 
 impl Source {
+    /// The missing ranges that this member may still send.
     fn unread(&self, missing: &[KeyRange]) -> Vec<KeyRange> {
         let rest = self.end.is_none().then(|| KeyRange { start: self.next.clone(), end: None });
         ranges::intersect(missing, rest.as_slice())
@@ -76,6 +77,8 @@ impl Fetch {
             let unread = source.unread(&self.missing);
             has_ended &= unread.is_empty();
             if !unread.is_empty() && source.ask_at <= now {
+                // Longer than the timeout, so that another member is asked first if this one is
+                // silent.
                 source.ask_at = now.after(2 * PAGE_TIMEOUT);
                 self.awaited = Some((server, now.after(PAGE_TIMEOUT)));
                 let ranges = ranges::first_to_wire(&unread, RANGES_MAX);

@@ -15,7 +15,9 @@ use quorate_store::{Store, StoreError};
 #[derive(Debug)]
 pub struct Hold {
     bases: Arc<Bases>,
+    /// Whether a round of the repair has stopped the applier, to fetch rows at its index.
     is_paused: bool,
+    /// Whether the applier has met damaged rows.
     is_stuck: bool,
     needs_reload: bool,
 }
@@ -40,13 +42,19 @@ impl Hold {
         head: &Head,
         entries: &'e [Entry],
     ) -> (&'e [Entry], Vec<RepairEvent>) {
-        let (run, first) = self.bases.next_run(head, entries);
-        let request = first.filter(|first| requests_anchor(first));
-        let request = request.map(|request| RepairEvent::AnchorRequested(request.index));
-        (run, first.map(|_| self.bases.report()).into_iter().chain(request).collect())
+        let (run, after_anchor) = self.bases.next_run(head, entries);
+        let mut events = Vec::new();
+        if let Some(entry) = after_anchor {
+            events.push(self.bases.report());
+            if requests_anchor(entry) {
+                events.push(RepairEvent::AnchorRequested(entry.index));
+            }
+        }
+        (run, events)
     }
 
-    /// The applier has met damage. With `needs_reload`, the replica lacks something of the state.
+    /// Stops the applier at damaged rows. With `needs_reload`, these were rows that the replica
+    /// keeps in memory, such as sessions or members, so they are read again after the repair.
     pub const fn stick(&mut self, needs_reload: bool) -> RepairEvent {
         self.is_stuck = true;
         self.needs_reload |= needs_reload;

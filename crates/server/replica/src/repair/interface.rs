@@ -1,4 +1,7 @@
 //! The limits of repairs, the events that they handle, and the jobs that they return.
+//!
+//! A *base* is an older state from which a member replays its log, to serve rows at another member's
+//! index. An *anchor* is an index at which all members take a base (`bases.rs`).
 
 use std::collections::BTreeSet;
 
@@ -185,7 +188,7 @@ pub enum WorkerJob {
     Mark,
     /// Drops the results of replays.
     DropReplays,
-    /// Also drops the bases.
+    /// Drops the results of replays, and all bases.
     DropAll,
 }
 

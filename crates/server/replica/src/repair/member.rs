@@ -37,6 +37,14 @@ const REPORTED_MAX: usize = 64;
 /// The most ranges that the status and the log name.
 const NAMED_MAX: usize = 3;
 
+/// The fetch of rows or entries that a replay for another member cannot read here.
+#[derive(Debug)]
+struct Patch {
+    fetch: Fetch,
+    /// The range without which the replay cannot continue. The fetch may include others.
+    needed: KeyRange,
+}
+
 /// All decisions of repairs on one member.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
@@ -48,8 +56,7 @@ pub(crate) struct Repair {
     is_outvoted: bool,
     /// The members from which an outvoted state is replaced.
     majority: BTreeSet<NodeId>,
-    /// The fetch of ranges of a base, and the one without which its replay cannot continue.
-    patch: Option<(Fetch, KeyRange)>,
+    patch: Option<Patch>,
     /// The number of each member's requests that wait for the worker.
     serving: BTreeMap<NodeId, u32>,
     /// When a member last asked for rows, until the replays are dropped.
@@ -97,7 +104,7 @@ impl Repair {
 
     /// Since when the applier has been stopped by the repair.
     pub(crate) fn held_since(&self) -> Option<Instant> {
-        Some(self.episode.as_ref()?.held?.0)
+        Some(self.episode.as_ref()?.held?.since)
     }
 
     /// When the repair began, while the state has known damage.
@@ -177,6 +184,7 @@ impl Repair {
         self.due = now;
         match event {
             RepairEvent::Damage(damage) => self.on_damage(context, damage),
+            // Nothing has to be fetched, but an episode verifies the file for further damage.
             RepairEvent::Rewritten => _ = self.begin(context),
             RepairEvent::Stuck => {
                 let episode = self.begin(context);
@@ -257,9 +265,10 @@ impl Repair {
             None => [ranges::subtract(&self.damage, &range), vec![range.clone()]].concat(),
         };
         missing.sort_by(|one, other| one.start.cmp(&other.start));
-        self.patch = Some((Fetch::new(now, index, missing), range));
+        self.patch = Some(Patch { fetch: Fetch::new(now, index, missing), needed: range });
     }
 
+    /// The running episode, which begins now if there is none.
     fn begin(&mut self, context: &Context<'_>) -> &mut Episode {
         self.episode.get_or_insert_with(|| Episode::new(context))
     }
@@ -305,7 +314,7 @@ impl Repair {
                 if let Some(episode) = &mut self.episode {
                     episode.on_page(now, from, &page);
                 }
-                if let Some((fetch, _)) = &mut self.patch {
+                if let Some(Patch { fetch, .. }) = &mut self.patch {
                     fetch.on_page(now, from, &page);
                 }
             }
@@ -392,11 +401,11 @@ impl Repair {
     fn patch_base(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
         let now = context.now;
         let reports = &self.reports;
-        let has_ended = |(fetch, _): &mut (Fetch, KeyRange)| {
+        let has_ended = |Patch { fetch, .. }: &mut Patch| {
             fetch.bytes >= self.limits.round_bytes
                 || fetch.step(now, &reports.servers(now, fetch.index), jobs)
         };
-        if let Some((fetch, needed)) = self.patch.take_if(has_ended)
+        if let Some(Patch { fetch, needed }) = self.patch.take_if(has_ended)
             && ranges::intersect(&fetch.missing, &[needed]).is_empty()
         {
             jobs.work.push(WorkerJob::Patch(fetch.index, fetch.parts));
@@ -420,28 +429,39 @@ impl Repair {
         }
     }
 
-    fn update_status(&mut self, now: Instant, others: &BTreeSet<NodeId>, jobs: &mut RepairJobs) {
+    /// The ranges that every member has failed to repair.
+    fn lost_ranges(&self, now: Instant, others: &BTreeSet<NodeId>) -> Vec<KeyRange> {
         // A member that does not answer may have a copy.
-        let lost = others.iter().fold(self.unrepaired().to_vec(), |lost, other| {
+        others.iter().fold(self.unrepaired().to_vec(), |lost, other| {
             let report = self.reports.recent(now).filter(|(id, _)| id == other);
             let theirs = report.flat_map(|(_, peer)| peer.unrepaired.iter().map(ranges::from_wire));
             ranges::intersect(&lost, &Vec::from_iter(theirs))
-        });
-        let source = self.episode.as_ref().and_then(Episode::snapshot_source);
-        let text = match (source, self.unrepaired()) {
+        })
+    }
+
+    /// Describes the repair. `source` is the member whose snapshot is awaited.
+    fn status_text(&self, source: Option<NodeId>, lost: &[KeyRange]) -> String {
+        match (source, self.unrepaired()) {
             _ if self.episode.is_none() => String::new(),
             (Some(source), _) => format!("replaces its state with that of node {source}"),
             _ if !lost.is_empty() && !self.has_peers => {
-                format!("has damaged rows, and no peer to repair them from: {}", name(&lost))
+                format!("has damaged rows, and no peer to repair them from: {}", name(lost))
             }
             _ if !lost.is_empty() => {
-                format!("has damaged rows of which no member has a copy: {}", name(&lost))
+                format!("has damaged rows of which no member has a copy: {}", name(lost))
             }
             (_, []) if self.is_damaged() => "repairs damaged rows".to_owned(),
             (_, []) if self.majority.is_empty() => "verifies its state after damage".to_owned(),
             (_, []) => "waits for a member that can replace its state".to_owned(),
             (_, rows) => format!("waits for a member that can repair its rows: {}", name(rows)),
-        };
+        }
+    }
+
+    fn update_status(&mut self, now: Instant, others: &BTreeSet<NodeId>, jobs: &mut RepairJobs) {
+        let lost = self.lost_ranges(now, others);
+        let source = self.episode.as_ref().and_then(Episode::snapshot_source);
+        let text = self.status_text(source, &lost);
+        // A member may now have rows that were lost, so the long pause ends.
         if lost.len() < self.status.lost.len()
             && let Some(episode) = &mut self.episode
         {

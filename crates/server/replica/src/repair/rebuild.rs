@@ -1,4 +1,4 @@
-//! Gets the store rows from which it may rebuild its blocks, if no member serves the applied index.
+//! Fetches rows from which the store may rebuild its blocks, if no member serves the applied index.
 //!
 //! It asks each damaged member in turn for its current rows; an intact one can send a snapshot instead. The
 //! store takes only blocks with the right checksum. So the rows' index does not matter, and no applier is held.
@@ -63,6 +63,7 @@ impl Rebuild {
             // A block needs all its rows at once, so a range that was cut gets a fetch of its own.
             let range = inputs.damage.iter().find(|range| range.contains(&cut));
             let start = range.map(|range| range.start.clone());
+            // If the last fetch began in that range already, repeating it would make no progress.
             self.from = Some(start.filter(|start| Some(start) > from.as_ref()).unwrap_or(cut));
         }
         let rows = Vec::from_iter(fetch.parts.into_iter().flat_map(|part| part.rows));
@@ -72,6 +73,8 @@ impl Rebuild {
         }
     }
 
+    /// Starts the next fetch of the current pass, or a pass at the damaged member with the next
+    /// higher id. After the last member, it pauses and then starts again with the first.
     fn begin(&mut self, inputs: &Inputs<'_>) {
         let Inputs { context, reports, damage, .. } = *inputs;
         if self.from.is_none() {

@@ -17,6 +17,13 @@ const LAGGARD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval of polls while a base waits. Members report each persist, but a message may be lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The wait of a base for the durable states of the other members.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    since: Instant,
+    polled_at: Instant,
+}
+
 /// The bases of this member, and its progress.
 #[derive(Debug, Default)]
 pub(super) struct Retention {
@@ -25,7 +32,7 @@ pub(super) struct Retention {
     /// The oldest base, and perhaps the next one.
     pub(super) retained: Vec<LogIndex>,
     candidates: Vec<LogIndex>,
-    /// The highest index that was to be retained.
+    /// The highest index that the worker was asked to retain, whether or not the store could.
     passed: LogIndex,
     /// The last entry that has asked for an anchor.
     pub(super) requested: LogIndex,
@@ -37,8 +44,7 @@ pub(super) struct Retention {
     applied_since: Instant,
     /// Whether a job runs.
     pub(super) is_busy: bool,
-    /// Since when a base waits for other members, and when they were last polled.
-    waiting: Option<(Instant, Instant)>,
+    waiting: Option<Wait>,
 }
 
 impl Retention {
@@ -79,6 +85,7 @@ impl Retention {
         }
     }
 
+    /// Drops the oldest base or retains the next one, once the other members allow it.
     pub(super) fn step(
         &mut self,
         context: &Context<'_>,
@@ -87,10 +94,7 @@ impl Retention {
         jobs: &mut RepairJobs,
     ) {
         let Context { now, applied, .. } = *context;
-        if self.cut_off_at < context.origin && self.oldest(context.origin).is_none() {
-            self.cut_off_at = context.origin;
-            jobs.work.push(WorkerJob::Mark);
-        }
+        self.mark_if_cut_off(context, jobs);
         if self.applied != applied {
             self.applied = applied;
             self.applied_since = now;
@@ -106,11 +110,7 @@ impl Retention {
             self.waiting = None;
             return;
         }
-        let (_, polled_at) = self.waiting.get_or_insert((now, now));
-        if now.since(*polled_at) >= POLL_INTERVAL {
-            *polled_at = now;
-            jobs.signal(context.others(), Signal::Poll);
-        }
+        self.poll_if_due(context, jobs);
         if let [oldest, next] = self.retained[..] {
             let has = |bases: &[u64], index: LogIndex| bases.contains(&index.value());
             let needs_oldest =
@@ -133,6 +133,24 @@ impl Retention {
             self.passed = index.max(self.passed);
             self.is_busy = true;
             jobs.work.push(WorkerJob::Retain(index));
+        }
+    }
+
+    /// Makes the current state a base if the log no longer reaches back to any, once for each cut.
+    fn mark_if_cut_off(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
+        if self.cut_off_at < context.origin && self.oldest(context.origin).is_none() {
+            self.cut_off_at = context.origin;
+            jobs.work.push(WorkerJob::Mark);
+        }
+    }
+
+    /// Begins or continues the wait for the other members, and asks for their progress.
+    fn poll_if_due(&mut self, context: &Context<'_>, jobs: &mut RepairJobs) {
+        let now = context.now;
+        let wait = self.waiting.get_or_insert(Wait { since: now, polled_at: now });
+        if now.since(wait.polled_at) >= POLL_INTERVAL {
+            wait.polled_at = now;
+            jobs.signal(context.others(), Signal::Poll);
         }
     }
 
@@ -169,7 +187,7 @@ impl Retention {
             Some(_) | None => LogIndex::ZERO,
         };
         let through = quorum::reached(context.membership, durable).unwrap_or_default();
-        let waits = self.waiting.is_none_or(|(since, _)| now.since(since) < LAGGARD_TIMEOUT);
+        let waits = self.waiting.is_none_or(|wait| now.since(wait.since) < LAGGARD_TIMEOUT);
         let through = through.min(self.durable);
         if !waits {
             return through;

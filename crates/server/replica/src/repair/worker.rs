@@ -22,7 +22,7 @@ use super::{
 use quorate_proto::raft::v1::repair_request::{Fetch, Page, Part, Row, page::Outcome};
 use quorate_raft::Entry;
 use quorate_state_machine::{ApplyError, Machine, MachineConfig};
-use quorate_store::{Found, Overlay, Reader, Store, StoreError, scan_readable};
+use quorate_store::{Found, Overlay, Reader, Replacement, Store, StoreError, scan_readable};
 use quorate_types::{KeyRange, LogIndex, NodeId, plant};
 
 /// The bytes of entries that a replay reads at once.
@@ -35,7 +35,9 @@ type ReadLog<'a> = &'a dyn Fn(RangeInclusive<LogIndex>, usize) -> Option<Vec<Ent
 
 /// Why rows are not served.
 enum Unserved {
+    /// A snapshot is being installed.
     Later,
+    /// No base can be replayed to the index, or the store has failed.
     Unable,
     /// The replay needs this damaged range of the base at this index.
     Lacks(LogIndex, KeyRange),
@@ -97,6 +99,7 @@ impl Worker {
         match job {
             WorkerJob::Verify(from) => {
                 let verify = |store: Arc<dyn Store>| store.verify(from, self.limits.verify_bytes);
+                // There is no store while a snapshot is installed, so the step is repeated later.
                 let next = self.bases.store().map_or(Ok(Some(from)), verify)?;
                 return Ok(Some(RepairEvent::Verified(next)));
             }
@@ -109,13 +112,7 @@ impl Worker {
                 return Ok(Some(RepairEvent::Rebuilt { has_repaired }));
             }
             WorkerJob::Patch(index, parts) => {
-                if let fetched @ [_, ..] = &entries::from_parts(&parts)[..] {
-                    self.cache.entries =
-                        fetched.iter().map(|entry| (entry.index, entry.clone())).collect();
-                } else if let Some(base) = self.bases.all().remove(&index) {
-                    let base = self.cache.patched.remove(&index).unwrap_or(base);
-                    self.cache.patched.insert(index, Arc::new(Patched { base, parts }));
-                }
+                self.patch(index, parts);
                 return Ok(None);
             }
             WorkerJob::Retain(index) => {
@@ -139,6 +136,16 @@ impl Worker {
         Ok(Some(self.bases.report_after(ends_job)))
     }
 
+    /// Keeps fetched entries, or fetched rows of the base at `index`, for the next replay.
+    fn patch(&mut self, index: LogIndex, parts: Vec<Replacement>) {
+        if let fetched @ [_, ..] = &entries::from_parts(&parts)[..] {
+            self.cache.entries = fetched.iter().map(|entry| (entry.index, entry.clone())).collect();
+        } else if let Some(base) = self.bases.all().remove(&index) {
+            let base = self.cache.patched.remove(&index).unwrap_or(base);
+            self.cache.patched.insert(index, Arc::new(Patched { base, parts }));
+        }
+    }
+
     fn serve(
         &mut self,
         to: NodeId,
@@ -148,6 +155,7 @@ impl Worker {
     ) -> RepairEvent {
         let index = LogIndex::new(fetch.index);
         let bytes_max = self.limits.page_bytes;
+        // A request names either log entries, by the keys of `entries.rs`, or rows of the state.
         let read = match fetch.ranges.first().and_then(|range| entries::index(&range.start)) {
             Some(first) => {
                 let read =
@@ -216,6 +224,7 @@ impl Worker {
                     rows
                 });
             match replayed {
+                // The base is damaged, and an older one is left to try.
                 Err(Unserved::Lacks(..)) if !bases.is_empty() => {
                     _ = self.cache.damaged.insert(from)
                 }

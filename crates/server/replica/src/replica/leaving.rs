@@ -78,11 +78,12 @@ impl Replica {
         command: &[u8],
     ) -> bool {
         let op = Command::decode(command).ok().and_then(|command| command.op);
-        op.is_some_and(|op| !policy(&op).request_id().is_empty()) && self.leave(now, call)
+        op.is_some_and(|op| !policy(&op).request_id().is_empty())
+            && self.reserve_for_retry(now, call)
     }
 
     /// Reserves what a call waits for, or was granted. Returns whether the limit allowed it.
-    pub(super) fn leave(&mut self, now: Instant, sequence: u64) -> bool {
+    pub(super) fn reserve_for_retry(&mut self, now: Instant, sequence: u64) -> bool {
         let fits = self.leaving.left.len() < RESERVATIONS_MAX;
         if fits {
             self.leaving.left.insert(sequence, Reservation { since: now, cancellation: None });

@@ -52,6 +52,7 @@ impl Replica {
         let members = &mut self.members;
         let status = &self.status;
         members.reconciler.observe(now, status.commit, self.config.raft.election_timeout_min);
+        // The roster is outdated until the last retirement of this leader is applied.
         let (term, index) = members.proposed;
         let waits = term == status.term && self.applied < index;
         let settled =
@@ -88,6 +89,7 @@ impl Replica {
         let own_id = self.config.raft.id;
         let members = &mut self.members;
         let status = &self.status;
+        // The lag of the applier is the age of one sampled commit index that it has not reached.
         let (committed_at, commit) = members.to_apply;
         if status.applied >= commit {
             members.to_apply = (now, status.commit);
@@ -113,11 +115,15 @@ impl Replica {
                 return self.call_own(now, Op::AdvanceTime(AdvanceTime {}));
             }
             members.attempts = members.attempts.saturating_add(1);
-            tracing::info!("this node has a higher priority than the leader: asking to lead");
-            let sequence = self.calls.internal_sequence();
-            let deadline = now.after(self.config.raft.election_timeout_max);
-            let kind = CallKind::Transfer { target: Some(own_id) };
-            self.calls.insert(now, Call { sequence, deadline, slot: SlotId::NONE, kind });
+            self.ask_to_lead(now);
         }
+    }
+
+    fn ask_to_lead(&mut self, now: Instant) {
+        tracing::info!("this node has a higher priority than the leader: asking to lead");
+        let sequence = self.calls.internal_sequence();
+        let deadline = now.after(self.config.raft.election_timeout_max);
+        let kind = CallKind::Transfer { target: Some(self.config.raft.id) };
+        self.calls.insert(now, Call { sequence, deadline, slot: SlotId::NONE, kind });
     }
 }

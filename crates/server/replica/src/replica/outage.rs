@@ -89,6 +89,23 @@ impl Replica {
         let limit = self.config.raft.election_timeout_max.saturating_mul(ELECTION_TIMEOUTS);
         let limit = limit.max(self.config.leader_timeout);
         let cannot_commit = self.check_commits(now, limit, jobs);
+        let outage = self.detect_outage(now, limit, cannot_commit);
+        if core::mem::replace(&mut self.service.outage, outage) != outage
+            // The entries of a leader may still commit, and no other node would be faster.
+            && let Some(outage) = outage.filter(|outage| *outage != Outage::CannotCommit)
+        {
+            plant!(WaitersOutliveLeader => return);
+            self.end_calls(now, outage, jobs);
+        }
+    }
+
+    /// Tracks since when each symptom has lasted, and returns the first that has lasted too long.
+    fn detect_outage(
+        &mut self,
+        now: Instant,
+        limit: Duration,
+        cannot_commit: bool,
+    ) -> Option<Outage> {
         let raft = &self.config.raft;
         let service = &mut self.service;
         service.leaderless_since =
@@ -115,14 +132,7 @@ impl Replica {
         } else {
             None
         };
-        let outage = service.failure().or(outage);
-        if core::mem::replace(&mut service.outage, outage) != outage
-            // The entries of a leader may still commit, and no other node would be faster.
-            && let Some(outage) = outage.filter(|outage| *outage != Outage::CannotCommit)
-        {
-            plant!(WaitersOutliveLeader => return);
-            self.end_calls(now, outage, jobs);
-        }
+        service.failure().or(outage)
     }
 
     /// Reports the snapshots that the quorum waits for. Returns whether this node leads and has been

@@ -37,18 +37,7 @@ impl Replica {
         let erasure = due.filter(|due| *due > number);
         // A running purge is never restarted for a later one, so that frequent erasures still end.
         if stage == PurgeStage::Idle && (erasure.is_some() || repairs_log) {
-            if let Some(number) = erasure {
-                tracing::info!(purge = number, "purging files for an erasure");
-            }
-            self.purge = Purge {
-                number: erasure.unwrap_or(number),
-                wipe: wipe + 1,
-                is_erasure: erasure.is_some(),
-                stage: PurgeStage::Rolling,
-                next_step: None,
-                ..self.purge
-            };
-            jobs.wal.push(WalJob::Wipe(wipe + 1));
+            self.begin_purge(erasure, jobs);
             return;
         }
         if next_step.is_none_or(|at| now < at) {
@@ -98,6 +87,23 @@ impl Replica {
             PurgeStage::Idle if due.is_some() => self.report_purge(now),
             PurgeStage::Idle | PurgeStage::Rolling | PurgeStage::Persisting { .. } => {}
         }
+    }
+
+    /// Starts the purge for the erasure with this number, or without one for damage in the log.
+    fn begin_purge(&mut self, erasure: Option<u64>, jobs: &mut Jobs) {
+        let Purge { number, wipe, .. } = self.purge;
+        if let Some(number) = erasure {
+            tracing::info!(purge = number, "purging files for an erasure");
+        }
+        self.purge = Purge {
+            number: erasure.unwrap_or(number),
+            wipe: wipe + 1,
+            is_erasure: erasure.is_some(),
+            stage: PurgeStage::Rolling,
+            next_step: None,
+            ..self.purge
+        };
+        jobs.wal.push(WalJob::Wipe(wipe + 1));
     }
 
     /// Handles the end of a step of the log's purge. `through` is the last entry in the old

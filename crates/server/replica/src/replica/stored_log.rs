@@ -11,6 +11,12 @@ use quorate_types::LogIndex;
 
 /// The sizes of appends are merged into runs of this many bytes.
 const RUN_BYTES: u64 = 256 << 10;
+/// Estimates of the log's layout on disk, in bytes: the headers, and the unit of padding.
+const ENTRY_HEADER_BYTES: usize = 32;
+const APPEND_HEADER_BYTES: usize = 128;
+const SECTOR_BYTES: usize = 512;
+/// The estimated overhead of an entry from before the start, whose append is unknown.
+const RESTORED_OVERHEAD_BYTES: usize = 64;
 
 /// The sizes of the log on disk, and its limits.
 #[derive(Debug)]
@@ -31,7 +37,7 @@ impl StoredLog {
         let runs = restored.stored.sizes.iter().copied().collect();
         let mut log = Self { limit, runs, bytes: 0, after_snapshot: 0, capacity: u64::MAX };
         for entry in &restored.entries {
-            log.add(entry.index, entry.payload.len() + 64);
+            log.add(entry.index, entry.payload.len() + RESTORED_OVERHEAD_BYTES);
         }
         log
     }
@@ -43,8 +49,9 @@ impl StoredLog {
     /// Counts an append with its headers and padding, as if it were synced alone.
     pub(super) fn appended(&mut self, append: &Append) {
         let Some(last) = append.entries.last() else { return };
-        let bytes: usize = append.entries.iter().map(|entry| entry.payload.len() + 32).sum();
-        self.add(last.index, (bytes + 128).next_multiple_of(512));
+        let bytes: usize =
+            append.entries.iter().map(|entry| entry.payload.len() + ENTRY_HEADER_BYTES).sum();
+        self.add(last.index, (bytes + APPEND_HEADER_BYTES).next_multiple_of(SECTOR_BYTES));
     }
 
     fn add(&mut self, index: LogIndex, bytes: usize) {

@@ -19,7 +19,7 @@ impl NodeShared {
     }
 
     /// Whether the alarm is raised.
-    pub(crate) fn check_damage(&self) -> bool {
+    pub(crate) fn has_damage_alarm(&self) -> bool {
         self.scrub.difference.load().is_some()
     }
 }

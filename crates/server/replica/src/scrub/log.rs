@@ -23,6 +23,7 @@ impl Handle {
                     let pause = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
                     sleep(pause).await;
                 }
+                // The log has ended, or the blocking task has failed. Neither shows damage.
                 Ok(Ok(None)) | Err(_) => break,
                 Ok(Err(error)) => {
                     self.shared.log_read_failed(index, &error);

@@ -155,6 +155,7 @@ impl Handle {
         while self.replacements() == before && self.shared.scrub.difference.load().is_some() {
             sleep(CHECK_INTERVAL).await;
         }
+        // A new scrub checks that the replaced state is equal to the others.
         self.scrub(peers).await.map(drop).map_err(|refusal| refusal.message)
     }
 
@@ -209,6 +210,7 @@ async fn find_differences(
                     }));
                 }
                 let rows = scrub.ask(source, Step::Read(start.clone())).await?;
+                // The rows count only if they are those on whose hash the majority has agreed.
                 if (rows.index, &rows.hash) != (block.index, &block.hash) {
                     return Err(format!("node {source} no longer has its view"));
                 }

@@ -79,6 +79,7 @@ impl Handle {
         let has_values = matches!(step, Some(Step::Read(_)));
         let list = !matches!(step, Some(Step::Hash(_)));
         match step {
+            // A request without a step releases the view.
             None => state.pins.send_modify(|pins| drop(pins.remove(&from))),
             Some(Step::Expect(marker)) => {
                 state.pins.send_modify(|pins| {
@@ -213,6 +214,7 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
                 self.report.rows += block.count;
                 if block.next.is_empty() {
                     self.report.equal_node_ids = self.members.iter().map(|id| id.value()).collect();
+                    // An empty verdict means "equal", and clears the alarm.
                     self.send(self.members.clone(), Some(Step::Verdict(String::new()))).await;
                     tracing::info!(rows = self.report.rows, equal = ?self.report.equal_node_ids, "scrub ended");
                     return Ok(());
@@ -261,6 +263,7 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
 
     async fn try_pin(&mut self) -> Result<(Head, View), Refusal> {
         let own_id = self.node.directory().node_id;
+        // The marker is a command without an effect. Each member takes its view when it applies it.
         let (marker, propose) = self.node.marker(MARKER_TIMEOUT)?;
         // This node needs the index even if it is no longer compared.
         self.send(&self.witnesses | &[own_id].into(), Some(Step::Expect(marker.clone()))).await;
@@ -294,6 +297,7 @@ impl<'a, P: ScrubPeers> Scrub<'a, P> {
                 self.witnesses.insert(odd);
             }
         }
+        // The remaining blocks are equal, and this one exists only if enough members are left.
         blocks.into_values().nth(self.members_min - 1)
     }
 

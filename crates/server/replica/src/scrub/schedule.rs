@@ -37,6 +37,7 @@ impl Handle {
             return;
         }
         // Members that were started together must not all begin at once.
+        // The random boot id stretches each wait by up to a half.
         let offset = (self.shared.boot % 1_000) as f64 / 2_000.0;
         loop {
             // A member that lags would be skipped, and needs the disks to catch up.
@@ -48,6 +49,7 @@ impl Handle {
             }
             let state = &self.shared.scrub;
             let now = self.shared.clock.now();
+            // A recent read of this node's state means that another member's scrub may still run.
             let idle = state
                 .read_at
                 .load()

@@ -43,6 +43,7 @@ fn check_restored(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> 
     let store = data.open_state()?;
     let view = View::new(store.snapshot());
     let known = match view.restored_from() {
+        // The digest comes first. The options of the restore may follow after a space.
         Ok(Some(source)) => source.split(' ').next().unwrap_or_default().to_owned(),
         Ok(None) if view.head()?.index.is_zero() && needs_state() => return Ok(store),
         Ok(None) => return Err(used().into()),

@@ -85,6 +85,8 @@ impl<N: Local> Subscription<N> {
             }
             next_notice = notice.number + 1;
             let Some(notice) = selected(&of, notice) else { continue };
+            // A response has its notices last, so it must end before the deleted stream's next
+            // event. An erased stream has no name any more, and could be any.
             if !notice.redacted {
                 let later =
                     &events[events.partition_point(|event| event.position <= notice.position)..];
@@ -95,6 +97,7 @@ impl<N: Local> Subscription<N> {
             }
             notices.push(notice);
         }
+        // The events after `end` are left for the next piece.
         if end < read_position.position.value() {
             let kept = events.partition_point(|event| event.position <= end);
             if let Some(first) = events.get(kept)

@@ -38,6 +38,8 @@ use quorate_types::{Instant, LogIndex, NodeId, lock};
 
 /// The number of entries that an observer gets.
 const TAIL_ENTRIES: usize = 24;
+/// The approximate size of an entry beside its payload, in bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// The longest sleep, well below the time that the replica treats as a pause of the process.
 const SLEEP_MAX: std::time::Duration = std::time::Duration::from_millis(500);
 
@@ -112,7 +114,7 @@ impl Driver {
             events.push(Event::DiskStalled(change));
         }
         let cannot_store = self.shared.storage_problem.load().is_some();
-        if (self.shared.check_damage() || cannot_store) != self.damaged {
+        if (self.shared.has_damage_alarm() || cannot_store) != self.damaged {
             self.damaged = !self.damaged;
             events.push(Event::Damaged(self.damaged));
         }
@@ -451,7 +453,7 @@ fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
     let mut bytes = 0;
     let is_wanted = |entry: &&Entry| {
         let fits = bytes < bytes_max;
-        bytes += entry.payload.len() + 64;
+        bytes += entry.payload.len() + ENTRY_OVERHEAD_BYTES;
         fits && entry.index <= commit
     };
     if let Some(skipped) = replica.purged_entries().position(|entry| entry.index == from) {
@@ -459,6 +461,7 @@ fn committed(replica: &Replica, from: LogIndex, bytes_max: usize) -> Committed {
         return Committed::InMemory(entries.cloned().collect());
     }
     if from <= evicted {
+        // The range is narrowed to one term, against which the reader checks the entries on disk.
         let term = replica.raft().term_at(from);
         let mut span = evicted.since(from);
         while replica.raft().term_at(from.forward(span)) != term {

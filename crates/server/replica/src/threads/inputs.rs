@@ -80,6 +80,7 @@ impl<T> Inputs<T> {
     /// added theirs. Ends with the receiver.
     pub(crate) async fn relay(&self) {
         loop {
+            // The first poll wakes the receiver and parks the relay. The second ends the wait.
             let mut has_waited = false;
             let is_open = poll_fn(|context| {
                 let mut queue = lock(&self.0);

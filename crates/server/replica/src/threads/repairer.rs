@@ -28,6 +28,7 @@ pub(crate) fn execute(worker: &mut Worker, job: WorkerJob, shared: &NodeShared) 
 impl NodeShared {
     /// Wakes the driver, which starts the repair of the damage that a read has met.
     pub(crate) fn notice_damage(&self) {
+        // The limit is 1, because any queued input wakes the driver as well.
         self.driver.offer(crate::threads::shared::DriverInput::Wake, 1);
     }
 

@@ -230,7 +230,8 @@ impl NodeShared {
         *lock(&self.restore_holds) = holds;
     }
 
-    /// A full disk must not stop the node here; the next start tries again.
+    /// Records in the data directory that the state has reached this feature level. A failure is
+    /// only logged, because a full disk must not stop the node; the next start tries again.
     pub(crate) fn record_draft(&self, level: u32) {
         if let Err(error) = quorate_storage::record_draft(self.data.path(), level) {
             tracing::warn!(%error, "could not record the draft of the feature level");

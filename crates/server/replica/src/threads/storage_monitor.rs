@@ -43,6 +43,7 @@ impl StorageMonitor {
         {
             let before = core::mem::replace(&mut self.found, result.err());
             self.probe = probe;
+            // A problem is reported only if two probes in a row find it.
             if self.found.is_none() || before == self.found {
                 report(shared, self.found.clone());
             }
@@ -53,21 +54,26 @@ impl StorageMonitor {
                 report(shared, Some(StorageProblem::Other(text)));
             }
         } else if self.found.is_some() || tick.is_multiple_of(TICKS_PER_PROBE) {
-            let store = Arc::downgrade(&shared.store.load_full());
-            if !core::mem::replace(&mut self.store, store).ptr_eq(&self.store) {
-                self.probe.forget_state();
-            }
-            let is_suspect = self.found.is_some() || shared.storage_problem.load().is_some();
-            let syncs = is_suspect || tick % TICKS_PER_SYNC == TICKS_PER_SYNC - TICKS_PER_PROBE;
-            let mut probe = self.probe.clone();
-            let segment = self.log.newest_segment();
-            let check = move || {
-                let result = probe.check(segment, syncs);
-                (probe, result)
-            };
-            let thread = std::thread::Builder::new().name("probe".to_owned()).spawn(check);
-            self.running = thread.ok().map(|thread| (thread, tick));
+            self.start_probe(tick, shared);
         }
+    }
+
+    fn start_probe(&mut self, tick: u64, shared: &NodeShared) {
+        let store = Arc::downgrade(&shared.store.load_full());
+        if !core::mem::replace(&mut self.store, store).ptr_eq(&self.store) {
+            self.probe.forget_state();
+        }
+        let is_suspect = self.found.is_some() || shared.storage_problem.load().is_some();
+        let syncs = is_suspect || tick % TICKS_PER_SYNC == TICKS_PER_SYNC - TICKS_PER_PROBE;
+        let mut probe = self.probe.clone();
+        let segment = self.log.newest_segment();
+        let check = move || {
+            let result = probe.check(segment, syncs);
+            (probe, result)
+        };
+        let thread = std::thread::Builder::new().name("probe".to_owned()).spawn(check);
+        // If no thread can be started, a later tick tries again.
+        self.running = thread.ok().map(|thread| (thread, tick));
     }
 }
 

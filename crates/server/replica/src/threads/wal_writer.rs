@@ -37,6 +37,7 @@ const RELEASE_IDLE_TIME: Duration = Duration::from_secs(10);
 /// Runs until the driver stops or the disk fails.
 pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<NodeShared>) {
     loop {
+        // Housekeeping runs only while no write waits. The timeout is that of the most urgent task.
         let frees = wal.has_unused_segments();
         let next = if frees {
             jobs.recv_timeout(Duration::ZERO)
@@ -104,19 +105,19 @@ fn write_all(
         batches += 1;
         next = if batches < BATCHES_PER_SYNC_MAX { jobs.try_recv().ok() } else { None };
     }
-    let full = shared.clock.now();
+    let sync_began = shared.clock.now();
     let bytes = wal.unsynced_bytes();
-    shared.sync_began_ns.store(full.as_nanos(), Relaxed);
+    shared.sync_began_ns.store(sync_began.as_nanos(), Relaxed);
     shared.faults.delay_sync();
     wal.sync()?;
     let Written { hard, log, entries, reset, .. } = written;
     if reset {
         reached(Step::LogSynced);
     }
-    let fsync = shared.clock.now().since(full);
+    let fsync = shared.clock.now().since(sync_began);
     shared.last_sync_ns.store(fsync.as_nanos() as u64, Relaxed);
     shared.sync_began_ns.store(0, Relaxed);
-    let append = full.since(handed);
+    let append = sync_began.since(handed);
     let batch = WalBatch { handed, handed_last, append, fsync, entries, bytes };
     shared.metrics.observe_wal_batch(batch);
     shared.driver.send(DriverInput::Synced { hard, log, batches });

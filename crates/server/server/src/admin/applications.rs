@@ -35,7 +35,7 @@ pub(super) fn add_names(node: &Handle, view: &View, named: &Named) -> Result<(),
     }
     for namespace in namespaces(node, view)? {
         named.add_rejects_events(&namespace.name, namespace.rejects_events);
-        for (resource, used, quota) in resources(&namespace) {
+        for Resource { name: resource, used, quota } in resources(&namespace) {
             named.add_quota(&namespace.name, resource, used, quota);
         }
     }
@@ -70,7 +70,7 @@ impl TotalsMeter {
         totals.quota_ratios = ["bytes", "keys", "sessions"].map(|name| (name, 0.0)).into();
         for namespace in namespaces(node, view)? {
             totals.rejecting_namespaces += u64::from(namespace.rejects_events);
-            for (resource, used, quota) in resources(&namespace) {
+            for Resource { name: resource, used, quota } in resources(&namespace) {
                 if let (Some(used), 1..) = (used, quota) {
                     let highest = totals.quota_ratios.entry(resource).or_default();
                     *highest = highest.max(used as f64 / quota as f64);
@@ -104,7 +104,7 @@ impl TotalsMeter {
     }
 }
 
-/// A cluster has no more groups than fit into a page.
+/// All consumer groups. One page is enough, because a cluster cannot have more.
 fn groups(view: &View) -> Result<Vec<(String, GroupCounts)>, StoreError> {
     let groups = view.groups(&ListRequest::default())?.groups.into_iter().map(|group| {
         let counts =
@@ -130,26 +130,42 @@ fn kafka_groups(view: &View) -> Result<(Vec<KafkaGroup>, bool), StoreError> {
     Ok((groups, is_truncated))
 }
 
-/// A cluster has no more namespaces than fit into a page.
+/// All namespaces. One page is enough, because a cluster cannot have more.
 fn namespaces(node: &Handle, view: &View) -> Result<Vec<Namespace>, StoreError> {
     let mut namespaces = view.namespaces(&ListNamespacesRequest::default())?.namespaces;
     node.mark_full(&mut namespaces);
     Ok(namespaces)
 }
 
-/// Each resource with its usage, if that is reported, and its quota; 0 is none.
-fn resources(namespace: &Namespace) -> [(&'static str, Option<u64>, u64); 6] {
+struct Resource {
+    name: &'static str,
+    /// `None` if the usage is not reported.
+    used: Option<u64>,
+    /// 0 means no limit, as in the API.
+    quota: u64,
+}
+
+/// The resources of a namespace that can have a quota.
+fn resources(namespace: &Namespace) -> [Resource; 6] {
     let usage = namespace.usage.unwrap_or_default();
     let quotas = namespace.quotas.unwrap_or_default();
     let other_bytes = usage.bytes.saturating_sub(usage.event_bytes);
     let other_quota = quotas.non_event_bytes();
     [
-        ("bytes", Some(usage.bytes), quotas.bytes()),
-        ("keys", Some(usage.keys), quotas.keys()),
-        ("sessions", Some(usage.sessions), quotas.sessions()),
-        ("non_event_bytes", (other_quota > 0).then_some(other_bytes), other_quota),
-        ("writes_per_second", None, quotas.writes_per_second()),
-        ("non_event_writes_per_second", None, quotas.non_event_writes_per_second()),
+        Resource { name: "bytes", used: Some(usage.bytes), quota: quotas.bytes() },
+        Resource { name: "keys", used: Some(usage.keys), quota: quotas.keys() },
+        Resource { name: "sessions", used: Some(usage.sessions), quota: quotas.sessions() },
+        Resource {
+            name: "non_event_bytes",
+            used: (other_quota > 0).then_some(other_bytes),
+            quota: other_quota,
+        },
+        Resource { name: "writes_per_second", used: None, quota: quotas.writes_per_second() },
+        Resource {
+            name: "non_event_writes_per_second",
+            used: None,
+            quota: quotas.non_event_writes_per_second(),
+        },
     ]
 }
 

@@ -28,7 +28,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the warning about a missing first administrator is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The levels of a data directory.
+/// How many levels of the data directory are checked for permissions.
 const DATA_DEPTH: usize = 2;
 
 /// Warns if other users have any permission on the data directory or its files.
@@ -100,7 +100,7 @@ async fn initialize(node: &Handle, secret: Secret) {
     }
 }
 
-/// The state of a node that has just started may be old.
+/// Waits until the state is current. That of a node that has just started may be old.
 async fn catch_up(node: &Handle) {
     while node.read_barrier(Some(Instant::now() + ATTEMPT_TIMEOUT)).await.is_err() {
         sleep(RETRY_INTERVAL).await;

@@ -40,7 +40,7 @@ use quorate_types::{Duration, Rng};
 const USER: &str = "dns";
 /// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
 const CONCURRENT_QUERIES_MAX: usize = 4;
-/// For each of those, the most queries that wait for a repair.
+/// The most queries that wait for a repair, in each task that serves UDP.
 const WAITING_QUERIES_MAX: usize = 64;
 /// How long a query waits for a repair. Resolvers give up after 5 seconds.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(4);
@@ -253,6 +253,8 @@ impl Dns {
                     return None;
                 }
                 let found = Listings::find_ignoring_case(&view, prefix, name, open);
+                // Any error becomes SERVFAIL. Damage is also reported, so that the caller can wait
+                // for its repair.
                 found.map_err(|refusal| damage.set(Some(refusal).filter(awaits_repair))).ok()
             };
             let mut rng = Rng::new(quorate_runtime::seed());

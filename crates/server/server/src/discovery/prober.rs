@@ -123,8 +123,9 @@ impl Shares {
         }
         // A copy, because a slice would keep the whole row in memory.
         let key = Bytes::copy_from_slice(&kv.key);
-        let before =
-            (self.nodes.remove(&key), self.subjects.remove(&key), self.candidates.remove(&key));
+        let old_node = self.nodes.remove(&key);
+        let old_subject = self.subjects.remove(&key);
+        let old_candidate = self.candidates.remove(&key);
         if *kind == ChangeKind::Put {
             let instance = decode_instance(kv.value.clone())?;
             self.candidates
@@ -141,8 +142,9 @@ impl Shares {
                 self.subjects.insert(key.clone(), subject);
             }
         }
-        self.changed |= (before.0.as_ref(), before.1.as_ref(), before.2.as_ref())
-            != (self.nodes.get(&key), self.subjects.get(&key), self.candidates.get(&key));
+        self.changed |= old_node.as_ref() != self.nodes.get(&key)
+            || old_subject.as_ref() != self.subjects.get(&key)
+            || old_candidate.as_ref() != self.candidates.get(&key);
         Ok(())
     }
 

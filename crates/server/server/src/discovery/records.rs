@@ -191,16 +191,16 @@ fn look_up(
     let (service, zone) = match *labels {
         // These names have names below them too. They exist for any namespace, so they reveal none.
         [] | ["service"] | ["_tcp", "service"] => return Ok(Vec::new()),
-        [service, "_tcp", "service"] if service.starts_with('_') => (&service[1..], ""),
-        [service, "service"] => (service, ""),
-        [zone, service, "service"] => (service, zone),
+        [service, "_tcp", "service"] if service.starts_with('_') => (&service[1..], None),
+        [service, "service"] => (service, None),
+        [zone, service, "service"] => (service, Some(zone)),
         _ => return Err(ResponseCode::NXDomain),
     };
     let listing = services(&prefix, service).ok_or(ResponseCode::ServFail)?;
     let mut instances = listing
         .instances
         .iter()
-        .filter(|instance| zone.is_empty() || instance.zone.eq_ignore_ascii_case(zone));
+        .filter(|instance| zone.is_none_or(|zone| instance.zone.eq_ignore_ascii_case(zone)));
     let usable = instances
         .clone()
         .filter(|instance| matches!(instance.health(), Health::Passing | Health::Warning));
@@ -274,7 +274,8 @@ fn ip_of(name: &Name, domain: &Name) -> Option<IpAddr> {
     (name_of(ip, domain)? == *name).then_some(ip)
 }
 
-/// Only its last field matters, the TTL of negative responses (RFC 2308): there are no secondaries.
+/// The domain's SOA record. There are no secondaries, so serial, refresh, retry and expiry are
+/// arbitrary. Only the last field matters: the TTL of negative responses (RFC 2308).
 fn soa(domain: &Name) -> RData {
     let below = |labels: &[&'static str]| {
         let labels = labels.iter().map(|label| label.as_bytes()).chain(domain.iter());

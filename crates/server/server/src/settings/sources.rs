@@ -71,6 +71,7 @@ pub(crate) fn table(settings: &impl Serialize) -> Result<Map<String, Value>, Con
     let mut table: Map<String, Value> = serde_json::to_value(settings)
         .and_then(serde_json::from_value)
         .map_err(|error| ConfigError::Syntax(error.to_string()))?;
+    // A file cannot set this hidden flag.
     table.remove("stop_on_stdin_close");
     for value in table.values_mut() {
         if let Ok(duration) = Duration::deserialize(&*value) {

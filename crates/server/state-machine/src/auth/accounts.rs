@@ -139,6 +139,8 @@ impl Command for ChangeAccount {
         if !is_early {
             return changed(buffer, Done {});
         }
+        // The native change has raised the version, but it must stay 0 until there is an
+        // administrator.
         buffer.head.auth.version = 0;
         let users = buffer.counters.users as usize;
         check_count("the list of users before `auth enable`", users, EARLY_USERS_MAX)?;

@@ -95,7 +95,9 @@ pub(super) fn check_unbound(buffer: &WriteBuffer<'_>, role: &str) -> Result<(), 
 
 fn check_match(issuer: &str, kind: Match, name: &str) -> Result<(), Refusal> {
     check_issuer(issuer)?;
-    check_text("name", name, usize::from(kind != Match::SubjectPrefix), NAME_BYTES_MAX)?;
+    // The empty prefix matches all subjects.
+    let bytes_min = usize::from(kind != Match::SubjectPrefix);
+    check_text("name", name, bytes_min, NAME_BYTES_MAX)?;
     match kind {
         Match::Unspecified => Err(invalid("`match` must be a subject, a prefix or a group")),
         Match::SubjectPrefix if !is_whole_prefix(name) => Err(invalid(format!(

@@ -86,7 +86,8 @@ fn count(
         {
             for stored in reader.scan(&start, end.as_deref()) {
                 let (key, value) = stored?;
-                // The position never stays at such a row, whose key may have a part of an event.
+                // Skips a whole index of a group. `counted_to` must never store such a key, because
+                // it may contain a part of an event.
                 if counted.skips(&key) {
                     next = KeyRange::prefix(&key[..=ID_KEY_BYTES]).end;
                     break;
@@ -96,6 +97,7 @@ fn count(
                     return Ok(());
                 }
                 rows_max = rows_max.saturating_sub(1 + value.len() / BYTES_PER_ROW);
+                // Skips all rows of an id that counts for another namespace.
                 if counted.is_by_id
                     && payer(reader, counted.table, &key)?.is_none_or(|payer| payer != name)
                 {

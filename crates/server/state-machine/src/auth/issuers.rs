@@ -310,6 +310,7 @@ impl Command for DeleteIssuerRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        // Refuses an unknown issuer.
         find(buffer, &self.name)?;
         bindings::delete_of_issuer(buffer, &self.name)?;
         buffer.delete(issuer_key(&self.name));
@@ -327,6 +328,7 @@ impl Command for ReportIssuerKeys {
     }
 
     fn audit(&self, buffer: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
+        // `apply` sets the version to this entry only if the keys have changed.
         let has_changed = buffer.head.auth.version == buffer.entry_number();
         Vec::from_iter(
             has_changed.then(|| Record::new("SetIssuerKeys", &self.name, keys_detail(&self.keys))),

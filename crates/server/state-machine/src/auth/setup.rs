@@ -178,6 +178,7 @@ impl Command for InitRequest {
         let ttl = read_ttl(self.ttl.as_ref()).expect(CHECKED);
         prepare_administration(buffer)?;
         let token = admit_administrator(buffer, ADMIN, self.secret.as_ref(), ttl, "init")?;
+        // An unspecified mode is `Off`.
         buffer.head.auth.mode = self.mode().max(Mode::Off);
         changed(buffer, InitResponse { token })
     }
@@ -197,6 +198,7 @@ impl Command for RecoverAdmin {
         if buffer.head.auth.version != buffer.entry_number() {
             return Vec::new();
         }
+        // A failed read is not lost: it fails the whole entry (`machine/watched.rs`).
         let user = user_of(buffer, self.secret.as_ref().expect(CHECKED)).ok().flatten();
         vec![Record::new("RecoverAdmin", user.as_ref().map_or(ADMIN, |user| &user.name), "")]
     }

@@ -131,6 +131,7 @@ impl ArchiveRecord {
         let oldest = if *first_index > 0 { *first_index } else { self.base_begun };
         let has_data = match (end, erasure.end_index) {
             (None, _) => true,
+            // Without the index of its end, only the times can be compared.
             (Some(end), 0) => first_time.is_some_and(|time| LogTime::from_timestamp(time) < end),
             (Some(_), end_index) => (1..end_index).contains(&oldest),
         };

@@ -184,6 +184,8 @@ impl Roster {
         })
     }
 
+    /// Admits a node: as the member that already has its disk, else as the reserved member with its
+    /// id or address, else as a new one. A `node_id` of 0 leaves the choice to the cluster.
     fn join(&mut self, request: &JoinRequest) -> Result<u64, Refusal> {
         let disk = Incarnation::parse(&request.incarnation);
         let repeated =

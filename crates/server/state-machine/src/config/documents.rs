@@ -235,6 +235,7 @@ struct Draft {
 
 impl Draft {
     fn publish(self, buffer: &mut WriteBuffer<'_>) -> Result<PublishResponse, Error> {
+        // A missing document counts as an empty one of version 0.
         let current = catch_refusal(find(buffer, &self.document.name, 0))?.unwrap_or_default();
         self.admit(&current)?;
         let mut next = self.document;
@@ -405,6 +406,7 @@ fn oldest(reader: &dyn Reader, name: &str, newest: u64) -> Result<u64, StoreErro
     Ok(newest.saturating_sub(VERSIONS_MAX).max(deleted_at(reader, name.as_bytes())?) + 1)
 }
 
+/// One version of a document; 0 is the newest.
 fn find(reader: &dyn Reader, name: &str, version: u64) -> Result<Document, Error> {
     let newest = newest(reader, name)?;
     if newest == 0 {

@@ -46,7 +46,7 @@ impl Command for SetInstanceStateRequest {
 
     fn audit(&self, _: &WriteBuffer<'_>, _: &Answer) -> Vec<Record> {
         // A process or a node that drains its own instance is not audited.
-        if self.registration_id != 0 || self.service == NODE_SERVICE {
+        if names_registration(self) || self.service == NODE_SERVICE {
             return Vec::new();
         }
         let state = self.state().as_str_name().trim_start_matches("INSTANCE_STATE_");
@@ -63,24 +63,28 @@ impl Command for SetInstanceStateRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let service = &self.service;
         let id = &self.instance_id;
-        let is_operator = self.operator || self.registration_id == 0;
-        let was_held = maintenance::holds(buffer, service, id)?;
-        plant!(OwnStateEndsMaintenance if !is_operator => let was_held = false);
+        let is_operator = self.operator || !names_registration(self);
+        let was_in_maintenance = maintenance::holds(buffer, service, id)?;
+        plant!(OwnStateEndsMaintenance if !is_operator => let was_in_maintenance = false);
+        // Only an operator begins or ends the maintenance of an id. While it lasts, it overrides
+        // the state that the instance requests for itself.
         let in_maintenance = match self.state() {
             InstanceState::Maintenance if is_operator => true,
             InstanceState::Serving if is_operator => false,
-            _ => was_held,
+            _ => was_in_maintenance,
         };
-        if was_held && !in_maintenance {
+        if was_in_maintenance && !in_maintenance {
             maintenance::end(buffer, service, id)?;
         }
         let mut instance = match find(buffer, service, id, self.registration_id) {
-            Err(Error::Refused(_)) if was_held && self.registration_id == 0 => {
-                return done(SetInstanceStateResponse { revision: 0, in_maintenance });
+            // A maintenance outlasts its instance, so an operator must be able to end it without
+            // one. The response then has no revision.
+            Err(Error::Refused(_)) if was_in_maintenance && !names_registration(self) => {
+                return done(SetInstanceStateResponse { in_maintenance, ..Default::default() });
             }
             found => found?,
         };
-        if in_maintenance && !was_held {
+        if in_maintenance && !was_in_maintenance {
             maintenance::begin(buffer, &instance)?;
         }
         let state =
@@ -92,6 +96,12 @@ impl Command for SetInstanceStateRequest {
         }
         done(SetInstanceStateResponse { revision: instance.revision, in_maintenance })
     }
+}
+
+/// Whether a request is for one registration, as those of an instance itself are. Otherwise it is
+/// an operator's, for whichever instance has the id.
+const fn names_registration(request: &SetInstanceStateRequest) -> bool {
+    request.registration_id != 0
 }
 
 /// Sets the health of an instance that checks itself. Setting the current health changes nothing.
@@ -183,7 +193,9 @@ impl Command for ReportProbe {
         } else if instance.removal_time.is_some_and(|at| LogTime::from_timestamp(at) <= buffer.now)
         {
             remove(buffer, &instance)?;
-            lost::record_loss(buffer, &row_key(&instance.service, &instance.instance_id), true)?;
+            let key = row_key(&instance.service, &instance.instance_id);
+            let was_critical = true;
+            lost::record_loss(buffer, &key, was_critical)?;
         }
         done(Done {})
     }

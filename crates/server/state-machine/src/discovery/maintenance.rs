@@ -25,6 +25,7 @@ fn key(service: &str, id: &str) -> Key {
     Key::of(Table::Maintenance).raw(service.as_bytes()).u8(0).raw(id.as_bytes())
 }
 
+/// Whether an operator has put this id into maintenance.
 pub(super) fn holds(buffer: &WriteBuffer<'_>, service: &str, id: &str) -> Result<bool, StoreError> {
     Ok(buffer.get(&key(service, id))?.is_some())
 }

@@ -71,6 +71,7 @@ impl View {
         };
         let mut rows = rows_from(from.to_vec());
         let mut found = Vec::new();
+        // The outage of the current service, while all its instances so far are unusable.
         let mut open = None::<ServiceOutage>;
         let mut examined = 0;
         while let Some(row) = rows.next().transpose()? {
@@ -85,11 +86,14 @@ impl View {
                 || instance.service == NODE_SERVICE
             {
                 open = None;
+                // A zero byte follows the service in each key, so this skips to the next service.
                 rows = rows_from([instance.service.as_bytes(), b"\x01"].concat());
                 continue;
             }
             let mut since = self.maintenance_start(&instance)?;
             if let Some(outage) = &open {
+                // The outage began with the last maintenance. Its start is unknown if an instance
+                // is unusable for another reason.
                 since = since.zip(outage.since).map(|(own, others)| own.max(others));
             }
             let Instance { service, instance_id, health_detail, .. } = instance;

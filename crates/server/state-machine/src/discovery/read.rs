@@ -73,7 +73,8 @@ impl View {
         let mut last = String::new();
         let mut bytes = 0;
         for row in keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &range) {
-            let is_full = (1..=page.instances.len()).contains(&(request.page_size as usize));
+            let is_full =
+                request.page_size > 0 && page.instances.len() >= request.page_size as usize;
             if is_full || bytes >= PAGE_BYTES_MAX {
                 page.next_page_token = last;
                 break;
@@ -109,6 +110,8 @@ impl View {
     pub fn spellings(&self, prefix: &str, name: &str) -> Result<Vec<String>, StoreError> {
         let wanted = row_key(&format!("{prefix}{name}"), "");
         let mut found = Vec::new();
+        // A depth-first search: each prefix that some key has is extended by the next byte, in both
+        // cases. `wanted` ends with the zero byte that follows the name of a service.
         let mut open = vec![prefix.as_bytes().to_vec()];
         for _ in 0..SPELLING_STEPS_MAX {
             let Some(start) = open.pop() else { break };

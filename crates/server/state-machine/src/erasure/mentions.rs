@@ -25,9 +25,9 @@ pub(super) fn contains(row: &[u8], name: &str) -> bool {
     row.windows(name.len()).any(|part| part == name.as_bytes())
 }
 
-/// The data of an audit event with the hash for the name, and with `prefixes` for such a prefix too;
-/// `None` if nothing changes. The text is edited, so that its fields keep their order. A quote within a
-/// value is escaped, so no value can imitate what is searched for.
+/// Replaces a stream's name by its hash in the data of an audit event; `None` if nothing changes.
+/// With `prefixes`, a prefix that equals the name is replaced too. The text is edited, so that its
+/// fields keep their order. A quote within a value is escaped, so no value can imitate a field.
 pub(super) fn audit_without(
     action: &str,
     data: &[u8],
@@ -40,6 +40,8 @@ pub(super) fn audit_without(
         Mention::AuditObject(own) if own == action => Some([name, hash].map(object)),
         Mention::AuditPrefix(own) if own == action && prefixes => Some([name, hash].map(object)),
         Mention::AuditGrants(own) if own == action => Some([name, hash].map(|text| {
+            // A grant is a part of a longer JSON string, so it is escaped and loses the outer
+            // quotes.
             let quoted = Value::from(format!(" stream {text:?}")).to_string();
             quoted[1..quoted.len() - 1].to_owned()
         })),

@@ -82,6 +82,7 @@ fn run_stage(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool,
         // A query that was dropped before the list is not in it, so its rows must be gone. The count of
         // a new namespace may store the key of one.
         Stage::Objects => {
+            // The objects are listed once. `next_number` then records the entry that listed them.
             if row.next_number == 0 {
                 list_objects(buffer, row)?;
                 row.next_number = buffer.entry_number();
@@ -151,7 +152,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
     let hash = &row.summary.stream_hash;
     // A prefix such as `shop/` or `order-` names a kind of streams, even if a stream has that name.
     let may_be_prefix = name.ends_with(char::is_alphanumeric);
-    let is_left = Cell::new(false);
+    let has_left_name = Cell::new(false);
     let is_edited = Cell::new(false);
     let namespace = row.namespace.as_str();
     plant!(ForeignAuditEventEdited => let namespace = "");
@@ -162,7 +163,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
         if data.is_some() && !namespace.is_empty() {
             // A tenant changes only its own events, and no prefix: that applies to other streams too.
             let allowed = if is_of_namespace(stored, namespace) { without(false) } else { None };
-            is_left.set(is_left.get() || allowed != data);
+            has_left_name.set(has_left_name.get() || allowed != data);
             data = allowed;
         }
         data.map_or(Edit::Keep, |data| {
@@ -190,7 +191,7 @@ fn mask_audit(buffer: &mut WriteBuffer<'_>, row: &mut ErasureRow) -> Result<bool
         }
     }
     row.is_unaudited &= !is_edited.get();
-    if is_left.get() {
+    if has_left_name.get() {
         row.list_records();
     }
     if audit != before {

@@ -45,6 +45,8 @@ pub(super) fn admit(
 ) -> Result<u64, Error> {
     let mut all = Erasures::load(buffer)?;
     let id = repeated.map_or(all.last_id + 1, |last| last.summary.erasure_id);
+    // The repetition of a running erasure is already counted, and only moves to the end of the
+    // list.
     if all.running.contains(&id) {
         all.running.retain(|running| *running != id);
     } else {
@@ -56,6 +58,7 @@ pub(super) fn admit(
     if !namespace.is_empty() {
         let mut removals = Queue::load(buffer, Shared::Removals, namespace)?;
         removals.push(buffer, &id, 0);
+        // `end_removal` schedules this removal after those ahead of it.
         if removals.count() > 1 {
             return Ok(id);
         }

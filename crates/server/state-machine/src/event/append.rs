@@ -245,6 +245,7 @@ pub(crate) fn append_own(
         row.exempt_count += 1;
         row.exempt_bytes += bytes;
     }
+    // Counting as one of many streams leaves this event the smallest share of a command's sweep.
     retention::appended(buffer, name, &mut row, 1, STREAMS_MAX)?;
     Ok(bytes)
 }
@@ -313,6 +314,7 @@ fn respond<'a>(
         })
         .collect();
     let AppendedStream { stream, first_version, last_version } = streams[0].clone();
+    // The other fields describe the first stream, so the list is only for several.
     if streams.len() == 1 {
         streams.clear();
     }

@@ -155,6 +155,8 @@ impl FilterLists {
         lists: &mut PostingLists<'_>,
         mut from: u64,
     ) -> Result<IndexMatch, StoreError> {
+        // Each list in turn moves the candidate ahead, until all agree. One list agrees with
+        // itself.
         let single = self.tags.len() + usize::from(!self.types.is_empty()) == 1;
         loop {
             let mut to = from;

@@ -96,6 +96,7 @@ fn retire(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<(), StoreError> {
     let (notice, erased) = load(buffer, number, 1)?.pop().ok_or_else(|| miscounted("notices"))?;
     let of_any = Shared::DroppedNotice.key("");
     let position = notice.position;
+    // The first retirement creates this row, without which readers ignore the shares of namespaces.
     if buffer.get(&of_any)?.is_none() {
         buffer.save(&of_any, &Dropped { number: number - 1, position });
     }
@@ -110,6 +111,7 @@ fn retire(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<(), StoreError> {
             let share = buffer.config.shares.notices;
             return drop_oldest(buffer, name, share);
         }
+        // The namespace does not exist, so the loss is recorded for the readers of all.
         Some(_) => buffer.save(of_any, &Dropped { number, position }),
         None => {}
     }

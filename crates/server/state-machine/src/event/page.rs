@@ -236,7 +236,8 @@ impl PageBuilder<'_> {
             self.page.through = place;
             self.page.position = Position::new(event.position);
             if self.trims.as_mut().map(|trims| trims.hide(&event)).transpose()? != Some(true) {
-                // The size of a page does not count what its filters have skipped.
+                // An event would keep its whole block in memory, although the page's size does not
+                // count what the filters have skipped.
                 let is_sparse = !self.of.filters.is_empty();
                 self.page.events.push(if is_sparse { event.detached() } else { event });
             }

@@ -30,7 +30,9 @@ fn kinds(name: &str) -> impl Iterator<Item = &str> {
     let mut has_dash = false;
     let ends = name.match_indices(['/', '-']).filter(move |(_, separator)| {
         let is_dash = *separator == "-";
-        !(core::mem::replace(&mut has_dash, is_dash) && is_dash)
+        let is_further_dash = is_dash && has_dash;
+        has_dash = is_dash;
+        !is_further_dash
     });
     ends.map(|(at, _)| &name[..=at]).take(KINDS_MAX)
 }
@@ -66,6 +68,11 @@ pub(crate) fn note(
         buffer.save(key, &row);
     }
     Ok(())
+}
+
+/// Records that a stream has lost events without being deleted.
+pub(super) fn record_removal(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<(), StoreError> {
+    note(buffer, stream, 0)
 }
 
 /// Records that a stream was deleted, also in its row.

@@ -381,6 +381,7 @@ fn trim_point_by_size(
     if limits.max_bytes > 0 && excess > row.bytes_trimmed && to < row.version {
         let too_few = |span: &Span, version| Ok(span.bytes_through(buffer, version)? < excess);
         let enough = last_version_where(buffer, row, to, &too_few)? + 1;
+        // The limit of count may already remove enough bytes.
         let done = to > row.trimmed && !too_few(&span_at(buffer, row, to)?, to)?;
         // The newest event stays, however large it is.
         to = if done { to } else { enough.min(row.version - 1).max(to) };
@@ -417,7 +418,7 @@ fn trim_to(
         row.bytes_trimmed = row.bytes_trimmed.max(span.bytes_through(buffer, version)?);
         row.trimmed = version;
         row.trimmed_position = position.value();
-        removals::note(buffer, name, 0)?;
+        removals::record_removal(buffer, name)?;
     }
     Ok(())
 }
@@ -439,9 +440,10 @@ fn arm_age_timer(
 ) -> Result<(), StoreError> {
     if compact::measures(row, limits) && compact::is_too_large(row, limits) {
         let due = buffer.now.after(10 * SWEEP_INTERVAL);
+        // After a restore, an overdue timer may have been set aside, and would not fire.
         let may_be_aside =
             buffer.counters.holds.has_timers && row.age_due_ms <= buffer.now.as_millis();
-        if may_be_aside || !(1..=due.as_millis()).contains(&row.age_due_ms) {
+        if may_be_aside || row.age_due_ms == 0 || row.age_due_ms > due.as_millis() {
             clear_age_timer(buffer, name, row);
             row.age_due_ms = due.as_millis();
             buffer.set_timer(due, TimerKind::EventAge, name.as_bytes());

@@ -141,6 +141,8 @@ pub(crate) fn last_version_where(
 ) -> Result<u64, StoreError> {
     let mut low = low;
     let mut high = stream.version;
+    // A galloping search: the step doubles until a probe fails. Then it is 0, and a bisection
+    // follows.
     let mut step = 1;
     let mut known: Option<Span> = None;
     while low < high {
@@ -223,6 +225,8 @@ pub(super) fn find_id(
     {
         return Ok(Some(version));
     }
+    // A derived id has no row, but contains its position. The id of the event there is derived
+    // again and compared.
     let Some(position) =
         position_in(id).filter(|position| stream.derived_ids && *position <= stream.last_position)
     else {

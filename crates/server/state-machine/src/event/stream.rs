@@ -316,6 +316,7 @@ pub(crate) fn check_not_beside_topic(
     let (name, digits) = split_partition(stream);
     let key = Key::of(Table::KafkaTopic).raw(name.as_bytes());
     let Some(topic) = buffer.load::<Topic>(&key)? else { return Ok(()) };
+    // Partition 0 of a grown topic is the stream with the plain name, so its numbers start at 1.
     let first = usize::from(topic.grown);
     let last = topic.bases.len().saturating_sub(1);
     let is_partition = digits.map_or(topic.grown, |digits| {

@@ -40,6 +40,7 @@ pub(super) fn append(
     while let Some(first) = events.first() {
         let is_derived = first.id.is_empty();
         if is_derived && salt.is_none() {
+            // Derived ids use the highest 24 bits of the cluster's salt.
             salt = Some((cluster::salt(buffer)? >> 40) as u32);
         }
         let head = BlockHead {
@@ -55,6 +56,7 @@ pub(super) fn append(
         let mut bytes = 0;
         for event in events.iter().take(BLOCK_EVENTS_MAX) {
             let kind = Some(kind(event, default_type)).filter(|kind| *kind != head.kind);
+            // An estimate of the record's size. An id that the client chose adds its 16 bytes.
             let size =
                 if is_derived { 6 } else { 22 } + kind.map_or(0, str::len) + body_bytes(event);
             if count > 0 && (event.id.is_empty() != is_derived || bytes + size > BLOCK_BYTES_MAX) {

@@ -137,6 +137,7 @@ impl GroupRow {
         work_max: u64,
     ) -> Result<(u64, u64), StoreError> {
         let Settings { stream, filters, .. } = &self.settings;
+        // Without filters and gaps each version is a selected event, so none has to be read.
         if filters.is_empty()
             && !stream.is_empty()
             && let row @ StreamRow { version, swept, .. } = load_stream(reader, stream)?
@@ -157,6 +158,7 @@ impl GroupRow {
         }
         self.backlog += found.len() as u64;
         self.counted = through;
+        // If the backlog is empty, this moves `through` past all that was counted.
         self.pass(self.through);
         Ok((last, work))
     }
@@ -211,6 +213,11 @@ impl GroupRow {
     }
 }
 
+/// Makes a round of counting follow soon, even if no event is appended.
+pub(super) const fn request_round(buffer: &mut WriteBuffer<'_>) {
+    buffer.counters.counted_position = 0;
+}
+
 /// Runs after each entry: sets the timer for a round if there are events to count.
 pub(crate) fn continue_counting(buffer: &mut WriteBuffer<'_>) {
     let counters = &mut buffer.counters;
@@ -259,7 +266,7 @@ pub(crate) fn count(
         buffer.save(group_key(&row.settings.name), &row);
     }
     if !is_complete {
-        buffer.counters.counted_position = 0;
+        request_round(buffer);
     }
     match next {
         Some(name) => buffer.set_timer(

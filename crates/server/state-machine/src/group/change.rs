@@ -21,6 +21,7 @@ use quorate_proto::{
 use quorate_types::plant;
 
 use super::{
+    backlog::request_round,
     rows::{Group, GroupRow, group_key, not_found},
     settings::{NAME_BYTES_MAX, discard_rows, read_timeout, start},
 };
@@ -119,6 +120,7 @@ impl Command for SeekRequest {
             return Err(not_found(&self.group).into());
         };
         let through = start(buffer, &old.settings, self.from, self.from_end, self.from_time)? - 1;
+        // A group that is at the target and has no rows needs no change.
         let held = [old.open_count, old.parked_count, old.swept_count, old.consumer_count];
         if old.through == through && held == [0; 4] {
             return respond(buffer, old, 0);
@@ -141,7 +143,7 @@ impl Command for SeekRequest {
         plant!(SeekKeepsBacklog => let row = GroupRow { backlog: old.backlog, ..row });
         row.record_payer(buffer);
         buffer.save(group_key(&self.group), &row);
-        buffer.counters.counted_position = 0;
+        request_round(buffer);
         respond(buffer, row, dropped_parked_count)
     }
 }

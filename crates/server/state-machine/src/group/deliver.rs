@@ -127,7 +127,8 @@ impl Group {
                 continue;
             };
             bytes += event.size() + entry.reason.len();
-            // A consumer may also ask for a whole batch again because of one event.
+            // An event is delivered alone after a timeout and at its last attempt, so that it is
+            // not parked for the fault of another event in its batch.
             let is_last = entry.attempt > 0 && entry.attempt >= self.row.settings.max_attempts - 1;
             let is_alone = entry.timed_out || is_last;
             plant!(TimedOutBatchRepeated => let is_alone = false);
@@ -158,7 +159,7 @@ impl Group {
         let mut scanned = scan.over(buffer, &self.row.settings, buffer.head.position)?;
         assert!(scanned.found.len() as u64 <= count, "a group takes in only what it has space for");
         let mut lookup = Lookup::default();
-        for (count, (place, position)) in (0..).zip(scanned.found) {
+        for (visited, (place, position)) in (0..).zip(scanned.found) {
             let event = lookup.stored(buffer, position.value())?.expect("the walk has found it");
             let hidden = Trims::of(buffer)?.map(|mut trims| trims.hide(&event)).transpose()?;
             if hidden == Some(true) {
@@ -174,7 +175,7 @@ impl Group {
                 credit = credit.saturating_sub(entry_bytes(key.as_deref()));
                 self.admit(buffer, position.value(), None, key)?;
             }
-            if credit == 0 || count + row_work(lookup.read_bytes) >= work_max {
+            if credit == 0 || visited + row_work(lookup.read_bytes) >= work_max {
                 scanned.through = place;
                 break;
             }

@@ -72,6 +72,7 @@ pub(crate) fn drop_swept(
                 buffer.scan(&start, end.as_deref()).take(SCANNED_MAX).collect::<Result<_, _>>()?;
         }
         if entries.is_empty() {
+            // This group is done. A further zero byte gives the first key after its row.
             *next_key = [&next_key[..], &[0]].concat().into();
             continue;
         }

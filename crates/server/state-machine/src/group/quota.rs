@@ -36,7 +36,7 @@ pub(crate) fn group_bytes(row: &[u8]) -> Result<u64, StoreError> {
     Ok(GROUP_BYTES + decode::<GroupRow>(row)?.settings.encoded_len() as u64)
 }
 
-/// The byte of a key's [`List`].
+/// The byte of a key's [`List`]. It follows the table's byte and the 8 bytes of the group's id.
 fn list_of(key: &[u8]) -> Option<u8> {
     key.get(9).copied()
 }

@@ -47,6 +47,7 @@ pub(super) fn names(
     if buffer.counters.groups == 0 {
         return Ok(Vec::new());
     }
+    // The groups that read all streams are listed under the empty name.
     let rows = buffer.scan_prefix(inputs_key("")).chain(buffer.scan_prefix(inputs_key(stream)));
     let name = |key: Bytes| {
         let mut fields = Fields::of_key(&key);
@@ -109,6 +110,7 @@ impl Group {
         let place = if self.row.settings.stream.is_empty() { position } else { version };
         if place > self.row.through {
             self.pass_removed(buffer, stream, version, place)?;
+            // If the backlog is empty now, this moves `through` past all that was counted.
             self.row.pass(self.row.through);
             return Ok(true);
         }

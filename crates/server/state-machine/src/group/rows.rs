@@ -437,6 +437,7 @@ impl Group {
     pub(super) fn save(mut self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         let range = self.row.list(List::Due).prefix();
         let first = buffer.scan(&range.start, range.end.as_deref()).next().transpose()?;
+        // The key ends with the due time and then the position, 8 bytes each.
         let mut due = first.map(|(key, _)| last_number(&key[..key.len() - 8])).transpose()?;
         if self.row.active_until_ms > buffer.now.as_millis() {
             due = due.into_iter().chain([self.row.active_until_ms]).min();

@@ -34,7 +34,7 @@ use quorate_store::StoreError;
 use quorate_types::{Duration, LogTime};
 
 use super::{
-    backlog::last_place,
+    backlog::{last_place, request_round},
     removed::input_key,
     rows::{Group, GroupRow, group_key, not_found},
 };
@@ -114,7 +114,7 @@ impl Command for CreateRequest {
         buffer.save(group_key(&row.settings.name), &row);
         buffer.put(input_key(&row.settings), Bytes::new());
         buffer.counters.groups += 1;
-        buffer.counters.counted_position = 0;
+        request_round(buffer);
         done(CreateResponse { group: Some(row.settings), created: true })
     }
 }

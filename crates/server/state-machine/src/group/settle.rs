@@ -167,11 +167,9 @@ impl Command for SettleRequest {
                 }
                 Action::Park => group.release(buffer, position, &entry, true)?,
                 Action::Retry => {
-                    let delay =
-                        settlement.delay.as_ref().map(|delay| duration::read(delay, "delay"));
-                    let delay = delay.map(|delay| delay.expect(CHECKED));
-                    let due = delay.filter(|delay| !delay.is_zero());
-                    let due = due.map(|delay| buffer.now.after(delay));
+                    let delay = settlement.delay.unwrap_or_default();
+                    let delay = duration::read(&delay, "delay").expect(CHECKED);
+                    let due = (!delay.is_zero()).then(|| buffer.now.after(delay));
                     group.retry(buffer, position, &entry, due)?;
                 }
                 Action::Unspecified => unreachable!("{CHECKED}"),

@@ -196,7 +196,7 @@ impl Command for CommitOffsetsRequest {
             }
         }
         if row.group.members.is_empty() && unknown.len() < self.offsets.len() {
-            if row.revision == 0 {
+            if is_new {
                 row.group.name = self.group.clone();
                 row.revision = buffer.entry_number();
             }
@@ -204,7 +204,7 @@ impl Command for CommitOffsetsRequest {
         }
         if has_grown {
             offsets::check_group(buffer, &self.group)?;
-            // A first commit in a topic is an acknowledgement too.
+            // A full namespace must still consume, so an existing small group may exceed the quota.
             if is_new || offsets::bytes_of(buffer, &self.group)? > GROUP_BYTES_FREE {
                 usage::enforce(buffer)?;
             }

@@ -202,6 +202,7 @@ pub(super) fn commit(
 fn check_guest(buffer: &WriteBuffer<'_>, group: &str, topic: &str) -> Result<(), Error> {
     let length = totals_key(topic).len();
     let mut counts = Vec::new();
+    // The first row has the totals of all groups, and the others those of one namespace each.
     for row in buffer.scan_prefix(totals_key(topic)).skip(1) {
         let (key, totals) = row?;
         counts.push((text(&key[length..])?, decode::<Totals>(totals)?.groups as usize));

@@ -221,7 +221,8 @@ pub(super) fn check_sequence(
     if row.queued_ms.is_none() && continues(buffer, stream, partition, batch.sequence)? {
         return Ok(SequenceCheck::Append(row));
     }
-    // The client cannot send again what a restore has lost, and librdkafka stops at either refusal.
+    // Sequences wrap, so a batch is ahead if it is within half of their range after `next`. The
+    // client cannot send again what a restore has lost, and librdkafka stops at either refusal.
     let is_ahead = row.batches.is_empty() || first.wrapping_sub(next) & SEQUENCE_MAX < 1 << 30;
     let resumes =
         is_ahead && row.id_base != buffer.counters.id_base && precedes_restore(buffer, id)?;
@@ -262,6 +263,7 @@ fn continues(
     if follows(partition)? {
         return Ok(true);
     }
+    // With the highest base, all topics of the other stream count as former ones.
     follows(PartitionId { stream_id: load_stream(buffer, &other)?.id, base: u64::MAX })
 }
 
@@ -281,7 +283,7 @@ fn former_row(
             break;
         };
         let mut fields = Fields::of_key(&key);
-        fields.u64()?;
+        let _stream_id = fields.u64()?;
         partition.base = fields.u64()?;
         if let Some(row) = buffer.load::<ProducerRow>(&producer_key(partition, producer))? {
             return Ok(Some(row));
@@ -367,7 +369,7 @@ fn forget(
     queued: &[u8],
 ) -> Result<(), StoreError> {
     let mut fields = Fields::of_value(&queued[queue_of(namespace).len()..]);
-    fields.u64()?;
+    let _queued_ms = fields.u64()?;
     buffer.delete(fields.rest());
     buffer.delete(queued);
     totals.count = totals.count.saturating_sub(1);

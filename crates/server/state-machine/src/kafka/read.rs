@@ -95,6 +95,8 @@ impl View {
         let found = find_topic(self.reader().as_ref(), name)?;
         let is_visible = match &found {
             Some(topic) => self.may_see(streams_of(topic)),
+            // The viewer may learn that a topic is missing if it could see it with one partition or
+            // with several.
             None => self.may_see(streams(name, 1).chain(streams(name, 2))),
         };
         if let Some(rights) = self.restricted()

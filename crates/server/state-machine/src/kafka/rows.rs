@@ -76,6 +76,7 @@ pub(super) fn group_key(name: &str) -> Key {
 }
 
 pub(super) fn check_topic(name: &str) -> Result<(), Refusal> {
+    // A name without a namespace gets a legal placeholder.
     let (namespace, own) = name.split_once('/').unwrap_or(("-", name));
     if is_legal_topic(own) && is_legal_topic(namespace) && namespace.len() <= NAMESPACE_BYTES_MAX {
         return Ok(());

@@ -49,6 +49,7 @@ impl View {
         // A namespace may have millions of streams. One with events is found through its first block.
         let of_streams = wanted.iter().filter(|id| ids::stream_in(**id) != 0);
         for &id in of_streams.take(BLOCKS_MAX) {
+            // `spans` needs only a stream's id, and a bound of its versions.
             let any = StreamRow { id: ids::stream_in(id), version: u64::MAX, ..Default::default() };
             if let Some(span) = spans(reader, &any, 0).next().transpose()? {
                 let name = span.block(reader)?.stream().to_owned();

@@ -46,6 +46,8 @@ pub(super) fn first_limits(
         let policy = request.configs.get("cleanup.policy");
         let deletes = policy.map_or(!limits.compact(), |policy| policy.contains("delete"));
         let mut copy = |name: &str| {
+            // Kafka's -1 is unlimited, and does not parse. Its 0 becomes 1, because 0 is unlimited
+            // here.
             let value: u64 = defaults.get(name).parse().ok()?;
             configs.insert(name.to_owned(), value.to_string());
             deletes.then_some(value.max(1))
@@ -74,7 +76,8 @@ pub(super) fn first_limits(
     if row.is_limited() {
         return Ok(Some(limits));
     }
-    // A stream follows its own limits or those of its prefix, never both.
+    // A stream follows its own limits or those of its prefix, never both. So one that is to have
+    // none needs a limit that keeps all events.
     Ok(new.to_wire().or(Some(StreamLimits { max_count: Some(u64::MAX), ..Default::default() })))
 }
 
@@ -125,6 +128,7 @@ fn check_sizes(request: &ProduceRequest, limits: &BatchLimits) -> Result<(), Err
         );
         return Err(refusal(Reason::TooLarge, message).with("limit", bytes_max).into());
     }
+    // The cluster has no such setting.
     let record_max = limits.get("max.decompressed.message.bytes", "");
     let is_larger = |event: &Event| body_bytes(event) as i64 > record_max;
     if request.codec != 0 && record_max < i64::MAX && request.events.iter().any(is_larger) {

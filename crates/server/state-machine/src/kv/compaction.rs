@@ -138,6 +138,8 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
     let of_keys = keyspace == Keyspace::User;
     let mut through = sweepable(buffer, keyspace);
     let Swept { revision, changes } = swept(buffer, keyspace);
+    // `left` is the revision whose deletions an earlier sweep kept for watches; 0 if there is none.
+    // Only one is recorded, so it is finished, and its deletions are removed, before any later one.
     let mut left = buffer.counters.left_revision;
     if of_keys && left != 0 {
         if revision == left {

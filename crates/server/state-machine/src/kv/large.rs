@@ -129,10 +129,12 @@ fn next_keys(
     deletion: &Deletion,
     budget: &mut ReleaseBudget,
 ) -> Result<(Vec<Bytes>, Option<Bytes>), StoreError> {
+    // The deletion of a range has no session; that of a lease covers only its own keys.
     let listed = match deletion.session {
         0 => Key::of(Table::Current),
         session => Key::of(Table::Bound).u64(session),
     };
+    // Merges the keys that still have their rows with those whose deleted version was set aside.
     let mut sources = [listed.u8(Keyspace::User.byte()), deletion.key(Table::DeletedKey)]
         .map(|prefix| scan_below(buffer, &prefix, &deletion.range()));
     let mut heads = [sources[0].next().transpose()?, sources[1].next().transpose()?];

@@ -38,7 +38,8 @@ pub(super) fn range(
         let response = kv::range::range(buffer, &buffer.head, request, &mut budget);
         catch_refusal(response).map(|response| (response, budget))
     };
-    // A page ends by its values, so only one of a single key needs none.
+    // The request with as little output as gives the same count. The size of its values decides
+    // where a page ends, so they can only be omitted for a single key.
     let counted = || RangeRequest {
         count_only: request.count_only || request.whole.is_some(),
         keys_only: request.keys_only || request.range_end.is_empty(),
@@ -48,6 +49,8 @@ pub(super) fn range(
         if buffer.budget.is_outline() { read(&counted())? } else { read(request)? };
     let is_too_large = response.as_ref().is_err_and(|refusal| refusal.reason() == Reason::TooLarge);
     if (is_too_large || budget.is_exceeded()) && !budget.is_outline() && budget.begin_outline() {
+        // The keys do not fit, so they are counted instead. That read starts from a fresh copy of
+        // the budget, which has to become an outline too.
         (response, budget) = read(&counted())?;
         budget.begin_outline();
     }

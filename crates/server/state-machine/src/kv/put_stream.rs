@@ -181,6 +181,7 @@ fn remember(
     known: bool,
 ) -> Result<(), StoreError> {
     let window = row.window;
+    // With its second batch, a stream moves from the order of short streams to that of long ones.
     if known && !row.long {
         let mut short: OrderRow = buffer.load(&meta_key(window, false))?.unwrap_or_default();
         buffer.delete(order_key(window, false, row.number));
@@ -234,16 +235,29 @@ fn id_text(id: &[u8]) -> String {
     uuid::Uuid::from_slice(id).map_or_else(|_| String::new(), |id| id.to_string())
 }
 
+/// The kinds of rows in [`Table::PutStream`]. The numbers are stored.
+enum RowKind {
+    ShortOrder = 0,
+    Stream = 1,
+    ShortPosition = 2,
+    LongOrder = 3,
+    LongPosition = 4,
+}
+
+/// The key of the [`OrderRow`] of a window's long or short streams.
 fn meta_key(window: u32, long: bool) -> Bytes {
-    Key::of(Table::PutStream).u8(if long { 3 } else { 0 }).u64(window.into()).bytes()
+    let kind = if long { RowKind::LongOrder } else { RowKind::ShortOrder };
+    Key::of(Table::PutStream).u8(kind as u8).u64(window.into()).bytes()
 }
 
 fn row_key(id: &[u8]) -> Bytes {
-    Key::of(Table::PutStream).u8(1).raw(id).bytes()
+    Key::of(Table::PutStream).u8(RowKind::Stream as u8).raw(id).bytes()
 }
 
+/// The key of a position in an eviction order. Its value is a stream's id.
 fn order_key(window: u32, long: bool, number: u64) -> Bytes {
-    Key::of(Table::PutStream).u8(if long { 4 } else { 2 }).u64(window.into()).u64(number).bytes()
+    let kind = if long { RowKind::LongPosition } else { RowKind::ShortPosition };
+    Key::of(Table::PutStream).u8(kind as u8).u64(window.into()).u64(number).bytes()
 }
 
 impl Requires for StreamedPut {

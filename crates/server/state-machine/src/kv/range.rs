@@ -158,9 +158,11 @@ impl WholeRangeBuilder<'_> {
         let has_values = self.options.sort_by() == SortBy::Value;
         let mut kvs = Vec::with_capacity(self.kept.len());
         for (mut kv, found) in core::mem::take(&mut self.kept) {
-            // Without a value, the key must not be a slice of the row either.
             let mut bytes = 0;
-            if keys_only == has_values {
+            let lacks_value = !keys_only && !has_values;
+            // Clearing the value would not free it, because the key is a slice of the same row.
+            let has_unwanted_value = keys_only && has_values;
+            if lacks_value || has_unwanted_value {
                 kv = found.load(reader, keys_only)?.0;
                 bytes = kv.value.len();
             }

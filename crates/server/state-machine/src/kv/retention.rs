@@ -150,6 +150,7 @@ pub(crate) fn on_timer(
     buffer.clear_timer(deadline, TimerKind::KeyRetention, key);
     let Some(retained) = &mut buffer.counters.retained else { return Ok(()) };
     let kv = &mut buffer.head.kv;
+    // The timer without a key records the newest revision, and schedules its compaction.
     if key.is_empty() {
         retained.scheduled = kv.revision.value();
         retained.due_ms = 0;
@@ -159,6 +160,7 @@ pub(crate) fn on_timer(
         return Ok(());
     }
     let mut fields = Fields::of_value(key);
+    // The timers of a replaced setting still fire, and must compact nothing.
     if fields.u64()? == retained.set_by {
         kv.compact_revision = kv.compact_revision.max(Revision::new(fields.u64()?));
         plant!(RetentionTooShort => kv.compact_revision = kv.revision);

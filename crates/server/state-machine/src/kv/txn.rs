@@ -140,7 +140,7 @@ fn check_ops<'a>(
     let mut writes = Writes::default();
     for op in ops {
         let mut own = Writes::default();
-        let (id, is_flagged) = match &op.request {
+        let (id, has_top_level_option) = match &op.request {
             None => return Err(invalid("a transaction's operation is empty")),
             Some(Request::Range(request)) => {
                 validate_range(request)?;
@@ -161,7 +161,7 @@ fn check_ops<'a>(
                 (&*request.request_id, false)
             }
         };
-        if !id.is_empty() || is_flagged {
+        if !id.is_empty() || has_top_level_option {
             return Err(invalid(
                 "request_id, require_lock and stale must be empty inside a transaction: \
                  set request_id on the transaction, compare held_lock",
@@ -344,6 +344,7 @@ fn passes_range(
             empty = false;
             holds(compare, Some(&compared(buffer, compare, &key, current, budget)?))
         } else {
+            // A pending deletion hides this key. It is not compared, but its row was visited.
             budget.spend(1, 0)
         };
         if budget.is_exceeded() || !passes {

@@ -196,6 +196,7 @@ fn acquire(
     let exclusive = holds::exclusive(buffer, name)?;
     let sharing = Sharing::load(buffer, name)?;
     let is_free = exclusive.is_none() && sharing.grants == 0;
+    // After a restore even a free lock may be held back, or have waiters.
     if !is_free || buffer.counters.holds.has_queues {
         let joins = exclusive.is_none()
             && !buffer.counters.holds.holds_locks()

@@ -160,6 +160,7 @@ pub(super) fn all<'a>(
     name: &str,
 ) -> Result<impl Iterator<Item = Result<Hold, StoreError>> + use<'a>, StoreError> {
     let Sharing { oldest, grants, .. } = Sharing::load(reader, name)?;
+    // A zero byte follows the name in the row of each shared grant, so all are before this key.
     let end = key(name.as_bytes()).u8(1);
     let rows = (grants > 0).then(|| reader.scan(&key(&shared_row(name, oldest)), Some(&end)));
     let shared =

@@ -148,7 +148,8 @@ pub(super) fn waiter_key(slot: &QueueSlot) -> Key {
     waiters_key(&slot.name).u64(slot.number)
 }
 
-/// The row of a request; `None` without an id. A retry may have raised the low-water mark.
+/// The key of a request's index row; `None` without an id. The key omits the id's low-water mark,
+/// because a retry may have raised it.
 pub(super) fn request_key(caller: &Caller) -> Option<Key> {
     let key = Key::of(Table::WaiterRequest);
     match RequestId::parse(&caller.request_id).ok()? {

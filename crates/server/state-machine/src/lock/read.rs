@@ -38,6 +38,7 @@ impl View {
         let DescribeRequest { name, waiter_owner, .. } = request;
         let head = self.head()?;
         let mut lock = self.lock_summary(name)?;
+        // The summary already has the oldest holder.
         lock.other_holders =
             self.holders(name).collect::<Result<Vec<_>, _>>()?.into_iter().skip(1).collect();
         for hold in holds::all(self.reader().as_ref(), name)? {
@@ -90,6 +91,7 @@ impl View {
 
     /// `lock.v1.LockService/List`.
     pub fn locks(&self, request: &ListRequest) -> Result<ListResponse, Error> {
+        // The first key after all grants of a lock: their rows continue the name with a zero byte.
         let after = |name: &str| holds::key(name.as_bytes()).u8(1).bytes();
         let range = holds::key(request.prefix.as_bytes()).prefix();
         let mut start = range.start.clone().max(after(&request.page_token));

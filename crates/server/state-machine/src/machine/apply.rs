@@ -217,6 +217,8 @@ impl Machine {
             Err(panic) => {
                 plant!(UnknownCommandSkipped => return apply_without(self, entries, &entries[last]));
                 self.panicked = Some((entries[last].clone(), panic));
+                // The second run ends before the entry that panicked, or reports it if it is the
+                // first.
                 return self.apply(entries);
             }
         };

@@ -44,10 +44,11 @@ pub(crate) fn authorize(
     let applies = |mode| matches!(mode, Mode::Observe | Mode::Enforce);
     let mut verdict =
         if applies(mode) { rights.authenticate(now).map_err(Error::from) } else { Ok(()) };
-    let mut is_open = false;
+    // A cluster without users has version 0, and skips all requirements after `UnlessOpen`.
+    let mut skips_rest = false;
     request.requires(&mut |requirement| match requirement {
-        _ if is_open => {}
-        Requirement::UnlessOpen => is_open = rights.head.version == 0,
+        _ if skips_rest => {}
+        Requirement::UnlessOpen => skips_rest = rights.head.version == 0,
         Requirement::AnyMode if rights.head.version == 0 => {
             let message = "this cluster has no users: run `quorate auth init` first";
             mode = Mode::Enforce;
@@ -158,6 +159,7 @@ impl Authorizer<'_> {
         }
     }
 
+    /// Requires the right to manage the namespace of a name, or the whole cluster if it has none.
     fn manages(&self, name: &str) -> Result<(), Refusal> {
         let namespace = name.split_once('/').map_or("", |(namespace, _)| &name[..=namespace.len()]);
         self.rights.require(&RequiredAccess::new(
@@ -173,12 +175,14 @@ impl Authorizer<'_> {
         Ok(roles.iter().any(|role| role == name))
     }
 
+    /// Requires the right to manage a role's namespace, and each grant of the role.
     fn role(&self, name: &str) -> Result<(), Error> {
         self.manages(name)?;
         let grants = load_role(self.reader, name)?.unwrap_or_default().grants;
         Ok(grants.iter().try_for_each(|grant| self.rights.require(&RequiredAccess::of(grant)))?)
     }
 
+    /// Requires the right to manage a user's namespace, and each role of the user.
     fn user(&self, name: &str) -> Result<(), Error> {
         self.manages(name)?;
         for role in UserRow::named(self.reader, name)?.unwrap_or_default().roles {

@@ -18,7 +18,8 @@ use quorate_proto::{
 };
 use quorate_store::StoreError;
 
-/// The rights of recent callers.
+/// The rights of recent callers. A key is the user's id with the credential's id, or with the
+/// expiry of a JWT.
 #[derive(Debug, Default)]
 pub(super) struct Callers(RightsCache<(u64, u64)>);
 
@@ -60,6 +61,7 @@ pub(super) fn authorize_query(
     callers: &mut Callers,
     commit: &CommitQuery,
 ) -> Result<(), Error> {
+    // Only a node may commit. A client is denied whatever it has sent, so the commit is not copied.
     if buffer.rights.is_some() {
         return authorize(buffer, &Op::CommitQuery(CommitQuery::default()));
     }

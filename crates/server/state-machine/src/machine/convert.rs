@@ -71,6 +71,7 @@ pub fn finish_backup(
     let head_row = loader.finish_rows()?;
     match Format::decode(&*head_row) {
         Ok(Format { level: 1, .. }) => Err(SnapshotError::Obsolete),
+        // The format of release 0.2.
         Ok(Format { level: 2, draft: 16 }) => Ok(convert(store, &head_row)?),
         _ => loader.finish(),
     }

@@ -126,6 +126,7 @@ impl View {
 
 fn object(row: UsedRow) -> Result<Option<(Object, RowAccess)>, StoreError> {
     let UsedRow { key, value, mut access } = row;
+    // A key begins with its table's byte. In that of a bound row, 8 bytes of a session follow.
     let object = match (Table::from_byte(key[0])?.declaration().owner, value) {
         (Owner::Listed(_), _) if access == RowAccess::Scan => return Ok(None),
         (Owner::Raw(kind) | Owner::Listed(kind), _) => named(kind, &key[1..]),

@@ -76,7 +76,7 @@ impl Command for CloseSessionRequest {
         let Some(session) = closed_by(buffer, self)? else {
             return Err(lease::not_found(self.lease_id).into());
         };
-        // A lease was found for this caller.
+        // The lookup of a lease has already checked that the caller may use it.
         let is_hidden =
             |row| self.lease_id == 0 && session::is_hidden(&row, buffer.rights.as_deref());
         if session::load(buffer, session)?.is_none_or(is_hidden) {

@@ -84,6 +84,7 @@ pub(crate) fn find_shared(
     let Some(writable) = caller.and_then(|rights| rights.set(Access::Write, Kind::Key)) else {
         return Ok(None);
     };
+    // The user 0 stands for callers without a credential.
     let Some(row) = reader.get(&key(lease_id, 0))? else { return Ok(None) };
     let session = SessionId::new(Fields::of_value(&row).u64()?);
     let keys = Key::of(Table::Bound).u64(session.value()).u8(Keyspace::User.byte());

@@ -280,6 +280,7 @@ pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result
         buffer.delete(user_sessions(row.user).u64(session.value()));
     }
     buffer.account_session(&row.namespace, -1);
+    // The outcomes of the session's requests count for its namespace until they are deleted.
     payers::record(buffer, Table::Sequence, session.value(), Some(&row.namespace));
     Ok(true)
 }

@@ -53,6 +53,7 @@ impl View {
             let mut fields = Fields::of_key(&key);
             let id = fields.u64()?.cast_signed();
             let owner = fields.u64()?;
+            // Several users may have the same id. Their rows are adjacent, and it is listed once.
             if user.is_none_or(|user| user == owner)
                 && ids.last().is_none_or(|(_, last)| *last != id)
             {
@@ -62,6 +63,7 @@ impl View {
                 reserve(ids.len() * LISTED_ID_BYTES)?;
             }
         }
+        // A session's id is the number of the entry that opened it, so this sorts by age.
         ids.sort_unstable();
         Ok(ids.into_iter().map(|(_, id)| id).collect())
     }

@@ -259,6 +259,8 @@ impl<'a> Balance<'a> {
         let mut intakes: Vec<_> = self.members.iter().map(|member| member.intake).collect();
         self.recipients.retain(|(.., member)| intakes[*member] > 0);
         optional.sort_by_key(|(shard, _)| slots[*shard].has_failed);
+        // Moves within a zone come first. A shard stays in the list only if it has found no
+        // recipient.
         for is_within_zone in [true, false] {
             optional.retain(|&(shard, owner)| {
                 if moves.len() == limit || self.excess[owner] <= 0 {

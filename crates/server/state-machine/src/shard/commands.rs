@@ -340,7 +340,9 @@ impl Command for ReportRequest {
     }
 }
 
-/// Asks the owner to release a shard. The set's timer comes before the end of this step already.
+/// Handles the report that a shard's next owner is ready: asks the owner to release it. Returns
+/// whether the report still applies. No timer is set, because that of the previous step comes
+/// earlier.
 fn ready(
     buffer: &mut WriteBuffer<'_>,
     set: &ShardSet,

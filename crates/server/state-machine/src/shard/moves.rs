@@ -38,6 +38,7 @@ impl ShardRow {
         self.shard.session_id = session_id;
         self.shard.fencing_token = token;
         self.set_load(buffer, if member.reports_loads { Load::Loading } else { Load::Unspecified });
+        // The member is the owner now, so this completes any move, and stores the row.
         self.cancel_move(buffer, set)
     }
 
@@ -60,6 +61,7 @@ impl ShardRow {
         why: End,
     ) -> Result<(), StoreError> {
         lock::release_ended(buffer, shard_lock(&set.name, self.shard.number).as_bytes(), why)?;
+        // The end of the grant has changed the stored row (`schedule::grant_ended`).
         *self = Self::load(buffer, &set.name, self.shard.number)?;
         Ok(())
     }

@@ -125,7 +125,7 @@ impl View {
         for row in self.scan_visible(Kind::Shards, Control::key(""), range) {
             let (key, value) = row?;
             let Control { unowned, deadline_ms, loads, .. } = decode(value)?;
-            if (unowned, deadline_ms, loads) == (0, 0, None) {
+            if unowned == 0 && deadline_ms == 0 && loads.is_none() {
                 continue;
             }
             let name = text(Fields::of_key(&key).rest())?;

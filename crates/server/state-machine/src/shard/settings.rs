@@ -77,10 +77,12 @@ pub(super) fn millis(stored: Option<prost_types::Duration>) -> u64 {
 
 /// The `load_timeout` of a stored set, in milliseconds.
 pub(super) fn load_timeout(set: &ShardSet) -> u64 {
-    set.load_timeout.map_or(LOAD_TIMEOUT.1 * 1_000, |span| millis(Some(span)))
+    let (_, default_secs, _) = LOAD_TIMEOUT;
+    set.load_timeout.map_or(default_secs * 1_000, |span| millis(Some(span)))
 }
 
 /// The `load_backoff` of a stored set, in milliseconds.
 pub(super) fn load_backoff(set: &ShardSet) -> u64 {
-    set.load_backoff.map_or(LOAD_BACKOFF.1 * 1_000, |span| millis(Some(span)))
+    let (_, default_secs, _) = LOAD_BACKOFF;
+    set.load_backoff.map_or(default_secs * 1_000, |span| millis(Some(span)))
 }

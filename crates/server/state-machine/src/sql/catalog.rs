@@ -204,6 +204,7 @@ impl Command for CreateDefinitions {
     }
 }
 
+/// A member reduced to its statement, which is all that a retry has to repeat.
 fn text_only(member: &CreateDefinition) -> CreateDefinition {
     let text = |new: &Definition| Definition { sql: new.sql.clone(), ..Definition::default() };
     CreateDefinition { definition: member.definition.as_ref().map(text), ..Default::default() }
@@ -305,12 +306,13 @@ fn replace_view(
     if is_current(waiting.as_ref().unwrap_or(old)) {
         return changed(false);
     }
-    let returns = is_current(old);
+    // The statement of the running version only cancels the replacement that waits.
+    let reverts = is_current(old);
     if let Some(waiting) = waiting {
         versions::remove(buffer, &mut roster, waiting.id)?;
         buffer.delete(replacement_key(&old.name));
     }
-    if !returns {
+    if !reverts {
         if new.uses.contains(&new.name) {
             let message = format!("\"{}\" would read itself: choose another name", new.name);
             return Err(invalid(message).into());
@@ -324,7 +326,7 @@ fn replace_view(
         check_limits(buffer, all, &[&new])?;
     }
     roster.save(buffer)?;
-    done(CatalogChanged { changed: true, replaced: !returns })
+    done(CatalogChanged { changed: true, replaced: !reverts })
 }
 
 /// Checks the query of a member, and adds it to the roster.
@@ -409,6 +411,7 @@ fn check_readers(
     plant!(UsedDefinitionReplaced => return Ok(()));
     let mut readers = all.iter().filter(|other| replaces && other.uses.contains(name));
     match readers.find(|reader| checked().all(|view| view.name != reader.name)) {
+        // No current reader is missing, so only the replacements that wait are left to check.
         None => check_unused(buffer, &[], name, |_| replaces),
         Some(view) if view.kind() == ObjectKind::View && may_read(buffer, &view.name) => {
             Err(outdated(&view.name).into())

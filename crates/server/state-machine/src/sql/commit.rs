@@ -67,6 +67,7 @@ impl Command for CommitQuery {
             return Err(invalid("a commit needs an epoch, and its events must have no ids"));
         }
         view_commit::check_form(self)?;
+        // The query's stream is in the state, so the events are checked with a placeholder.
         if self.events.is_empty() { Ok(()) } else { output(self, "any").check() }
     }
 
@@ -82,9 +83,12 @@ impl Command for CommitQuery {
         plant!(FormerOwnerCommits => let is_owner = true);
         let is_next = row.sequence == self.sequence;
         plant!(CommitAppliedTwice => let is_next = true);
+        // A former owner's commit and a repeated one change nothing.
         if !is_owner || !is_next {
             return done(Done {});
         }
+        // A command stores the next part, unless the last commit has work left. Then the command
+        // must be empty, and does one step of that work.
         let append = if !row.has_pending_output() {
             if !view_commit::store(buffer, &roster, query, &mut row, self)? {
                 buffer.save(query_key(id), &row);
@@ -218,6 +222,7 @@ impl View {
         for stored in self.reader().scan(&start, Some(&end)) {
             let (key, value) = stored?;
             let chunk: Chunk = write_buffer::decode(value)?;
+            // Another checkpoint begins, so any earlier chunks were those of an abandoned commit.
             if begun.replace(chunk.from) != Some(chunk.from) {
                 checkpoint.clear();
             }

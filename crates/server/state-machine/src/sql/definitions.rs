@@ -27,15 +27,19 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 impl View {
     /// The source, view or persistent query with this name.
     pub fn definition(&self, name: &str) -> Result<Option<Definition>, StoreError> {
-        check_name(name)
-            .map_or(Ok(None), |()| write_buffer::load(self.reader().as_ref(), &key(name)))
+        // No definition can have an invalid name.
+        if check_name(name).is_err() {
+            return Ok(None);
+        }
+        write_buffer::load(self.reader().as_ref(), &key(name))
     }
 
     /// The next version of a materialized view, until it takes over.
     pub fn replacement(&self, name: &str) -> Result<Option<Definition>, StoreError> {
-        check_name(name).map_or(Ok(None), |()| {
-            write_buffer::load(self.reader().as_ref(), &replacement_key(name))
-        })
+        if check_name(name).is_err() {
+            return Ok(None);
+        }
+        write_buffer::load(self.reader().as_ref(), &replacement_key(name))
     }
 
     /// The definition of a query, also of a replacement that waits; `None` once it is dropped or replaced.

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    query_row::{MEMBER_SHIFT, QueryRow, query_key, trimmed_key},
+    query_row::{QueryRow, creating_entry, query_key, trimmed_key},
     roster::{Assignment, Roster},
-    view_rows::ViewRow,
+    view_rows::ViewMeta,
 };
 use crate::core::{
     Key, Table, View, WriteBuffer,
@@ -18,6 +18,8 @@ use crate::event::sweep::spend;
 use quorate_store::{Reader, StoreError};
 use quorate_types::Position;
 
+/// A stored list: the ids of the readers in [`Table::QueryInput`], or the ascending lengths of all
+/// prefixes in [`Table::QueryPrefixes`]. The latter exists only while there are queries.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Numbers {
     #[prost(uint64, repeated, tag = "1")]
@@ -86,12 +88,13 @@ pub(crate) fn tombstones_removed(
         return Ok(());
     };
     for id in readers(buffer, &lengths, stream)? {
-        let needed = tombstones.iter().filter(|(_, entry)| id % (1 << MEMBER_SHIFT) <= *entry);
+        let needed = tombstones.iter().filter(|(_, entry)| creating_entry(id) <= *entry);
         if let Some(last) = needed.map(|(position, _)| position.value()).max()
             && let Some(mut row) = buffer.load::<QueryRow>(&query_key(id))?
         {
             row.removed_tombstone = row.removed_tombstone.max(last);
             buffer.save(query_key(id), &row);
+            // The write counts as one row of the entry's work, whatever its size.
             spend(buffer, 0);
         }
     }
@@ -128,7 +131,7 @@ pub(crate) fn appended(buffer: &mut WriteBuffer<'_>, first_block: usize) -> Resu
         }
     }
     for (id, (first, last)) in new {
-        if let Some(mut view) = ViewRow::find(buffer, id)? {
+        if let Some(mut view) = ViewMeta::find(buffer, id)? {
             view.add_input(first, last);
             view.save(buffer, id);
         }

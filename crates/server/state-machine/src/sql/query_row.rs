@@ -4,7 +4,7 @@
 
 use core::ops::Range;
 
-use super::view_rows::{self, ViewRow};
+use super::view_rows::{self, ViewMeta};
 use crate::core::{
     Fields, Key, Table, TimerKind, WriteBuffer, miscounted, rows::write_buffer, tenant::payers,
 };
@@ -117,7 +117,7 @@ impl QueryRow {
         let Some(staged) = self.staged.take() else { return Ok(0) };
         discard(buffer, id, staged.from..self.sequence);
         let mut bytes = staged.bytes + staged.output_bytes;
-        if let Some(mut view) = ViewRow::find(buffer, id)? {
+        if let Some(mut view) = ViewMeta::find(buffer, id)? {
             bytes += view.abandon(buffer, id);
             view.save(buffer, id);
         }
@@ -128,6 +128,11 @@ impl QueryRow {
     pub(super) fn load(reader: &dyn Reader, id: u64) -> Result<Self, StoreError> {
         write_buffer::load(reader, &query_key(id))?.ok_or_else(|| miscounted("queries"))
     }
+}
+
+/// The number of the entry that created the query with this id.
+pub(super) const fn creating_entry(id: u64) -> u64 {
+    id % (1 << MEMBER_SHIFT)
 }
 
 pub(super) fn trimmed_key(query: u64) -> Key {
@@ -178,7 +183,7 @@ pub(crate) fn has_dropped_rows(buffer: &WriteBuffer<'_>, entry: u64) -> Result<b
             let first = buffer.scan(&start, end.as_deref()).next().transpose()?;
             let Some((key, _)) = first else { break };
             let id = Fields::of_key(&key).u64()?;
-            if id % (1 << MEMBER_SHIFT) <= entry && buffer.get(&query_key(id))?.is_none() {
+            if creating_entry(id) <= entry && buffer.get(&query_key(id))?.is_none() {
                 return Ok(true);
             }
             start = Key::of(table).u64(id + 1);

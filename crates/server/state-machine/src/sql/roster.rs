@@ -136,7 +136,10 @@ impl Roster {
     /// Gives an owner to each query that needs one, and stores the row.
     pub(super) fn save(mut self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         self.remove_expired(buffer)?;
-        while self.assign_one(buffer.entry_number()).is_some() {}
+        while let Some((at, node)) = self.next_assignment() {
+            self.queries[at].node = node;
+            self.queries[at].epoch = buffer.entry_number();
+        }
         if self == Self::default() {
             buffer.delete(Key::of(Table::QueryRoster));
         } else {
@@ -161,9 +164,9 @@ impl Roster {
         self.queries.iter_mut().filter(|query| query.node == node).for_each(Assignment::disown);
     }
 
-    /// Assigns a query to the least loaded node: one without an owner, or one from a node with at
-    /// least two more.
-    fn assign_one(&mut self, epoch: u64) -> Option<()> {
+    /// The index of the next query to assign, and the least loaded node, which gets it. The query
+    /// has no owner, or one with at least two queries more.
+    fn next_assignment(&self) -> Option<(usize, u64)> {
         let count = |node| self.queries.iter().filter(|query| query.node == node).count();
         let counts = self.offers.keys().map(|&node| (count(node), node));
         let (min_count, least_loaded) = counts.clone().min()?;
@@ -175,9 +178,7 @@ impl Roster {
             None if max_count > min_count + 1 => first_of(most_loaded)?,
             None => return None,
         };
-        self.queries[at].node = least_loaded;
-        self.queries[at].epoch = epoch;
-        Some(())
+        Some((at, least_loaded))
     }
 }
 

@@ -56,15 +56,18 @@ impl Command for PauseQuery {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
+        // Only a query's owner names an epoch.
+        let is_client = self.epoch == 0;
         let mut changed = false;
         for query in versions(buffer, &self.name, self.query_id)? {
-            if !query.paused && (self.epoch == 0 || self.epoch == query.epoch) {
-                let waits = self.memory_bytes > 0 && self.epoch != 0;
+            if !query.paused && (is_client || self.epoch == query.epoch) {
+                let waits = self.memory_bytes > 0 && !is_client;
                 let how = if waits { Pause::ForMemory(self.memory_bytes) } else { Pause::Draining };
+                // Readers recognize a paused view by its reason, so that must not be empty.
                 let is_silent = self.reason.is_empty() && query.is_view();
                 pause(buffer, query.id, if is_silent { "paused" } else { &self.reason }, how)?;
                 changed = true;
-            } else if self.epoch == 0 {
+            } else if is_client {
                 changed |= quota::stop_waiting(buffer, query.id)?;
             }
         }

@@ -7,7 +7,7 @@ use super::{
     inputs,
     query_row::{self, QueryRow, query_key},
     roster::{Assignment, Roster},
-    view_rows::ViewRow,
+    view_rows::ViewMeta,
 };
 use crate::core::{
     Error, Key, Table, WriteBuffer, invalid, miscounted,
@@ -71,7 +71,7 @@ pub(super) fn add(
         return Err(invalid(message).into());
     }
     if query.is_view() {
-        let mut view = ViewRow::default();
+        let mut view = ViewMeta::default();
         if !(query.streams.inputs.is_empty() && query.streams.input_prefixes.is_empty()) {
             view.add_input(start_after + 1, last);
         }
@@ -110,7 +110,7 @@ pub(super) fn swap_if_due(
     let position = row.progress.position;
     let is_due = old.name == new.name
         && position >= row.created_after
-        && ViewRow::load(buffer, new.id)?.is_whole
+        && ViewMeta::load(buffer, new.id)?.is_whole
         && (row.progress.caught_up
             || position >= QueryRow::load(buffer, old.id)?.progress.position);
     if is_due {

@@ -9,7 +9,7 @@
 use super::{
     query_row::QueryRow,
     roster::{Assignment, Roster},
-    view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewRow},
+    view_rows::{VIEW_CHANGES_MAX, VIEW_KEY_BYTES_MAX, ViewMeta},
 };
 use crate::core::{
     Error, WriteBuffer, invalid,
@@ -48,7 +48,7 @@ fn check(buffer: &WriteBuffer<'_>, query: &Assignment, part: &CommitQuery) -> Re
         let id = cursor.view_id;
         let is_input = query.streams.input_views.contains(&id)
             && part.cursors[..at].iter().all(|earlier| earlier.view_id != id);
-        let view = if is_input { ViewRow::find(buffer, id)? } else { None };
+        let view = if is_input { ViewMeta::find(buffer, id)? } else { None };
         if view.is_none_or(|view| cursor.next_change > view.totals.next_change) {
             let message = format!("the cursor of view {id} is repeated, or not within an input");
             return Err(invalid(message).into());
@@ -84,7 +84,7 @@ pub(super) fn store(
     if row.staged.is_some_and(|staged| staged.epoch != part.epoch) {
         row.discard_staged(buffer, query.id)?;
     }
-    let mut view = ViewRow::load(buffer, query.id)?;
+    let mut view = ViewMeta::load(buffer, query.id)?;
     let is_clear = view.sweep(buffer, query.id)?;
     if is_clear {
         let first = view.totals.next_change;
@@ -109,7 +109,7 @@ fn trim(
     buffer: &mut WriteBuffer<'_>,
     roster: &Roster,
     query: &Assignment,
-    view: &mut ViewRow,
+    view: &mut ViewMeta,
     before: u64,
 ) -> Result<(), StoreError> {
     let namespace = NamespaceRow::containing(buffer, &query.name)?;
@@ -128,6 +128,7 @@ fn trim(
         let cursor = cursors.iter().find(|cursor| cursor.view_id == query.id);
         read = read.min(cursor.map_or(0, |cursor| cursor.next_change));
     }
+    // Changes that all queries have read are trimmed to the smaller limit, others to the larger.
     view.trim(buffer, query.id, read, kept)?;
     view.trim(buffer, query.id, before, held)
 }
@@ -138,7 +139,7 @@ pub(super) fn fold(
     row: &mut QueryRow,
     id: u64,
 ) -> Result<(), StoreError> {
-    let mut view = ViewRow::load(buffer, id)?;
+    let mut view = ViewMeta::load(buffer, id)?;
     view.fold(buffer, id)?;
     row.is_folding = view.is_folding;
     view.save(buffer, id);

@@ -20,7 +20,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal, ViewChange},
     refusal,
 };
-use quorate_store::{Reader, Row, StoreError};
+use quorate_store::{Reader, Row, Rows, StoreError};
 use quorate_types::{KeyRange, plant};
 
 /// The longest encoded key of a row of a materialized view, in bytes.
@@ -45,6 +45,19 @@ pub struct ViewPage {
 pub(super) struct KeyBounds<'a> {
     pub(super) start: &'a [u8],
     pub(super) end: Option<&'a [u8]>,
+}
+
+impl KeyBounds<'_> {
+    /// The bounds as keys of the store, in one of a view's tables.
+    fn range_in(self, table: Table, id: u64) -> KeyRange {
+        let view = Key::of(table).u64(id);
+        let start = view.clone().raw(self.start).bytes();
+        let end = match self.end {
+            Some(end) => Some(view.raw(end).bytes()),
+            None => view.prefix().end,
+        };
+        KeyRange { start, end }
+    }
 }
 
 /// The counts of a view's rows and changes.
@@ -79,9 +92,25 @@ impl Totals {
     }
 }
 
-/// A materialized view's state beside its query's row. It stays until a dropped view is swept.
+/// What a view's overlay holds, and so which work is pending.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The overlay is empty.
+    Idle,
+    /// The overlay has the first parts of a commit. Readers ignore it.
+    Staging,
+    /// The overlay is committed. Readers merge it over the rows until it is folded into them.
+    Folding,
+    /// The overlay and the last chunks of the changelog belong to a commit that will never be
+    /// finished. A sweep deletes them before the next commit begins.
+    Abandoned,
+    /// The view was dropped. A sweep deletes all its rows, and then its metadata.
+    Dropped,
+}
+
+/// The stored metadata of a materialized view: its totals, its [`Phase`], and its unread input.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct ViewRow {
+pub(super) struct ViewMeta {
     /// As of the last commit.
     #[prost(message, required, tag = "1")]
     pub(super) totals: Totals,
@@ -91,27 +120,30 @@ pub(super) struct ViewRow {
     /// The number of the oldest retained change.
     #[prost(uint64, tag = "3")]
     pub(super) first_change: u64,
-    /// Whether the overlay is committed.
+    /// The stored form of [`Phase::Folding`].
     #[prost(bool, tag = "4")]
     pub(super) is_folding: bool,
-    /// Whether the overlay and the last chunks are those of a commit that will never be finished.
+    /// The stored form of [`Phase::Abandoned`].
     #[prost(bool, tag = "5")]
     is_abandoned: bool,
+    /// The stored form of [`Phase::Dropped`].
     #[prost(bool, tag = "6")]
     is_dropped: bool,
-    /// The key of the state at which the fold or the sweep continues, so that it passes no deleted rows.
+    /// The key in the store at which the fold or the sweep continues, so that no scan has to skip
+    /// the rows that are already deleted.
     #[prost(bytes = "bytes", tag = "7")]
     resume_from: Bytes,
     /// Whether there was a commit, and the last one was the result of one position.
     #[prost(bool, tag = "8")]
     pub(super) is_whole: bool,
-    /// The view has read all events of its streams but those from this position through `last_input`.
-    /// 0 if it lacks none.
+    /// The position of the first event of its streams that the view has not read; 0 if it has read
+    /// all.
     #[prost(uint64, tag = "9")]
     pub(super) first_input: u64,
+    /// The position of the last unread event; 0 if the view has read all.
     #[prost(uint64, tag = "10")]
     last_input: u64,
-    /// Whether its last commit had read nothing of a view of its input.
+    /// Whether the last commit had no cursor for one of the views that this view reads.
     #[prost(bool, tag = "11")]
     pub(super) lacks_cursor: bool,
 }
@@ -128,20 +160,34 @@ fn overlay_key(id: u64, key: &[u8]) -> Key {
     Key::of(Table::ViewOverlay).u64(id).raw(key)
 }
 
-impl ViewRow {
+impl ViewMeta {
     /// `None` if no view has the id, or if it was dropped.
     pub(super) fn find(reader: &dyn Reader, id: u64) -> Result<Option<Self>, StoreError> {
         let row: Option<Self> = write_buffer::load(reader, &view_key(id))?;
         Ok(row.filter(|row| !row.is_dropped))
     }
 
-    /// The row of a view that is in the roster.
+    /// The metadata of a view that is in the roster.
     pub(super) fn load(reader: &dyn Reader, id: u64) -> Result<Self, StoreError> {
         Self::find(reader, id)?.ok_or_else(|| miscounted("views"))
     }
 
     pub(super) fn save(&self, buffer: &mut WriteBuffer<'_>, id: u64) {
         buffer.save(view_key(id), self);
+    }
+
+    const fn phase(&self) -> Phase {
+        if self.is_dropped {
+            Phase::Dropped
+        } else if self.is_abandoned {
+            Phase::Abandoned
+        } else if self.is_folding {
+            Phase::Folding
+        } else if self.staged.is_some() {
+            Phase::Staging
+        } else {
+            Phase::Idle
+        }
     }
 
     /// Records that the view's streams have new events between these positions, inclusive.
@@ -172,6 +218,7 @@ impl ViewRow {
         changes: &[ViewChange],
         is_last: bool,
     ) -> Result<(), Error> {
+        // The overlay is needed once a part other than the last has changes.
         let is_staged = self.staged.is_some() || !(is_last || changes.is_empty());
         let mut totals = self.staged.unwrap_or(self.totals);
         let mut logged = Vec::with_capacity(changes.len());
@@ -246,12 +293,13 @@ impl ViewRow {
         Ok(())
     }
 
-    /// Drops the changes of an unfinished commit. Returns at least the bytes that they have counted.
+    /// Drops the changes of an unfinished commit. Returns an upper bound of the bytes that they
+    /// count against the quota.
     pub(super) fn abandon(&mut self, buffer: &mut WriteBuffer<'_>, id: u64) -> u64 {
         let Some(staged) = self.staged.take() else { return 0 };
         self.is_abandoned = true;
         schedule_sweep(buffer, id);
-        // Each row of the overlay is also in the changelog, but there without a key of the state.
+        // Each change is stored twice: in the changelog, and in the overlay under a key of its own.
         let keys = (staged.next_change - self.totals.next_change)
             * counted_bytes(&overlay_key(id, b""), b"");
         2 * staged.log_bytes.saturating_sub(self.totals.log_bytes) + keys
@@ -263,12 +311,14 @@ impl ViewRow {
         buffer: &mut WriteBuffer<'_>,
         id: u64,
     ) -> Result<bool, StoreError> {
-        let ranges = if self.is_dropped {
-            vec![row_key(id, b"").prefix(), overlay_key(id, b"").prefix(), chunks_from(id, 0)]
-        } else if self.is_abandoned {
-            vec![overlay_key(id, b"").prefix(), chunks_from(id, self.totals.next_change)]
-        } else {
-            return Ok(true);
+        let ranges = match self.phase() {
+            Phase::Dropped => {
+                vec![row_key(id, b"").prefix(), overlay_key(id, b"").prefix(), chunks_from(id, 0)]
+            }
+            Phase::Abandoned => {
+                vec![overlay_key(id, b"").prefix(), chunks_from(id, self.totals.next_change)]
+            }
+            Phase::Idle | Phase::Staging | Phase::Folding => return Ok(true),
         };
         for range in ranges {
             if !self.drain(buffer, range, |_, _| {})? {
@@ -305,7 +355,8 @@ impl ViewRow {
             rows.push(row);
         }
         for (at, row) in rows.into_iter().enumerate() {
-            // The count of a namespace's usage also reads the rows that are replaced.
+            // The budget may end earlier than estimated above, because counting a namespace's usage
+            // also reads the rows that `handle` replaces.
             if at > 0 && is_spent(buffer) {
                 next = Some(row.0);
                 break;
@@ -321,7 +372,7 @@ impl ViewRow {
 
     fn shows_overlay(&self) -> bool {
         plant!(ViewOverlayVisibleEarly if self.staged.is_some() => return true);
-        self.is_folding
+        self.phase() == Phase::Folding
     }
 
     /// The committed row with a key.
@@ -344,41 +395,77 @@ impl ViewRow {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<ViewPage, StoreError> {
-        let KeyBounds { start, end } = keys;
-        let scan = |key: fn(u64, &[u8]) -> Key, floor: &Bytes| {
-            let end = end.map(|end| key(id, end).bytes()).or_else(|| key(id, b"").prefix().end);
-            let range = KeyRange { start: key(id, start).bytes().max(floor.clone()), end };
-            let rows = (!range.is_empty()).then(|| reader.scan(&range.start, range.end.as_deref()));
-            let rows = rows.into_iter().flatten();
-            rows.map(|row| row.map(|(key, row)| (key.slice(VIEW_PREFIX_BYTES..), row)))
+        let rows = scan(reader, keys.range_in(Table::ViewData, id));
+        let overlay: Rows<'_> = if self.shows_overlay() {
+            let range = keys.range_in(Table::ViewOverlay, id);
+            let start = range.start.max(self.resume_from.clone());
+            scan(reader, KeyRange { start, end: range.end })
+        } else {
+            Box::new(core::iter::empty())
         };
-        let mut rows = scan(row_key, &Bytes::new());
-        let overlay = self.shows_overlay().then(|| scan(overlay_key, &self.resume_from));
-        let mut overlay = overlay.into_iter().flatten();
-        let mut old = rows.next().transpose()?;
-        let mut new = overlay.next().transpose()?;
+        let mut merged = MergedRows::new(rows, overlay)?;
         let mut page = ViewPage::default();
         let mut bytes = 0;
-        loop {
-            let old_key = old.as_ref().map(|(key, _)| key);
-            let first = new.take_if(|(key, _)| old_key.is_none_or(|old| *key <= *old));
-            let is_new = first.is_some();
-            let Some((key, row)) = first.or_else(|| old.clone()) else { return Ok(page) };
+        while let Some((key, row)) = merged.peek() {
             if bytes > 0 && (page.rows.len() >= rows_max || bytes >= bytes_max) {
-                return Ok(ViewPage { next: Some(key), ..page });
+                page.next = Some(key);
+                break;
             }
-            if is_new {
-                new = overlay.next().transpose()?;
-            }
-            if old_key == Some(&key) {
-                old = rows.next().transpose()?;
-            }
+            merged.advance_past(&key)?;
             bytes += (key.len() + row.len()).max(1);
             if !row.is_empty() {
                 page.rows.push((key, row));
             }
         }
+        Ok(page)
     }
+}
+
+/// A view's rows and its overlay, in the order of their keys. Of equal keys, the overlay's wins.
+struct MergedRows<'a> {
+    rows: Rows<'a>,
+    overlay: Rows<'a>,
+    next_row: Option<Row>,
+    next_overlay: Option<Row>,
+}
+
+impl<'a> MergedRows<'a> {
+    fn new(mut rows: Rows<'a>, mut overlay: Rows<'a>) -> Result<Self, StoreError> {
+        let next_row = next_without_prefix(&mut rows)?;
+        let next_overlay = next_without_prefix(&mut overlay)?;
+        Ok(Self { rows, overlay, next_row, next_overlay })
+    }
+
+    /// The lowest remaining key with its row, which is empty if the overlay deletes it.
+    fn peek(&self) -> Option<Row> {
+        match (&self.next_row, &self.next_overlay) {
+            (Some((key, _)), Some((overlay_key, _))) if key < overlay_key => self.next_row.clone(),
+            (_, Some(_)) => self.next_overlay.clone(),
+            (_, None) => self.next_row.clone(),
+        }
+    }
+
+    fn advance_past(&mut self, key: &Bytes) -> Result<(), StoreError> {
+        if self.next_overlay.as_ref().is_some_and(|(next, _)| next == key) {
+            self.next_overlay = next_without_prefix(&mut self.overlay)?;
+        }
+        if self.next_row.as_ref().is_some_and(|(next, _)| next == key) {
+            self.next_row = next_without_prefix(&mut self.rows)?;
+        }
+        Ok(())
+    }
+}
+
+fn next_without_prefix(rows: &mut Rows<'_>) -> Result<Option<Row>, StoreError> {
+    let next = rows.next().transpose()?;
+    Ok(next.map(|(key, row)| (key.slice(VIEW_PREFIX_BYTES..), row)))
+}
+
+fn scan(reader: &dyn Reader, range: KeyRange) -> Rows<'_> {
+    if range.is_empty() {
+        return Box::new(core::iter::empty());
+    }
+    reader.scan(&range.start, range.end.as_deref())
 }
 
 fn chunks_from(id: u64, number: u64) -> KeyRange {
@@ -422,13 +509,13 @@ fn schedule_sweep(buffer: &mut WriteBuffer<'_>, id: u64) {
 
 /// Hides a view from readers, and schedules the deletion of its rows.
 pub(super) fn remove(buffer: &mut WriteBuffer<'_>, id: u64) {
-    ViewRow { is_dropped: true, ..ViewRow::default() }.save(buffer, id);
+    ViewMeta { is_dropped: true, ..ViewMeta::default() }.save(buffer, id);
     schedule_sweep(buffer, id);
 }
 
 /// Does one step of a scheduled sweep, and schedules the next.
 pub(super) fn continue_sweep(buffer: &mut WriteBuffer<'_>, id: u64) -> Result<(), StoreError> {
-    let Some(mut view) = buffer.load::<ViewRow>(&view_key(id))? else { return Ok(()) };
+    let Some(mut view) = buffer.load::<ViewMeta>(&view_key(id))? else { return Ok(()) };
     if !view.sweep(buffer, id)? {
         schedule_sweep(buffer, id);
     } else if view.is_dropped {
@@ -455,7 +542,7 @@ pub(crate) fn recount(recount: &crate::core::rows::recount::Recount<'_>) -> Resu
     }
     for (key, _) in recount.rows(Key::of(Table::View))? {
         let id = last_number(&key)?;
-        let Some(view) = ViewRow::find(reader, id)? else { continue };
+        let Some(view) = ViewMeta::find(reader, id)? else { continue };
         let Totals { rows, bytes, next_change, log_bytes } = view.totals;
         let all = view.page(reader, id, KeyBounds::default(), usize::MAX, usize::MAX)?.rows;
         recount.equal("a view's rows", rows, all.len() as u64)?;

@@ -11,7 +11,7 @@ use super::{
     query_row::QueryRow,
     roster::{self, Assignment, Needs},
     view_log,
-    view_rows::{KeyBounds, ViewPage, ViewRow},
+    view_rows::{KeyBounds, ViewMeta, ViewPage},
 };
 use crate::core::{Requirement, Requires as _, Rights, View, rows::block::Block};
 use quorate_proto::{
@@ -75,7 +75,7 @@ impl View {
     /// The state of a materialized view; `None` if it was dropped or replaced.
     pub fn view_state(&self, id: u64) -> Result<Option<ViewState>, StoreError> {
         let reader = self.reader().as_ref();
-        let Some(view) = ViewRow::find(reader, id)? else { return Ok(None) };
+        let Some(view) = ViewMeta::find(reader, id)? else { return Ok(None) };
         let mut row = QueryRow::load(reader, id)?;
         let last = self.head()?.position.value();
         let position = self.included(&view, &row, last, &mut BTreeMap::new())?;
@@ -109,13 +109,13 @@ impl View {
     fn paused_input(
         &self,
         id: u64,
-        view: &ViewRow,
+        view: &ViewMeta,
         row: &QueryRow,
     ) -> Result<Option<String>, StoreError> {
         let reader = self.reader().as_ref();
         let mut all = None::<Vec<Assignment>>;
         let mut inputs =
-            |id: u64, view: &ViewRow, row: &QueryRow| -> Result<Vec<u64>, StoreError> {
+            |id: u64, view: &ViewMeta, row: &QueryRow| -> Result<Vec<u64>, StoreError> {
                 // The cursors name all input views, so the roster need not be read.
                 if view.is_whole && !view.lacks_cursor {
                     return Ok(row.cursors.iter().map(|cursor| cursor.view_id).collect());
@@ -130,7 +130,7 @@ impl View {
         let mut visited = BTreeSet::new();
         while let Some(id) = pending.pop() {
             if visited.insert(id)
-                && let Some(view) = ViewRow::find(reader, id)?
+                && let Some(view) = ViewMeta::find(reader, id)?
             {
                 let row = QueryRow::load(reader, id)?;
                 if !row.reason.is_empty() {
@@ -158,7 +158,7 @@ impl View {
     /// visited, since many ways may lead to one.
     fn included(
         &self,
-        view: &ViewRow,
+        view: &ViewMeta,
         row: &QueryRow,
         last: u64,
         known: &mut BTreeMap<u64, u64>,
@@ -168,11 +168,13 @@ impl View {
         if !view.is_whole || committed >= last || view.lacks_cursor {
             return Ok(committed);
         }
+        // The view is current up to its first unread event; `first_input` is 0 if there is none.
         let mut included = view.first_input.checked_sub(1).unwrap_or(last);
         for cursor in &row.cursors {
             let id = cursor.view_id;
-            let Some(input) = ViewRow::find(reader, id)? else { return Ok(committed) };
+            let Some(input) = ViewMeta::find(reader, id)? else { return Ok(committed) };
             let through = if cursor.next_change < input.totals.next_change {
+                // A limit of 0 bytes reads exactly one change.
                 let unread = self.view_changes(id, cursor.next_change, 0)?;
                 unread.first().map_or(0, |change| change.position.saturating_sub(1))
             } else if let Some(&through) = known.get(&id) {
@@ -219,14 +221,14 @@ impl View {
         bytes_max: usize,
     ) -> Result<ViewPage, StoreError> {
         let reader = self.reader().as_ref();
-        let Some(view) = ViewRow::find(reader, id)? else { return Ok(ViewPage::default()) };
+        let Some(view) = ViewMeta::find(reader, id)? else { return Ok(ViewPage::default()) };
         view.page(reader, id, KeyBounds { start, end }, rows_max, bytes_max)
     }
 
     /// The row of a view with this encoded key, as JSON.
     pub fn view_row(&self, id: u64, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let reader = self.reader().as_ref();
-        ViewRow::find(reader, id)?.map_or(Ok(None), |view| view.row(reader, id, key))
+        ViewMeta::find(reader, id)?.map_or(Ok(None), |view| view.row(reader, id, key))
     }
 
     /// The committed changes of a view from a number on, up to about `bytes_max`, but at least one.
@@ -238,7 +240,7 @@ impl View {
         bytes_max: usize,
     ) -> Result<Vec<ViewChange>, StoreError> {
         let reader = self.reader().as_ref();
-        match ViewRow::find(reader, id)? {
+        match ViewMeta::find(reader, id)? {
             Some(view) if (view.first_change..view.totals.next_change).contains(&from) => {
                 view_log::read(reader, id, from..view.totals.next_change, bytes_max)
             }

@@ -263,8 +263,9 @@ impl Command for AbortRequest {
         if self.resource.is_empty() { Ok(()) } else { check_name(&self.resource) }
     }
 
-    /// Each abort stores a row, so without `prepared` only that of a reported transaction passes beyond the
-    /// rate, and a session's first decision: sessions have a rate too.
+    /// Each abort stores a row, so few may pass beyond the rate: that of a transaction which a
+    /// resolver has reported, and a session's first decision, because opening sessions has a rate
+    /// too.
     fn frees(&self, buffer: &WriteBuffer<'_>) -> Result<Option<bool>, Error> {
         let id = parse_id(&self.transaction_id).expect(CHECKED);
         let report: ReportRow = buffer.load(&report_key(&self.resource))?.unwrap_or_default();

@@ -258,6 +258,7 @@ impl Command for ReportRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Result<Option<Outcome>, Error> {
         let resource = self.resource.as_ref().expect(CHECKED);
+        // Refuses the report of an unknown resource, or of another database.
         registered(buffer, resource)?;
         let key = report_key(&resource.name);
         let now = buffer.now.as_millis();

@@ -3,7 +3,8 @@
 //! A branch can be recorded as finished although it is still prepared: a resolver may have scanned a
 //! copy of its database. So the number of a dropped commit stays in a row of its session, and such a
 //! branch is never rolled back (rule T1). The same row keeps a delayed copy of a commit from running
-//! after its decision is dropped. Each namespace has a queue and a limit of its own.
+//! after its decision is dropped. Each namespace has a queue and a limit of its own. The empty
+//! name stands for the queue of all other callers, whose bounds are among the counters.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -168,7 +169,9 @@ pub(crate) fn expire_decisions(
     let mut next = buffer.now.after(WORK_INTERVAL);
     for _ in 0..DROPPED_PER_TIMER {
         let Some(row) = oldest(buffer, namespace)? else {
-            buffer.counters.decisions.has_timer &= !namespace.is_empty();
+            if namespace.is_empty() {
+                buffer.counters.decisions.has_timer = false;
+            }
             return Ok(());
         };
         let due = LogTime::from_millis(row.time_ms).after(buffer.config.decision_window);

@@ -97,6 +97,8 @@ pub(super) fn write(
     let mut response = WriteResponse { succeeded: true, keys: None, events: None };
     if let Some(keys) = keys {
         let done = txn(buffer, keys)?;
+        // The keys had the large budget of a write. It is checked now, because the events get an
+        // entry's ordinary one.
         buffer.budget.check(0)?;
         buffer.budget = Budget::new(buffer.config.limits);
         response.succeeded = done.succeeded;

@@ -110,6 +110,7 @@ fn rebuilt(rows: &Arc<dyn Reader>, log: &Path, config: MachineConfig) -> Option<
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let machine = Machine::open(Arc::clone(&store), config).ok()?;
     let tail = tail(log, &machine).ok()?;
+    // A state without an unreadable range needs no rebuild.
     scan_readable(rows.as_ref(), &KeyRange::prefix(&[]))
         .map_while(Result::ok)
         .find(|found| matches!(found, Found::Unreadable(_)))?;

@@ -45,8 +45,17 @@ pub struct BackupFile {
     partial: Partial,
     force: bool,
     writer: BackupWriter<BufWriter<File>>,
-    /// For an encrypted backup: the file that `writer` fills, the file of `partial`, and the way there.
-    encryption: Option<(Unnamed, File, Encrypt)>,
+    /// `None` for a backup in plaintext.
+    encryption: Option<Encryption>,
+}
+
+/// The last step of an encrypted backup.
+struct Encryption {
+    /// The file that the writer fills.
+    plain: Unnamed,
+    /// The partial file, which gets the ciphertext.
+    out: File,
+    encrypt: Encrypt,
 }
 
 impl std::fmt::Debug for BackupFile {
@@ -96,7 +105,7 @@ impl BackupFile {
         let (file, encryption) = match encrypt {
             Some(encrypt) => {
                 let plain = Unnamed::create()?;
-                (plain.open()?, Some((plain, file, encrypt)))
+                (plain.open()?, Some(Encryption { plain, out: file, encrypt }))
             }
             None => (file, None),
         };
@@ -138,8 +147,9 @@ impl BackupFile {
             if encryption.is_some() { Ok(()) } else { file.sync_all() }
         });
         written.map_err(|error| io("write", &place, error))?;
-        let summary = verify(encryption.as_ref().map_or(&partial.0, |(plain, ..)| &plain.path))?;
-        if let Some((plain, out, encrypt)) = encryption {
+        let summary =
+            verify(encryption.as_ref().map_or(&partial.0, |Encryption { plain, .. }| &plain.path))?;
+        if let Some(Encryption { plain, out, encrypt }) = encryption {
             let plain = plain.open()?;
             let encrypted = out.try_clone().and_then(|copy| encrypt(plain, copy));
             encrypted.and_then(|()| out.sync_all()).map_err(|error| io("encrypt", &path, error))?;

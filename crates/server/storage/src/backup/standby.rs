@@ -84,6 +84,7 @@ impl StandbyDir {
         private::create_dir_all(path).map_err(|error| failed("create", path, error))?;
         Self::check(path)?;
         let mut opened = Self::lock(path)?;
+        // The file with the notes marks the directory as a standby's.
         opened.record(opened.notes)?;
         let state = path.join(STATE_DIRECTORY);
         private::create_dir_all(&state)

@@ -227,6 +227,7 @@ impl Wal {
         plant!(VoteNotPersisted => let hard = quorate_raft::HardState { vote: None, ..hard });
         let leader_term = append.log_mark.leader_term;
         let mut reset_to = append.reset_to;
+        // If the log has the snapshot's last entry, the entries after it stay (Raft §7).
         if let Some(start) = reset_to.take_if(|start| self.live.connects(*start)) {
             self.live.purge(start);
             format::put_purge(&mut self.buffer, start);
@@ -422,6 +423,7 @@ impl Wal {
         };
         let mut batch = vec![0; BATCH_HEADER];
         format::put_state(&mut batch, &self.synced);
+        // The header and the closing mark take one sector each.
         let needed = 2 * SECTOR + (batch.len() as u64).next_multiple_of(SECTOR) + bytes;
         let (file, bytes) = self.take_file(opening.id.sequence, needed.max(segment_bytes))?;
         let next = opening.write(self.files.as_ref(), file, bytes, batch)?;

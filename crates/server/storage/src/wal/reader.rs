@@ -140,13 +140,14 @@ impl LogReader {
     pub fn verify(&self, index: LogIndex) -> Result<Option<(LogIndex, u64)>, Error> {
         let found = self.extents().find(index);
         let Some((span, next)) = found else {
+            // The entry was removed, so the caller continues with the oldest one.
             return Ok(self.extents().0.front().map(|&(first, _)| (first, 0)));
         };
         if let Ok(file) = self.files.open(&segment_name(span.id.sequence)) {
             file.drop_cache(span.start, span.end - span.start);
         }
         match self.load(span).1 {
-            // Otherwise the segment was freed meanwhile.
+            // The error counts only if the segment was not freed during the read.
             Some(error) if self.extents().find(index).is_some_and(|now| now.0.id == span.id) => {
                 Err(error)
             }

@@ -44,6 +44,7 @@ pub(super) fn rewrite(
     let Some((log, entries)) = scan.finish().and_then(|log| connect(log, state)) else {
         return Ok(false);
     };
+    // Skipping a number leaves the gap that the module's documentation describes.
     let id = SegmentId { sequence: newest.saturating_add(2), salt };
     let bytes = encode(id, log, &entries, spare_bytes);
     let replace = || -> io::Result<()> {
@@ -236,7 +237,8 @@ fn connect(log: Replay, state: LogStart) -> Option<(LogState, Vec<Entry>)> {
     if first > state.index.next() {
         return None;
     }
-    // Otherwise a snapshot was installed just before a crash, and replaces the entries.
+    // The entries continue the state, unless a snapshot that replaces them was installed just
+    // before a crash.
     let follows = entries.iter().find(|entry| entry.index >= state.index).is_some_and(|entry| {
         if entry.index == state.index { entry.term == state.term } else { entry.term >= state.term }
     });

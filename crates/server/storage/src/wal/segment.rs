@@ -107,7 +107,8 @@ impl Segment {
             let mark = SegmentId { sequence: self.sequence, salt }.closing_mark();
             let page = self.limit() - self.limit() % PAGE..self.bytes;
             match file.write_at(&mark, self.limit()) {
-                // A start takes no segment whose end it cannot read for the end of the log.
+                // The mark is not needed then: recovery never accepts an unreadable last sector as
+                // the end of the log.
                 Err(_) if cannot_read(file.as_ref(), &page) => Ok(()),
                 written => written.and_then(|()| file.sync_data()),
             }

@@ -14,9 +14,12 @@ pub struct Loaded {
     pub bytes: u64,
 }
 
+/// The approximate memory of an entry besides its payload, in bytes.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
 /// The approximate size of an entry in memory.
 pub(super) fn memory_bytes(entry: &Entry) -> u64 {
-    entry.payload.len() as u64 + 64
+    entry.payload.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 /// The content of the log after a start.

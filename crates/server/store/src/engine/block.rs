@@ -16,6 +16,7 @@ pub(super) const OFFSET_MAX: usize = u16::MAX as usize;
 
 #[inline]
 pub(super) fn push_row(bytes: &mut Vec<u8>, (key, value): Change<'_>) {
+    // Both lengths are varints: 7 bits in each byte, and the high bit set if more follow.
     for mut number in [key.len(), value.map_or(0, |value| value.len() + 1)] {
         while number >= 0x80 {
             bytes.push(number as u8 | 0x80);
@@ -48,6 +49,7 @@ pub(super) struct Row {
 }
 
 impl Row {
+    /// Decodes the two lengths of the row that starts at `offset`.
     #[inline]
     pub(super) fn at(bytes: &[u8], mut offset: usize) -> Self {
         let mut number = || {
@@ -68,6 +70,7 @@ impl Row {
         Self { key: offset..offset + key_len, value_len }
     }
 
+    /// The key and the value, in the same bytes that [`Row::at`] has read.
     #[inline]
     pub(super) fn of<'a>(&self, bytes: &'a [u8]) -> Change<'a> {
         (&bytes[self.key.clone()], self.value_len.map(|len| &bytes[self.key.end..][..len]))
@@ -81,6 +84,7 @@ pub(super) fn offsets(block: &[u8]) -> &[[u8; 2]] {
     rest[rest.len() - 2 * number(*count)..].as_chunks().0
 }
 
+/// Decodes an offset, or the number of rows.
 #[inline]
 pub(super) fn number(bytes: [u8; 2]) -> usize {
     u16::from_le_bytes(bytes).into()

@@ -37,7 +37,9 @@ pub(super) fn pack(
         frame.clear();
         frame.reserve(zstd_safe::compress_bound(plain.len()));
         let len = encoder.compress(&mut frame, &plain, LEVEL);
+        // Compression must save at least an eighth.
         let gains = len.is_ok_and(|len| len <= plain.len() / 8 * 7);
+        // At this block's ratio, so many decoded bytes compress to `stored_aim`.
         aim = if gains { stored_aim.saturating_mul(plain.len()) / frame.len() } else { 0 };
         aim = aim.min(options.decoded_block());
         // A larger frame would be too long to search for a flipped bit. The next attempt has fewer

@@ -11,6 +11,7 @@ const fn place(hash: u64, len: usize) -> usize {
     (((hash >> 32) * len as u64) >> 32) as usize
 }
 
+/// The bits that a key sets in its word. Five groups of 6 bits of the hash select one each.
 fn bits(hash: u64) -> u64 {
     (0..5).fold(0, |bits, part| bits | 1 << (hash >> (6 * part) & 63))
 }
@@ -26,6 +27,7 @@ pub(super) fn filter(rows: &[(u64, u32)]) -> Vec<u64> {
     words
 }
 
+/// Whether the filter has all bits of a hash. If not, the key is absent.
 pub(super) fn passes(filter: &[u64], hash: u64) -> bool {
     !filter[place(hash, filter.len())] & bits(hash) == 0
 }
@@ -39,8 +41,8 @@ impl Slots {
     pub(super) const ROW_BYTES: u64 = 8;
     const PROBES_MAX: usize = 128;
 
-    /// From the hash and offset of each row. `None` if too many hashes collide, as those of chosen
-    /// keys can; the segment is then searched by its order.
+    /// Builds the table from the hash and offset of each row. `None` if too many hashes collide, as
+    /// those of chosen keys can; the segment is then searched by its order.
     pub(super) fn new(rows: &[(u64, u32)]) -> Option<Self> {
         let places = 2 * rows.len();
         let mut slots = vec![0; places + Self::PROBES_MAX];

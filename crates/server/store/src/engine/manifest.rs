@@ -116,14 +116,15 @@ pub(super) struct Manifest {
     pub(super) flaws: Vec<String>,
 }
 
-/// By the offsets of their segments.
+/// The stored parts, by the offsets of the segments that each lists.
 type Parts = BTreeMap<Arc<[u64]>, Listed>;
 
 /// A part in the file.
 #[derive(Clone)]
 struct Listed {
     stored: Arc<Stored>,
-    /// Only their addresses are used. So a checkpoint recognises a part without visiting its segments.
+    /// The part's segments. A checkpoint compares only the pointers, so it recognises an unchanged
+    /// part without visiting its segments.
     segments: Arc<[Weak<Segment>]>,
 }
 
@@ -149,6 +150,8 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
+    /// Reads the root or a part, and claims its space. A flipped bit is corrected, and recorded as
+    /// a flaw.
     fn list<M: Message + Default>(&mut self, at: Pointer) -> Result<(Arc<Stored>, M)> {
         let Pointer { pieces, checksum } = at;
         let known = pieces.first().and_then(|piece| self.lists.get(&piece.offset)).cloned();
@@ -248,7 +251,8 @@ impl Manifest {
                 tables => retained.push(Retained { tables: tables?, purges: 0 }),
             }
         }
-        // New data would make a file that was cut off look whole.
+        // Record the segments beyond the end of a truncated file as flawed now, before new data
+        // extends the file and hides the truncation.
         for segment in all_segments(&tables).filter(|segment| segment.extent.end() > len) {
             segment.find_flaws()?;
         }

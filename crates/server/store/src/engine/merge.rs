@@ -31,11 +31,19 @@ use crate::changes::{self, Change, Changes};
 const RATIO: u64 = 3;
 /// The value of [`RATIO`] when space is short.
 const RATIO_THOROUGH: u64 = 64;
+/// When space is short, a run that overlaps at most this many segments is always merged.
+const CHEAP_SEGMENTS_THOROUGH: usize = 64;
+/// Merges advance by this multiple of the ratio for each byte of a new run.
+const PACE_FACTOR: u64 = 4;
 /// Replaced rows of the index may take about this many bytes of memory for each key.
 const INDEX_GARBAGE_BYTES: u64 = 32;
 /// A scan that passes a deletion takes about as long as a merge of this many bytes.
 const SKIP_BYTES: u64 = 32;
 
+/// The bytes that a merge counts for a change, besides its key and value.
+const CHANGE_OVERHEAD_BYTES: usize = 4;
+
+/// The decoded size of segments, plus that of the rows that their deletions hide.
 fn weight(segments: &[Arc<Segment>]) -> u64 {
     segments.iter().map(|segment| segment.decoded_bytes() + segment.meta.hidden_bytes).sum()
 }
@@ -114,6 +122,7 @@ impl Table {
             self.runs.push(Run::default());
         }
         let in_table = |change: &Change<'_>| table_of(change.0) == id;
+        // Changes up to the table's highest key become a new run.
         let top = self.runs.iter().filter_map(|run| Some(&*run.segments.last()?.meta.last)).max();
         let mut writer = Writer::new(context, Some(&*self.runs[0].segments));
         while let Some(change) = changes.change().filter(|change| Some(change.0) <= top) {
@@ -121,6 +130,7 @@ impl Table {
             changes.advance();
         }
         let segments = writer.finish()?;
+        // The other changes overlap nothing, so they are appended to the oldest run.
         if changes.change().as_ref().is_some_and(in_table) {
             let mut writer = Writer::new(context, None);
             keep(&self.runs[0].segments, &mut writer, true)?;
@@ -136,7 +146,7 @@ impl Table {
         if !segments.is_empty() {
             self.runs.push(Run { segments, ..Run::default() });
         }
-        Ok(4 * self.ratio() * weight)
+        Ok(PACE_FACTOR * self.ratio() * weight)
     }
 
     /// Runs of the index with long keys are merged earlier, because their garbage takes memory.
@@ -162,7 +172,8 @@ impl Table {
         segments.any(|segment| segment.is_damaged())
     }
 
-    /// Whether a run is to be merged into the one before it. A run takes part in one merge at a time.
+    /// Whether a run is to be merged into the one before it. A run takes part in one merge at a
+    /// time. If slow scans are the reason, the call deducts the merge's cost from `skipped`.
     pub(super) fn is_due(&self, context: &Context, upper: usize, thorough: bool) -> bool {
         let merging =
             |index| self.runs.get(index).is_some_and(|run: &Run| run.merged_below.is_some());
@@ -175,7 +186,7 @@ impl Table {
         let overlap = weight(self.overlapped(upper));
         let upper = &self.runs[upper].segments;
         let (ratio, cheap) = if thorough {
-            (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment)
+            (RATIO_THOROUGH.max(self.ratio()), CHEAP_SEGMENTS_THOROUGH * context.options.segment)
         } else {
             (self.ratio(), context.options.small())
         };
@@ -231,7 +242,9 @@ fn overlay(
     budget: u64,
 ) -> Result<(Segments, u64)> {
     let mut work = 0;
-    let size = |(key, value): Change<'_>| (key.len() + value.map_or(0, <[u8]>::len) + 4) as u64;
+    let size = |(key, value): Change<'_>| {
+        (key.len() + value.map_or(0, <[u8]>::len) + CHANGE_OVERHEAD_BYTES) as u64
+    };
     while work < budget
         && let Some(change) = newer.change()
     {

@@ -118,6 +118,8 @@ pub(super) fn correct<'a>(
                 };
                 let may_search = !is_searched && searches > 0;
                 searches -= u32::from(may_search);
+                // With a limit of 0, `correct_bit` only checks whether the new read is intact. The
+                // part that starts after all blocks is the summary.
                 let len_max = if !may_search {
                     0
                 } else if span.start as u64 == segment.meta.bytes {

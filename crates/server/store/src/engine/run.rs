@@ -20,6 +20,8 @@ pub(super) type Tables = BTreeMap<u8, Table>;
 
 /// What a row takes in a snapshot beyond its size in a block, in bytes.
 const SNAPSHOT_ROW_BYTES: u64 = 5;
+/// A scan that may be short reads this many segments block by block.
+const BLOCKWISE_SEGMENTS: u8 = 2;
 
 /// Segments in the order of their keys, without overlaps. Clones share them, and their sizes.
 #[derive(Clone, Default)]
@@ -28,7 +30,8 @@ pub(super) struct Segments(Arc<List>);
 #[derive(Default)]
 struct List {
     segments: Vec<Arc<Segment>>,
-    /// A persist needs them several times, and a large run has many thousands of segments.
+    /// The sums are cached, because a persist needs them several times, and a large run has many
+    /// thousands of segments.
     sizes: OnceLock<Sizes>,
 }
 
@@ -182,7 +185,7 @@ impl Cursor {
             .get(segment)
             .is_some_and(|segment| begins_inside(segment) && !segment.ends_below(start));
         let (loaded, block, index, bytes, row) = Default::default();
-        let blockwise_segments = if long { 0 } else { 2 };
+        let blockwise_segments = if long { 0 } else { BLOCKWISE_SEGMENTS };
         let mut cursor =
             Self { segments, back, blockwise_segments, loaded, segment, block, index, bytes, row };
         if found {
@@ -210,6 +213,7 @@ impl Cursor {
         self.enter_row(self.after(self.index))
     }
 
+    /// The next index in the cursor's direction. Below 0 it wraps, so both ends are out of range.
     const fn after(&self, index: usize) -> usize {
         if self.back { index.wrapping_sub(1) } else { index + 1 }
     }
@@ -233,7 +237,7 @@ impl Cursor {
         (self.block, self.bytes) = (block, self.segments[self.segment].block(loaded, block)?);
         let edge = if self.back { block::offsets(&self.bytes).len() } else { 0 };
         let below = key.map_or(edge, |key| block::rank(&self.bytes, key));
-        self.enter_row(below.wrapping_sub(self.back.into()))
+        self.enter_row(if self.back { below.wrapping_sub(1) } else { below })
     }
 
     fn enter_segment(&mut self, key: Option<&[u8]>) -> Result<()> {

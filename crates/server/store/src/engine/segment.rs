@@ -105,7 +105,8 @@ pub(super) struct Description {
     /// Set if the segment only records that the rows from `first` to just below `last` are lost.
     #[prost(bool, tag = "8")]
     pub(super) is_lost: bool,
-    /// All bytes of a segment with the head; otherwise empty.
+    /// A second copy of a small segment of [`crate::HEAD_TABLE`], which no peer can repair. Empty
+    /// for other segments.
     #[prost(bytes = "vec", tag = "9")]
     pub(super) copy: Vec<u8>,
     /// How much larger its blocks are when they are decoded; 0 unless it is compressed.
@@ -175,7 +176,7 @@ pub(super) struct Segment {
     cached: Mutex<Option<Arc<Loaded>>>,
     uses: AtomicU32,
     is_flawed: AtomicBool,
-    /// By their starts.
+    /// The known flaws, by their offsets in the segment.
     pub(super) flaws: Mutex<BTreeMap<usize, Flaw>>,
 }
 
@@ -385,6 +386,7 @@ impl Segment {
         let bytes = (self.extent.len() + self.last_bytes_max(&loaded.summary)) as u64 - on_disk;
         let decoded = space.end() + saved_bytes.load(Relaxed);
         let capacity = (decoded / CACHE_DIVISOR).min(options.budget.cache_max()).max(options.cache);
+        // Charge the segment to the cache, and evict the oldest ones until the rest fits.
         let mut cache = lock(cache);
         cache.queue.push_back((Arc::downgrade(self), bytes));
         cache.bytes += bytes;
@@ -436,7 +438,7 @@ impl Segment {
         Ok(block)
     }
 
-    /// The change of a key, if the segment has one.
+    /// The change of a key: `None` if the segment has none, and `Some(None)` if it is deleted.
     pub(super) fn get(self: &Arc<Self>, key: &[u8], hash: u64) -> Result<Option<Option<Bytes>>> {
         if let Some(Resident { blocks, slots: Some(slots), .. }) = self.resident.get() {
             let mut rows = slots.find(hash).map(|offset| Row::at(blocks, offset).of(blocks));

@@ -70,7 +70,7 @@ pub(super) fn correct_bit(mut bytes: Vec<u8>, checksum: u64, len_max: usize) -> 
     None
 }
 
-/// The file.
+/// The engine's file, with the allocator of its pages.
 pub(super) struct Space {
     pub(super) path: String,
     /// A separate handle for reads, so that reads do not wait for writes and syncs.
@@ -334,6 +334,7 @@ impl Free {
     fn take(&mut self, piece: Piece) -> bool {
         let start = piece.offset;
         let end = piece.offset + piece.len.next_multiple_of(PAGE);
+        // Find the free range around the piece. Its remainders on both sides become holes.
         let (from, to) = match self.holes.range(..=start).next_back() {
             _ if start >= self.end => (core::mem::replace(&mut self.end, end), end),
             Some((&from, &len)) if end <= from + len => (from, from + len),

@@ -200,8 +200,9 @@ impl Engine {
             tables,
         };
         let old = mem::replace(&mut live.view, view.into());
-        // Freeing a buffer takes a while.
-        drop((live, old));
+        // Freeing a buffer takes a while, so the lock is released first.
+        drop(live);
+        drop(old);
     }
 
     /// Commits the changes that `each` passes to its argument.
@@ -215,7 +216,10 @@ impl Engine {
             let deletes = value.bytes().is_none();
             let mut replaces = false;
             added += size(value.bytes());
-            view.active.insert(key, value, |old| (replaces, freed) = (true, freed + size(old)));
+            view.active.insert(key, value, |old| {
+                replaces = true;
+                freed += size(old);
+            });
             // A row that never left the buffer needs no deletion. So scans of queues pass none.
             if deletes && replaces && !view.may_contain_below(key) {
                 view.active.forget(key);
@@ -224,6 +228,8 @@ impl Engine {
         });
         assert!(freed <= live.bytes + added, "only buffered rows are replaced");
         live.bytes = live.bytes + added - freed;
+        // Back pressure: a half-full buffer delays the commit during a persist, and a full one
+        // makes the commit persist.
         let fitting = usize::try_from(self.available.load(Relaxed) / BUFFER_DIVISOR);
         let fitting = fitting.unwrap_or(usize::MAX).max(self.context.options.segment);
         let held = live.bytes;

@@ -41,7 +41,9 @@ fn first_block<'a>(bytes: &'a [u8], hashes: &mut Vec<(u64, u32)>) -> Option<(usi
         hashes.push((filter::hash(key), 0));
         // The first offset is zero, and only a first row can have an empty key.
         if *rest.first()? == 0 {
-            return Some((bytes.len() - rest.len() + 2 * (hashes.len() - before + 1), key));
+            // A block ends with the offset of each row and the number of rows.
+            let trailer_bytes = size_of::<u16>() * (hashes.len() - before + 1);
+            return Some((bytes.len() - rest.len() + trailer_bytes, key));
         }
     }
 }

@@ -213,6 +213,7 @@ impl Scan {
             let value = match &self.sources[source] {
                 Source::Buffer(cursor) => cursor.value(),
                 Source::Run(cursor) => cursor.value().or_else(|| {
+                    // Deletions that slow scans down make a merge due: see `Table::is_due`.
                     self.tables[&table_of(key)].skipped.fetch_add(1, Relaxed);
                     None
                 }),
@@ -230,6 +231,7 @@ impl Iterator for Scan {
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.next_row();
         if row.is_err() {
+            // A scan ends after an error, so nothing may be left to read.
             self.sources.clear();
             (self.tables, self.damage) = Default::default();
         }

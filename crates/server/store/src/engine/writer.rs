@@ -98,6 +98,8 @@ impl<'a> Writer<'a> {
     /// Adds a range whose rows are lost. Reads of it fail until it is replaced.
     pub(super) fn push_lost(&mut self, range: &KeyRange) -> Result<()> {
         plant!(ReplaceDropsOtherDamage => return Ok(()));
+        // A segment needs an extent, so it gets one byte. The inverted checksum keeps that byte
+        // from ever passing as intact.
         let mut bytes = vec![0];
         let meta = Description {
             first: range.start.to_vec(),

@@ -252,7 +252,11 @@ impl Data {
     fn crash(&mut self, rng: &mut Rng) {
         // In half of the crashes, all unsynced data is lost or all of it is kept. Independent
         // decisions for each sector would almost never do that.
-        let whole = rng.below(4);
+        let common_fate = match rng.below(4) {
+            0 => Some(SectorFate::Old),
+            1 => Some(SectorFate::New),
+            _ => None,
+        };
         if self.now.len() != self.durable.len() && rng.below(2) == 0 {
             self.now.truncate(self.durable.len());
         }
@@ -261,17 +265,41 @@ impl Data {
         for sector in std::mem::take(&mut self.dirty) {
             let range = sector_range(sector, after.len());
             let in_place = sector == 0 && after[range.clone()].iter().any(|&byte| byte != 0);
-            let chance = if in_place { rng.below(2) * 7 } else { rng.below(8) };
-            match (whole, chance) {
-                (0, _) => {}
-                (1, _) | (_, 0..4) => after[range.clone()].copy_from_slice(&self.now[range]),
-                (_, 4) => after[range].fill(0),
-                (_, 5) => after[range].fill_with(|| rng.next_u64() as u8),
-                _ => {}
+            let own_fate =
+                if in_place { SectorFate::draw_atomic(rng) } else { SectorFate::draw(rng) };
+            match common_fate.unwrap_or(own_fate) {
+                SectorFate::Old => {}
+                SectorFate::New => after[range.clone()].copy_from_slice(&self.now[range]),
+                SectorFate::Zeroed => after[range].fill(0),
+                SectorFate::Garbage => after[range].fill_with(|| rng.next_u64() as u8),
             }
         }
         self.now.clone_from(&after);
         self.durable = after;
+    }
+}
+
+/// The content of an unsynced sector after a crash.
+#[derive(Clone, Copy)]
+enum SectorFate {
+    Old,
+    New,
+    Zeroed,
+    Garbage,
+}
+
+impl SectorFate {
+    fn draw(rng: &mut Rng) -> Self {
+        match rng.below(8) {
+            0..4 => Self::New,
+            4 => Self::Zeroed,
+            5 => Self::Garbage,
+            _ => Self::Old,
+        }
+    }
+
+    fn draw_atomic(rng: &mut Rng) -> Self {
+        if rng.below(2) == 0 { Self::New } else { Self::Old }
     }
 }
 

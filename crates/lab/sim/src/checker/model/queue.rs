@@ -22,10 +22,12 @@ pub(crate) enum QueueOp {
     Enqueue {
         value: u32,
     },
-    /// The inner `None` is an empty queue, the outer one an unknown outcome.
+    /// `value` is `None` if the queue was empty.
     Dequeue {
-        value: Option<Option<u32>>,
+        value: Option<u32>,
     },
+    /// A dequeue with an unknown outcome, which may have returned any value.
+    UnknownDequeue,
 }
 
 impl Model for Queue {
@@ -42,9 +44,9 @@ impl Model for Queue {
                 }
                 (Call::Dequeue { .. }, Some(Answer::Dequeued { value })) => {
                     let value = value.as_deref().map(|value| model.names.number(value));
-                    QueueOp::Dequeue { value: Some(value) }
+                    QueueOp::Dequeue { value }
                 }
-                (Call::Dequeue { .. }, _) => QueueOp::Dequeue { value: None },
+                (Call::Dequeue { .. }, _) => QueueOp::UnknownDequeue,
                 _ => continue,
             };
             entries.push(Entry::new(op, read));
@@ -61,10 +63,12 @@ impl Model for Queue {
         match *op {
             QueueOp::Enqueue { value } => after.push_back(value),
             QueueOp::Dequeue { value } => {
-                let head = after.pop_front();
-                if value.is_some_and(|value| value != head) {
+                if after.pop_front() != value {
                     return;
                 }
+            }
+            QueueOp::UnknownDequeue => {
+                after.pop_front();
             }
         }
         next.push(after);
@@ -73,7 +77,9 @@ impl Model for Queue {
     fn legal(&self, state: &VecDeque<u32>, op: &QueueOp) -> String {
         match op {
             QueueOp::Enqueue { .. } => "done".into(),
-            QueueOp::Dequeue { .. } => self.names.describe(state.front().copied()),
+            QueueOp::Dequeue { .. } | QueueOp::UnknownDequeue => {
+                self.names.describe(state.front().copied())
+            }
         }
     }
 }

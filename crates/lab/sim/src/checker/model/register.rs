@@ -24,8 +24,8 @@ pub(crate) enum RegisterOp {
     Cas { expected: Option<u32>, value: u32, swapped: Option<bool> },
 }
 
-/// The number of a value, which other operations may need; `None` for a value that no operation
-/// has seen.
+/// Numbers a value for [`Model::needs`] and [`Model::makes`]: 0 is the missing key, and values
+/// follow. `None` for a value that no operation has seen.
 const fn thing(value: Option<u32>) -> Option<u32> {
     match value {
         None => Some(0),
@@ -120,12 +120,15 @@ impl Model for Register {
     }
 
     fn place(&self, thing: u32) -> Option<u32> {
-        // Any deletion produces a missing key.
+        // All values are in one group, that of the only key. The missing key (0) is in none,
+        // because any deletion produces it again.
         (thing > 0).then_some(0)
     }
 
     fn class(&self, op: &RegisterOp) -> Option<u64> {
         match *op {
+            // The numbers only have to differ: one for deletions, one for writes, and one for each
+            // value that a compare-and-set expects.
             RegisterOp::Delete { existed: None } => Some(0),
             RegisterOp::Write { value: UNSEEN } => Some(1),
             RegisterOp::Cas { expected, value: UNSEEN, .. } => {

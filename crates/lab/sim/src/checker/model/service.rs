@@ -19,8 +19,8 @@ pub(crate) struct Service {
 /// An operation on a service; times in nanoseconds.
 #[derive(Debug)]
 pub(crate) enum ServiceOp {
-    Register { instance: u32, gone_from: u64 },
-    Deregister { instance: u32, sure: bool },
+    Register { instance: u32, earliest_expiry: u64 },
+    Deregister { instance: u32, is_acknowledged: bool },
     Resolve { instances: Vec<u32>, until: u64 },
 }
 
@@ -36,11 +36,11 @@ impl Model for Service {
             let read = match (op.call, known(op)) {
                 (Call::Register { instance, ttl_ms, .. }, _) => ServiceOp::Register {
                     instance: model.names.number(instance),
-                    gone_from: expiry_min(op.call_time, *ttl_ms),
+                    earliest_expiry: expiry_min(op.call_time, *ttl_ms),
                 },
                 (Call::Deregister { instance, .. }, answer) => ServiceOp::Deregister {
                     instance: model.names.number(instance),
-                    sure: answer.is_some(),
+                    is_acknowledged: answer.is_some(),
                 },
                 (Call::Resolve { .. }, Some(Answer::Resolved { instances, .. })) => {
                     let mut instances: Vec<u32> =
@@ -62,18 +62,22 @@ impl Model for Service {
     fn step(&self, state: &Self::State, op: &ServiceOp, next: &mut Vec<Self::State>) {
         let mut after = state.clone();
         match op {
-            ServiceOp::Register { instance, gone_from } => {
-                after.insert(*instance, *gone_from);
+            ServiceOp::Register { instance, earliest_expiry } => {
+                after.insert(*instance, *earliest_expiry);
             }
-            ServiceOp::Deregister { instance, sure } => {
-                if after.remove(instance).is_none() && *sure {
+            ServiceOp::Deregister { instance, is_acknowledged } => {
+                if after.remove(instance).is_none() && *is_acknowledged {
                     return;
                 }
             }
             ServiceOp::Resolve { instances, until } => {
                 let listed = |instance: &u32| instances.binary_search(instance).is_ok();
                 let all = instances.iter().all(|instance| after.contains_key(instance));
-                after.retain(|instance, gone_from| listed(instance) || *gone_from > *until);
+                // An unlisted instance is dropped if it may have expired before the call returned.
+                // Any other unlisted one stays, and makes the response illegal.
+                after.retain(|instance, earliest_expiry| {
+                    listed(instance) || *earliest_expiry > *until
+                });
                 if !all || after.len() != instances.len() {
                     return;
                 }
@@ -84,8 +88,8 @@ impl Model for Service {
 
     fn legal(&self, state: &Self::State, op: &ServiceOp) -> String {
         let ServiceOp::Resolve { until, .. } = op else { return "done".into() };
-        let name = |(instance, gone_from): (&u32, &u64)| {
-            let expired = if gone_from <= until { " unless expired" } else { "" };
+        let name = |(instance, earliest_expiry): (&u32, &u64)| {
+            let expired = if earliest_expiry <= until { " unless expired" } else { "" };
             format!("{}{expired}", self.names.text(*instance))
         };
         format!("[{}]", state.iter().map(name).collect::<Vec<_>>().join(", "))

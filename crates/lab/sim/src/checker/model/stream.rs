@@ -75,6 +75,8 @@ impl Stream {
         self.data.entry(data.to_owned()).or_insert(place);
     }
 
+    /// Whether these events can be at the positions from `first` on: each was observed there, or
+    /// neither it nor its position was observed at all.
     fn fits(&self, first: u64, data: &[String]) -> bool {
         (first..).zip(data).all(|(place, data)| {
             self.places

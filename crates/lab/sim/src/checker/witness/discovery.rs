@@ -15,6 +15,7 @@ use crate::{
     history::{Answer, Call},
 };
 
+/// The value of a registered instance in its timeline. Only its presence matters.
 const LISTED: &str = "listed";
 
 /// The observations of an instance.
@@ -35,10 +36,13 @@ pub(super) fn check_all<'a>(checker: &mut Checker<'a>) {
             let of = services.entry(service).or_default().entry(instance).or_default();
             match stamp {
                 Some(stamp) => {
-                    let at_revision = stamp.revision;
-                    let op = Some(at);
-                    let exact = true;
-                    of.line.add(Version { at: at_revision, value, op, sure: true, exact });
+                    of.line.add(Version {
+                        at: stamp.revision,
+                        value,
+                        op: Some(at),
+                        sure: true,
+                        exact: true,
+                    });
                 }
                 None if !matches!(op.end, End::Refused { .. }) => of.open.push(at),
                 None => {}
@@ -105,6 +109,7 @@ fn open<'o>(
     })
 }
 
+/// Checks that an instance that operation `at` saw can have been registered at `revision`.
 fn check_listed(
     checker: &mut Checker<'_>,
     instance: Option<&Instance<'_>>,
@@ -131,6 +136,8 @@ fn check_listed(
     checker.find("discovery-gone", at, why, Vec::new());
 }
 
+/// Checks that an instance that operation `at` did not list can have been gone at `revision`, and
+/// records that, so that a later read must not list it again.
 fn check_absent(
     checker: &mut Checker<'_>,
     instance: &mut Instance<'_>,

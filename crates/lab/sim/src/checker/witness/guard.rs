@@ -51,7 +51,8 @@ pub(super) fn check_all(checker: &mut Checker<'_>) {
     }
 }
 
-/// Sorts by line, and keeps the largest token up to each line.
+/// Turns `(line, token, operation)` into a running maximum: sorted by line, each item has the
+/// largest token up to its line, and the operation with that token.
 pub(super) fn keep_largest(all: &mut [(usize, u64, usize)]) {
     all.sort_unstable();
     let mut largest = (0, 0);
@@ -63,6 +64,8 @@ pub(super) fn keep_largest(all: &mut [(usize, u64, usize)]) {
     }
 }
 
+/// The largest token of a lock before a line, and the index of its operation. The lists must have
+/// passed through [`keep_largest`].
 pub(super) fn largest_before(
     all: &BTreeMap<&str, Vec<(usize, u64, usize)>>,
     lock: &str,
@@ -70,5 +73,6 @@ pub(super) fn largest_before(
 ) -> Option<(u64, usize)> {
     let all = all.get(lock)?;
     let before = all.partition_point(|(at, ..)| *at < line);
-    before.checked_sub(1).map(|last| (all[last].1, all[last].2))
+    let (_, token, op) = all[before.checked_sub(1)?];
+    Some((token, op))
 }

@@ -5,6 +5,12 @@ use quorate_proto::kv::v1::{Retention, retention::Limit};
 use quorate_state_machine::Head;
 use quorate_types::{Duration, LogTime};
 
+/// The lowest and the highest compact revision that a retention allows.
+struct Bounds {
+    least: u64,
+    most: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Retained {
     pub(super) retention: Retention,
@@ -30,20 +36,24 @@ impl Retained {
         entry.filter(|(at, _)| *at >= self.since).copied()
     }
 
-    /// How far the retention must have compacted, and how far it may.
-    fn bounds(&self, head: &Head) -> (u64, u64) {
+    /// The revisions up to which history may be compacted. Compaction may lag by a tenth of the limit.
+    fn bounds(&self, head: &Head) -> Bounds {
         let newest = head.kv.revision.value();
         match self.retention.limit {
-            None => (0, 0),
-            Some(Limit::Revisions(count)) => {
-                (newest.saturating_sub(count + count / 10), newest.saturating_sub(count))
-            }
+            None => Bounds { least: 0, most: 0 },
+            Some(Limit::Revisions(count)) => Bounds {
+                least: newest.saturating_sub(count + count / 10),
+                most: newest.saturating_sub(count),
+            },
             Some(Limit::Age(age)) => {
                 let age = Duration::try_from(age).expect("the command was valid");
                 // Time passes only with entries, so the tenth counts back from one of them.
                 let aged = self.older_than(age, head.time);
                 let overdue = aged.and_then(|(at, _)| self.older_than(age / 10, at));
-                (overdue.map_or(0, |mark| mark.1), aged.map_or(0, |mark| mark.1))
+                Bounds {
+                    least: overdue.map_or(0, |(_, revision)| revision),
+                    most: aged.map_or(0, |(_, revision)| revision),
+                }
             }
         }
     }
@@ -58,12 +68,12 @@ impl Retained {
     ) -> Result<(), Broken> {
         self.entries.push((head.time, head.kv.revision.value()));
         // The old retention applies until the command.
-        let (_, earlier) = self.bounds(head);
+        let earlier = self.bounds(head).most;
         if let Some(retention) = set.filter(|new| *new != self.retention) {
             self.retention = retention;
             self.since = head.time;
         }
-        let (least, most) = self.bounds(head);
+        let Bounds { least, most } = self.bounds(head);
         let known = before.kv.compact_revision.value().max(asked);
         let allowed = least.max(known)..=most.max(earlier).max(known);
         if allowed.contains(&head.kv.compact_revision.value()) {

@@ -1,4 +1,5 @@
-//! The rules S9 and S10, on one change before the model takes it.
+//! Checks failed loads of shards: the back-off before a shard moves on, and the exclusion of members
+//! (S9 and S10 in `docs/internals/rules.md`). Each change is checked before the model applies it.
 
 use super::{rules::Model, table::describe_shard};
 use crate::invariants::Broken;

@@ -111,6 +111,7 @@ impl Erasures {
                 self.running.insert(id, running);
                 continue;
             }
+            // A secret may remain if a later entry has it, or if it was stored more than once.
             running.secrets.retain(|secret| {
                 self.mentions.get(&secret[..]).is_some_and(|last| *last <= running.start)
                     && streams.copies.get(secret).is_none_or(|copies| *copies == 1)

@@ -103,6 +103,7 @@ impl Sagas {
         let Some(kind) = EventType::named(&event.r#type) else { return Ok(None) };
         let id = String::from_utf8_lossy(event.key()).into_owned();
         let is_open = self.0.get(&id).map(|saga| saga.end.is_none());
+        // A start needs an unknown saga, and every other event an open one.
         let expected = (kind != EventType::SagaStarted).then_some(true);
         require(is_open == expected, "saga-is-atomic", || {
             format!("saga {id} has the event {kind} after {:?}", self.0.get(&id))

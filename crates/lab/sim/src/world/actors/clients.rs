@@ -66,8 +66,9 @@ pub(in crate::world) struct Open {
     /// When the last attempt began, and the committed index at that time.
     pub(in crate::world) asked: Instant,
     pub(in crate::world) committed: (LogIndex, Term),
-    /// The current attempt, its node and its number there.
+    /// The number of the current attempt.
     pub(in crate::world) attempt: u64,
+    /// Where the current attempt runs: the node, the boot of its process, and the call's sequence.
     pub(in crate::world) at: Option<(usize, u64, u64)>,
     /// Whether the lock was held, and its session must be renewed.
     pub(in crate::world) renewing: bool,

@@ -24,7 +24,7 @@ pub(in crate::world) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
     all[rng.below(all.len() as u64) as usize].clone()
 }
 
-/// The next command.
+/// Draws the next command. The width of an arm's range is its weight; the rest are fetches.
 pub(crate) fn command(given: &[Given], rng: &mut Rng) -> Op {
     let stream = one_of(&STREAMS, rng).to_owned();
     let group = one_of(&GROUPS, rng).to_owned();
@@ -43,7 +43,7 @@ pub(crate) fn command(given: &[Given], rng: &mut Rng) -> Op {
             Op::SetStreamLimits(SetStreamLimitsRequest { stream, limits, request_id })
         }
         24..54 => {
-            // More than one command sweeps.
+            // Sometimes there are more events than one command can sweep.
             let count = if rng.below(16) == 0 { 70 } else { 1 + rng.below(3) };
             let events = (0..count).map(|_| event(rng)).collect();
             Op::Append(AppendRequest { stream, events, ..AppendRequest::default() })
@@ -92,6 +92,7 @@ fn settings(name: String, rng: &mut Rng) -> Group {
         name,
         stream: one_of(&["", "", "a-1"], rng).to_owned(),
         filters: (0..rng.below(3)).map(|_| filter(rng)).collect(),
+        // Any of the four strategies; 0 is unspecified.
         strategy: 1 + rng.below(4) as i32,
         ack_timeout: span(ACK_TIMEOUT_MS),
         max_attempts: 1 + rng.below(3) as u32,
@@ -101,6 +102,7 @@ fn settings(name: String, rng: &mut Rng) -> Group {
 /// What a consumer or an operator does with an event that was delivered.
 pub(in crate::world) fn answer(given: &[Given], rng: &mut Rng) -> Op {
     let Given { group, position, mut delivery_id } = one_of(given, rng);
+    // Sometimes the answer names the wrong delivery.
     delivery_id -= u64::from(rng.below(16) == 0);
     let request_id = String::new();
     let (action, delay) = match rng.below(16) {

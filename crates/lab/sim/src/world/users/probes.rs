@@ -31,13 +31,16 @@ impl World {
     }
 }
 
+/// Draws a command for the instance as a node has seen it. An arm's range is its weight.
 fn draw(seen: &Probed, rng: &mut Rng) -> Op {
     let service = Probed::SERVICE.to_owned();
     let instance_id = Probed::ID.to_owned();
     let request_id = String::new();
     let detail = String::new();
+    // Passing (1), warning or critical.
     let health = 1 + rng.below(3) as i32;
-    // The registration that this node knows may be replaced before the command arrives.
+    // A third of the commands name no registration (0). The others name the one that this node
+    // knows, which may be replaced before the command arrives.
     let registration_id = if health == 1 { 0 } else { seen.registration_id() };
     match (rng.below(12), seen.revision_to_probe()) {
         (0, _) => Op::Deregister(DeregisterRequest {
@@ -47,7 +50,8 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
             registration_id,
             forget_service: false,
         }),
-        (1 | 2, _) => {
+        (1..3, _) => {
+            // Serving, draining or maintenance.
             let state = 1 + rng.below(3) as i32;
             Op::SetInstanceState(SetInstanceStateRequest {
                 service,
@@ -58,7 +62,7 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
                 operator: rng.below(4) == 0,
             })
         }
-        (3 | 4, _) => Op::SetInstanceHealth(SetInstanceHealthRequest {
+        (3..5, _) => Op::SetInstanceHealth(SetInstanceHealthRequest {
             service,
             instance_id,
             health,

@@ -6,9 +6,10 @@ use uuid::Uuid;
 use crate::world::{World, actors::clients::Attempt, state::Phase};
 use quorate_types::{Duration, LogTime};
 
-/// The version and variant of a `UUIDv7`, and the bits that are not random.
+/// The version and variant bits of a `UUIDv7`.
 const V7: u128 = 7 << 76 | 2 << 62;
-const CHANCE: u128 = 0xfff << 64 | u128::MAX >> 66;
+/// The fields `rand_a` and `rand_b` (RFC 9562, section 5.7). The time is in the top 48 bits.
+const RANDOM_BITS: u128 = 0xfff << 64 | u128::MAX >> 66;
 
 /// One in this many responses is lost if few requests are remembered.
 const ANSWERS_PER_LOSS: u64 = 8;
@@ -22,8 +23,8 @@ impl World {
         let time = applied.unwrap_or(LogTime::ZERO).max(next);
         self.clients.drawn_at = time;
         let rng = &mut self.clients.clients[client].rng;
-        let chance = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
-        Uuid::from_u128(u128::from(time.as_millis()) << 80 | V7 | chance & CHANCE).to_string()
+        let random = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
+        Uuid::from_u128(u128::from(time.as_millis()) << 80 | V7 | random & RANDOM_BITS).to_string()
     }
 
     /// Whether the response to an attempt is lost, so that the client retries, often late: after

@@ -64,6 +64,7 @@ impl World {
         // Late requests may arrive until then.
         if cast.healed_for > Duration::from_millis(LATE_MS_MAX) {
             match self.unsettled(&cast, model) {
+                // All has settled: the cast is not put back, which ends its steps.
                 None => return Ok(()),
                 Some(broken) if cast.healed_for > SETTLES => return Err(broken),
                 Some(_) => {}

@@ -51,7 +51,9 @@ impl Engine {
         !self.is_done() && time > self.time_max
     }
 
-    /// The time to pass in place of `time`. It is not the limit, which would differ in a replay.
+    /// `time`, unless it is beyond [`Engine::limit_time`]. The engine then stays at its log time,
+    /// or at the query's start while its log time is still 0. It does not move on to the limit,
+    /// which would differ in a replay.
     pub(super) fn reachable(&self, time: Time) -> Time {
         if time <= self.time_max {
             time

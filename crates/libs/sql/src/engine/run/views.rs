@@ -34,17 +34,18 @@ impl Engine {
                 RunError::InvalidEvent { position, reason: format!("view `{}`: {why}", view.name) }
             })
         });
-        let mut changes = Change::between(before?, after?);
+        let changes = Change::between(before?, after?);
         self.saved.position = position;
+        // Resets the budget of work and starts the query if necessary, without passing any time.
         self.advance(Time::MIN)?;
         if self.saved.counts.events == 0 {
             self.start_idle_timeouts();
         }
         // Decoding counts no steps, but can take milliseconds.
-        let emitted = self.out.report();
-        let emitted =
-            emitted.and_then(|()| changes.try_for_each(|change| self.emit(index, change)));
-        emitted.map_err(|stop| self.error(stop))?;
+        self.out.report().map_err(|stop| self.error(stop))?;
+        for change in changes {
+            self.emit(index, change).map_err(|stop| self.error(stop))?;
+        }
         self.settle().map_err(|stop| self.error(stop))?;
         self.saved.counts.events += 1;
         self.measure().map_err(|stop| self.error(stop))

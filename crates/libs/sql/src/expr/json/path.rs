@@ -146,6 +146,7 @@ pub(super) fn elements<'a>(json: &'a RawValue, row: &Input<'_>) -> Outcome<Vec<&
 fn children<'a>(json: &'a RawValue, row: &Input<'_>) -> Outcome<Vec<&'a RawValue>> {
     let Some(members) = members(json, row)? else { return elements(json, row) };
     let mut values: Vec<_> = members.into_values().collect();
+    // The values are slices of one text, so their addresses give their order in it.
     values.sort_by_key(|value| value.get().as_ptr());
     Ok(values)
 }

@@ -13,6 +13,15 @@ use crate::expr::strings::append;
 use crate::expr::tree::{Expr, Resolved, constant_text, lazy, metered};
 use crate::value::{Type, Value};
 
+// The positions of the arguments that stand for clauses, as `parse/forms.rs` writes them.
+const EXISTS_ON_ERROR: usize = 2;
+const RETURNING: usize = 2;
+const VALUE_ON_EMPTY: usize = 3;
+const VALUE_ON_ERROR: usize = 5;
+const QUERY_WRAPPER: usize = 3;
+const QUERY_ON_EMPTY: usize = 4;
+const QUERY_ON_ERROR: usize = 5;
+
 /// The levels of a document that is written again.
 const MAX_LEVELS: usize = 64;
 
@@ -59,7 +68,7 @@ pub(in crate::expr) fn json_exists(a: &mut [Expr]) -> Resolved {
     lazy(Type::Boolean, move |a, row| {
         let Value::String(text) = &*a[0].peek(row)? else { return Ok(Value::Null) };
         let exists = path.find(text, row)?.is_some();
-        match clause(a, 2, "FALSE") {
+        match clause(a, EXISTS_ON_ERROR, "FALSE") {
             _ if exists || path.is_lax => Ok(Value::Bool(exists)),
             "ERROR" => missing("value", a),
             "UNKNOWN" => Ok(Value::Null),
@@ -72,11 +81,14 @@ pub(in crate::expr) fn json_exists(a: &mut [Expr]) -> Resolved {
 /// ERROR or DEFAULT with a value.
 pub(in crate::expr) fn json_value(a: &mut [Expr]) -> Resolved {
     let path = Path::parse(constant_text(&a[1]))?;
-    let ty = a.get(2).map_or(Type::String, |expr| expr.ty.clone());
+    let ty = a.get(RETURNING).map_or(Type::String, |expr| expr.ty.clone());
     if ty.is_nested() {
         return Err(format!("JSON_VALUE returns a scalar, found {ty}; use JSON_QUERY"));
     }
-    a.iter_mut().skip(4).step_by(2).try_for_each(|default| coerce(default, &ty))?;
+    a.iter_mut()
+        .skip(VALUE_ON_EMPTY + 1)
+        .step_by(2)
+        .try_for_each(|default| coerce(default, &ty))?;
     lazy(ty.clone(), move |a, row| {
         let Value::String(text) = &*a[0].peek(row)? else { return Ok(Value::Null) };
         let found = path.find(text, row)?;
@@ -86,10 +98,10 @@ pub(in crate::expr) fn json_value(a: &mut [Expr]) -> Resolved {
             Some(text) if ty == Type::String => return string(text),
             Some(text) => match parse_value(&text, &ty) {
                 Ok(value) => return Ok(value),
-                Err(_) => 5,
+                Err(_) => VALUE_ON_ERROR,
             },
-            None if path.is_lax => 3,
-            None => 5,
+            None if path.is_lax => VALUE_ON_EMPTY,
+            None => VALUE_ON_ERROR,
         };
         match a.get(behaviour + 1) {
             _ if clause(a, behaviour, "") == "ERROR" => missing(&ty.to_string(), a),
@@ -103,22 +115,27 @@ pub(in crate::expr) fn json_value(a: &mut [Expr]) -> Resolved {
 /// ON ERROR.
 pub(in crate::expr) fn json_query(a: &mut [Expr]) -> Resolved {
     let path = Path::parse(constant_text(&a[1]))?;
-    let ty = a.get(2).map_or(Type::String, |expr| expr.ty.clone());
+    let ty = a.get(RETURNING).map_or(Type::String, |expr| expr.ty.clone());
     let splits = ty == Type::Array(Type::String.into());
     if !splits && ty != Type::String {
         return Err(format!("JSON_QUERY returns STRING or ARRAY<STRING>, found {ty}"));
-    } else if splits && (4..6).any(|index| clause(a, index, "") == "EMPTY OBJECT") {
+    } else if splits
+        && [QUERY_ON_EMPTY, QUERY_ON_ERROR]
+            .into_iter()
+            .any(|index| clause(a, index, "") == "EMPTY OBJECT")
+    {
         return Err(format!("EMPTY OBJECT is no {ty}; use EMPTY ARRAY"));
     }
     lazy(ty, move |a, row| {
         let Value::String(text) = &*a[0].peek(row)? else { return Ok(Value::Null) };
-        let found = path.find(text, row)?.map(|json| match clause(a, 3, "WITHOUT") {
+        let found = path.find(text, row)?.map(|json| match clause(a, QUERY_WRAPPER, "WITHOUT") {
             "WITHOUT" => json,
             "WITH CONDITIONAL" if json.starts_with('[') => json,
             _ => format!("[{json}]").into(),
         });
         let found = found.filter(|json| json.starts_with('[') || !splits && json.starts_with('{'));
-        let json = match (&found, clause(a, if path.is_lax { 4 } else { 5 }, "NULL")) {
+        let behaviour = if path.is_lax { QUERY_ON_EMPTY } else { QUERY_ON_ERROR };
+        let json = match (&found, clause(a, behaviour, "NULL")) {
             (Some(json), _) => json,
             (None, "EMPTY ARRAY") => "[]",
             (None, "EMPTY OBJECT") if !splits => "{}",

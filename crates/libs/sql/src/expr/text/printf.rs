@@ -6,6 +6,9 @@ use crate::expr::strings::{append, cut};
 use crate::expr::tree::Expr;
 use crate::value::{Type, Value};
 
+/// The work of one conversion, beyond writing its text.
+const CONVERSION_TICKS: usize = 64;
+
 /// `%[index$][flags][width][.precision]letter`
 struct Conversion<'a> {
     index: Option<usize>,
@@ -23,7 +26,7 @@ pub(in crate::expr) fn printf(a: &[Expr], row: &Input<'_>) -> Outcome {
     let mut positions = 1..;
     while let Some((text, after)) = rest.split_once('%') {
         append(&mut out, text)?;
-        row.spend(64)?;
+        row.spend(CONVERSION_TICKS)?;
         let conversion;
         (conversion, rest) = Conversion::read(after).ok_or_else(|| {
             failure(format!(
@@ -72,12 +75,12 @@ impl<'a> Conversion<'a> {
     }
 
     fn write(&self, value: &Value, ty: &Type) -> Option<String> {
-        let places = self.precision.unwrap_or(6);
         let text = match (self.letter.to_ascii_lowercase(), value) {
             ('b', _) => (!matches!(value, Value::Null | Value::Bool(false))).to_string(),
             (_, Value::Null) | ('s', Value::Bool(_)) => value.to_text(ty).to_lowercase(),
             ('s', _) => value.to_text(ty),
             (letter, Value::Int(number)) if ty.is_integer() => {
+                // The two's complement in the width of the type.
                 let unsigned = number.cast_unsigned() & u64::MAX >> (64 - ty.integer_bits()?);
                 return Some(match letter {
                     'd' => self.number(*number < 0, &number.unsigned_abs().to_string(), ""),
@@ -88,35 +91,37 @@ impl<'a> Conversion<'a> {
                 });
             }
             (letter @ ('f' | 'e'), Value::Double(_) | Value::Decimal(_)) if ty.is_number() => {
-                // Java rounds the printed digits, not the binary value.
-                let printed = match value {
-                    Value::Double(number) => number.to_string(),
-                    _ => value.to_text(ty),
-                };
-                let unsigned = printed.trim_start_matches('-');
-                let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-                let digits = [whole, fraction].concat();
-                let (whole, rest) = if letter == 'f' {
-                    let digits = rounded(&digits, whole.len() + places);
-                    let (whole, fraction) = digits.split_at(digits.len() - places);
-                    (whole.to_owned(), fraction.to_owned())
-                } else {
-                    let zeros = digits.find(|c| c != '0').unwrap_or(0);
-                    let digits = rounded(&digits[zeros..], 1 + places);
-                    let exponent =
-                        (whole.len() + digits.len()) as i64 - (zeros + places + 2) as i64;
-                    (digits[..1].to_owned(), format!("{}e{exponent:+03}", &digits[1..=places]))
-                };
-                let point = if places > 0 { "." } else { "" };
-                return Some(self.number(
-                    printed.starts_with('-'),
-                    &whole,
-                    &[point, &rest].concat(),
-                ));
+                return Some(self.fractional(letter, value, ty));
             }
             _ => return None,
         };
         Some(cut(&text, self.precision.map_or(i64::MAX, |most| most as i64)).0.into())
+    }
+
+    /// Writes a number for `%f` or `%e`, with six places by default.
+    fn fractional(&self, letter: char, value: &Value, ty: &Type) -> String {
+        let places = self.precision.unwrap_or(6);
+        // Java rounds the printed digits, not the binary value.
+        let printed = match value {
+            Value::Double(number) => number.to_string(),
+            _ => value.to_text(ty),
+        };
+        let unsigned = printed.trim_start_matches('-');
+        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+        let digits = [whole, fraction].concat();
+        let (whole, rest) = if letter == 'f' {
+            let digits = rounded(&digits, whole.len() + places);
+            let (whole, fraction) = digits.split_at(digits.len() - places);
+            (whole.to_owned(), fraction.to_owned())
+        } else {
+            let zeros = digits.find(|c| c != '0').unwrap_or(0);
+            let digits = rounded(&digits[zeros..], 1 + places);
+            // A carry in rounding adds a digit, and so raises the exponent.
+            let exponent = (whole.len() + digits.len()) as i64 - (zeros + places + 2) as i64;
+            (digits[..1].to_owned(), format!("{}e{exponent:+03}", &digits[1..=places]))
+        };
+        let point = if places > 0 { "." } else { "" };
+        self.number(printed.starts_with('-'), &whole, &[point, &rest].concat())
     }
 
     /// Adds the sign, separators and leading zeros that the flags ask for.

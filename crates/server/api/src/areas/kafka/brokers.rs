@@ -70,6 +70,7 @@ impl Kafka<'_> {
         let replicas = roster
             .members()
             .filter(|member| matches!(member.state(), MemberState::Voter | MemberState::Learner));
+        // Each member counts as offline until its registration is found.
         let mut offline: Vec<u64> = replicas.map(|member| member.node_id).collect();
         let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
         let mut nodes = Vec::new();

@@ -39,7 +39,7 @@ impl Kafka<'_> {
                 return Ok(found);
             }
         }
-        let is_current = self.try_catch_up(call).await;
+        let catch_up = self.try_catch_up(call).await;
         let wanted = ids.clone();
         let read = move |view: &View| {
             let missing = wanted.iter().filter(|id| !known.contains_key(*id)).copied().collect();
@@ -49,7 +49,7 @@ impl Kafka<'_> {
         };
         let found = api.scan_as(call, &Permission::Credential, read).await?;
         api.topic_names.remember(&ids, &found);
-        Ok(replace_unconfirmed(found, &is_current))
+        Ok(replace_unconfirmed(found, &catch_up))
     }
 }
 

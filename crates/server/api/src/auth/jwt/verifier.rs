@@ -25,6 +25,9 @@ use quorate_types::lock;
 
 /// The number of signature checks that are remembered.
 const CHECKS_MAX: usize = 16_384;
+/// The approximate memory of a remembered token beside its text, and of each group, in bytes.
+const TOKEN_OVERHEAD_BYTES: usize = 512;
+const GROUP_OVERHEAD_BYTES: usize = 48;
 
 /// The end of a token, which is part of its signature. It finds the token without hashing kilobytes
 /// for each call, and the table's secret hash function hides it from attacks by timing.
@@ -118,16 +121,18 @@ impl Verifier {
 
     fn remember(&self, text: Text, verified: Verified) {
         let Some(&tail) = text.0.last_chunk() else { return };
-        let bytes = 512 + 2 * text.0.len() + 48 * verified.identity().groups.len();
+        let bytes = TOKEN_OVERHEAD_BYTES
+            + 2 * text.0.len()
+            + GROUP_OVERHEAD_BYTES * verified.identity().groups.len();
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         known.insert(tail, (text, verified), bytes);
     }
 
     fn issuers(&self, view: &View) -> Result<Arc<[IssuerRow]>, Refusal> {
         let version = view.auth_version().map_err(to_refusal)?;
-        let cached = lock(&self.issuers).clone();
-        if cached.0 == version {
-            return Ok(cached.1);
+        let (cached_version, cached_rows) = lock(&self.issuers).clone();
+        if cached_version == version {
+            return Ok(cached_rows);
         }
         let rows: Arc<[IssuerRow]> = view.issuer_rows().map_err(to_refusal)?.into();
         *lock(&self.issuers) = (version, Arc::clone(&rows));

@@ -176,6 +176,8 @@ fn ranges(kind: Kind, grant: &Grant) -> Vec<KeyRange> {
             vec![KeyRange::prefix(&[SHARD_PREFIX.as_bytes(), &grant.name, slash].concat())]
         }
         (Kind::Lock, Kind::Lock) if !grant.name.is_empty() => {
+            // The grant covers the elections of its names. Its own range is cut around the reserved
+            // prefixes, so that a prefix such as `e` does not cover all elections.
             let mut rest = range(&grant.name);
             let mut all = vec![range(&[ELECTION_PREFIX.as_bytes(), &grant.name].concat())];
             for reserved in [ELECTION_PREFIX, SHARD_PREFIX] {

@@ -212,6 +212,8 @@ impl Rights {
         self.is_administrator || self.actor.user_id == user_id
     }
 
+    /// The names of a kind with this access; `None` if either is unspecified, which has the number
+    /// 0.
     pub(crate) fn set(&self, access: Access, kind: Kind) -> Option<&NameSet> {
         self.sets.get((kind as usize).checked_sub(1)?)?.get((access as usize).checked_sub(1)?)
     }
@@ -223,6 +225,7 @@ impl Rights {
             let start = &range.start[..];
             let end = range.end.as_deref()?;
             match [start, end].map(|name| namespace_of(Kind::Resource, name)) {
+                // A single name outside all namespaces.
                 [None, _] if end.strip_suffix(&[1]) == Some(start) => {}
                 // The prefix of a namespace ends at the byte after the slash.
                 [Some(name), last] if last.or(end.strip_suffix(b"0")) == Some(name) => {
@@ -278,7 +281,10 @@ impl Rights {
             }
             (AuthStatus::Refused { reason, message, token, .. }, _) => {
                 let refused = refusal(*reason, message);
-                return Err(token.iter().fold(refused, |refused, why| refused.with("token", why)));
+                return Err(match token {
+                    Some(why) => refused.with("token", why),
+                    None => refused,
+                });
             }
             (AuthStatus::Known, Some(expires)) if expires <= now => format!(
                 "the token of user {:?} expired at {}: ask an administrator for a new one",

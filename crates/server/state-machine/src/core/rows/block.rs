@@ -149,7 +149,10 @@ impl Block {
             let mut next = 0;
             for Record { bytes, kind, body } in block.records() {
                 let record = &block.records[bytes.clone()];
-                (next..=u16::from(count)).contains(&record[0].into()).then_some(())?;
+                // Offsets ascend, with gaps for removed events.
+                if !(next..=u16::from(count)).contains(&u16::from(record[0])) {
+                    return None;
+                }
                 core::str::from_utf8(&record[kind]).ok()?;
                 let mut body = &record[body..];
                 while !body.is_empty() {
@@ -247,6 +250,7 @@ impl Block {
         let mut start = 0;
         core::iter::from_fn(move || {
             let all = &self.records[start..];
+            // Skips the offset, and the 16 bytes of an id that is not derived.
             let mut rest = all.get(if self.head.id_salt.is_some() { 1 } else { 17 }..)?;
             let kind = delimited(&mut rest)?.len();
             let kind = all.len() - rest.len() - kind..all.len() - rest.len();
@@ -486,6 +490,7 @@ fn delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 /// Takes a field of a body, and returns its number and value.
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
     let key = u32::from(*bytes.split_off_first()?);
+    // `redacted` is a varint of one byte. All other fields have a length.
     let value = if key == REDACTED << 3 { bytes.split_off(..1) } else { delimited(bytes) };
     Some((key >> 3, value?))
 }

@@ -371,6 +371,7 @@ pub(crate) fn auth_version(reader: &dyn Reader) -> Result<u64, StoreError> {
         None => Ok(0),
         Some(row) => match AuthVersionRow::decode(&*row) {
             Ok(short) if !row.is_empty() => Ok(short.auth_version),
+            // The row is empty or malformed, and the full decoder has the right error.
             _ => decode(&row).map(|(head, _)| head.auth.version),
         },
     }

@@ -118,6 +118,7 @@ impl Pending {
         let leases = self.0.iter().filter(|deletion| deletion.session != 0);
         let leases = leases.map(|deletion| deletion.session).collect();
         self.0.retain(|deletion| deletion.session == 0);
+        // No key is below the empty one, so the first test looks at the ranges.
         let until = (!self.0.is_empty()).then(Bytes::new);
         Hidden { ranges: self.0, leases, before: 0, until }
     }

@@ -155,6 +155,7 @@ pub(crate) fn scan(
     }
     if request.range_end.is_empty() && at == newest {
         if let Some(current) = existing(reader, head, &request.key)? {
+            // There is only one key, so it does not matter whether the collector wants more.
             let _ = page.add(reader, FoundKey::Newest(request.key.clone(), current))?;
         }
     } else if at == newest {
@@ -188,6 +189,7 @@ fn add_keys_at(
     let mut hidden = Pending::load(reader, head)?.through(at);
     let end = range.end.as_ref().map(|end| keyspace::waypoints(end).bytes());
     let end = end.or_else(|| Key::of(Table::Waypoint).prefix().end);
+    // A key is "marked" if it has a waypoint. The loop merges those keys with the existing ones.
     let first_marked = |from: Key| {
         let row = reader.scan(&from, end.as_deref()).next();
         row.map(|row| Fields::of_key(&row?.0).name()).transpose()
@@ -371,6 +373,7 @@ impl Collector for Page<'_> {
             if !self.budget.spend(0, read_bytes) {
                 return Ok(ControlFlow::Break(()));
             }
+            // The fixed part is an estimate of the other fields.
             self.bytes += kv.key.len() + kv.value.len() + 64;
             if self.bytes > RANGE_BYTES_MAX && !self.kvs.is_empty() {
                 self.next_key = found.key().clone();

@@ -278,6 +278,7 @@ impl View {
         let mut hash = Xxh3::new();
         let reader = self.reader.as_ref();
         let head = self.head()?;
+        // As in etcd, a zero byte as both bounds selects all keys.
         let all = Bytes::from_static(&[0]);
         let mut request = RangeRequest {
             key: all.clone(),

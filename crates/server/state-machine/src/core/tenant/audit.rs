@@ -49,7 +49,7 @@ fn balance(buffer: &WriteBuffer<'_>, row: &NamespaceRow) -> Option<Balance> {
     Some(Balance { share, used })
 }
 
-/// The refusal for a namespace that has used this much.
+/// The refusal for a namespace whose use has reached `limit`; `None` below it.
 pub(crate) fn refusal_at(
     limit: Use,
     buffer: &WriteBuffer<'_>,
@@ -61,6 +61,7 @@ pub(crate) fn refusal_at(
     }
     let Balance { share, used } = balance(buffer, row)?;
     let excess = used.checked_sub(share.saturating_mul(limit as u64))?;
+    // The time until the excess has refilled, rounded up.
     let minutes = u128::from(excess) * REFILL_MS / u128::from(share) / 60_000 + 1;
     let name = String::from_utf8_lossy(name);
     let message = format!(
@@ -91,7 +92,7 @@ fn charged<'a>(
     Ok(None)
 }
 
-/// Refuses the current command, whose event has this object, if its namespace has used this much.
+/// Refuses the current command, whose event has this object, if its namespace has reached `limit`.
 pub(crate) fn check(buffer: &WriteBuffer<'_>, object: &str, limit: Use) -> Result<(), Error> {
     let charged = charged(buffer, buffer.share_owner(), object)?;
     let refusal = charged.and_then(|(name, row)| refusal_at(limit, buffer, name, &row));
@@ -100,6 +101,7 @@ pub(crate) fn check(buffer: &WriteBuffer<'_>, object: &str, limit: Use) -> Resul
 
 /// Lets the caller's namespace cause one event a second while it is overdrawn.
 pub(crate) fn check_pace(buffer: &WriteBuffer<'_>) -> Result<(), Error> {
+    // The empty object is in no namespace, so the caller's own is charged.
     match charged(buffer, buffer.share_owner(), "")? {
         Some((_, row)) if buffer.now.as_millis().saturating_sub(row.audited_ms) >= 1_000 => Ok(()),
         _ => check(buffer, "", Use::Overdrawn),

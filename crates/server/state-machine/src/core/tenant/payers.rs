@@ -12,6 +12,7 @@ use crate::core::rows::{
 use quorate_store::{Reader, StoreError};
 
 fn key(table: Table, id: u64) -> Key {
+    // All tables of one query share one payer.
     let table = match table {
         Table::QueryOutput | Table::ViewData | Table::ViewOverlay | Table::ViewLog => {
             Table::QueryState

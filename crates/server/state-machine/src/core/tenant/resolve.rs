@@ -33,6 +33,7 @@ pub(crate) fn rights_of(
     rights.head = head.auth;
     rights.actor = actor;
     rights.time_offset = head.time_offset;
+    // A caller without a credential has no user, and so no grants.
     if actor.user_id == 0 {
         return Ok(rights);
     }
@@ -45,6 +46,8 @@ pub(crate) fn rights_of(
         && user.password.as_ref().is_none_or(|password| password.id != id)
         && common_names_id(reader)? != Some(id)
     {
+        // The id is no token, identity, password or common name any more. The id 0 needs none of
+        // these: a node acts as the user.
         return Ok(rights);
     }
     grant_roles(reader, &mut rights, &user.name, &user.roles)?;
@@ -72,6 +75,8 @@ pub(super) fn grant_roles(
     Ok(())
 }
 
+/// A caller's namespace: the one in its user's name if that exists, or else the first existing one
+/// in which it has a grant.
 fn home(
     reader: &dyn Reader,
     user: &str,

@@ -317,22 +317,30 @@ pub(crate) fn user_name_key(name: &str) -> Key {
     Key::of(Table::UserName).raw(name.as_bytes())
 }
 
+/// The kinds of rows in [`Table::Credential`]. The numbers are stored.
+enum CredentialKind {
+    Token = 0,
+    Identity = 1,
+    Recovered = 2,
+    CommonNames = 3,
+}
+
 pub(crate) fn token_key(sha256: &[u8]) -> Key {
-    Key::of(Table::Credential).u8(0).raw(sha256)
+    Key::of(Table::Credential).u8(CredentialKind::Token as u8).raw(sha256)
 }
 
 pub(crate) fn identity_key(identity: &str) -> Key {
-    Key::of(Table::Credential).u8(1).raw(identity.as_bytes())
+    Key::of(Table::Credential).u8(CredentialKind::Identity as u8).raw(identity.as_bytes())
 }
 
 /// The row that keeps the secret of a recovery from being used again.
 pub(crate) fn recovered_key(sha256: &[u8]) -> Key {
-    Key::of(Table::Credential).u8(2).raw(sha256)
+    Key::of(Table::Credential).u8(CredentialKind::Recovered as u8).raw(sha256)
 }
 
 /// The row that exists while common names identify users without being bound.
 pub(crate) fn common_names_key() -> Key {
-    Key::of(Table::Credential).u8(3)
+    Key::of(Table::Credential).u8(CredentialKind::CommonNames as u8)
 }
 
 /// The id of the credential of all callers whose unbound common names identify them.

@@ -208,10 +208,13 @@ pub(crate) fn check_share<'a>(
     }
     let all: usize = used.values().sum();
     let own = used.remove(namespace).unwrap_or_default();
-    // The names outside of all namespaces have a part too.
+    // Half of the limit is guaranteed, in equal parts: one for each namespace, and one for the
+    // names outside of all. So the other parts are as many as the namespaces.
     let others = buffer.counters.namespaces as usize;
     let guaranteed = limit / 2 / (others + 1);
     let mut reserved = others * guaranteed;
+    // What others use of their parts is both in `all` and in `reserved`. Correcting that reads
+    // their rows, so it is only done if it can change the result.
     if own > guaranteed && all + reserved > limit {
         let mut outside = 0;
         for (other, size) in used {

@@ -264,6 +264,17 @@ fn describe_overhead(usage: Usage, used: u64) -> String {
     )
 }
 
+/// The use of one quota before and after a command.
+struct QuotaUse {
+    /// The quota's name.
+    what: &'static str,
+    old: u64,
+    used: u64,
+    /// The limit; 0 is unlimited.
+    quota: u64,
+    is_bytes: bool,
+}
+
 /// The refusal for the first usage that has grown and is beyond its quota.
 fn check_growth(
     buffer: &WriteBuffer<'_>,
@@ -274,20 +285,28 @@ fn check_growth(
     let after = row.total();
     let quotas = row.quotas();
     let bytes = row.byte_quotas().into_iter().zip(ByteQuota::both(quotas, before));
-    let mut all = bytes.map(|(new, old)| (new.name, old.used, new.used, new.limit)).chain([
-        ("keys", before.keys, after.keys, quotas.keys()),
-        ("sessions", before.sessions, after.sessions, quotas.sessions()),
+    let bytes = bytes.map(|(new, old)| QuotaUse {
+        what: new.name,
+        old: old.used,
+        used: new.used,
+        quota: new.limit,
+        is_bytes: true,
+    });
+    let count = |what, old, used, quota| QuotaUse { what, old, used, quota, is_bytes: false };
+    let mut all = bytes.chain([
+        count("keys", before.keys, after.keys, quotas.keys()),
+        count("sessions", before.sessions, after.sessions, quotas.sessions()),
     ]);
-    let found = all.find(|&(_, old, used, quota)| quota > 0 && used > old.max(quota));
-    let Some((what, old, used, quota)) = found else {
+    let found = all.find(|usage| usage.quota > 0 && usage.used > usage.old.max(usage.quota));
+    let Some(QuotaUse { what, old, used, quota, is_bytes }) = found else {
         if after.bytes <= before.bytes {
             return Ok(None);
         }
+        // Deleting the new data would cause audit events that cannot be refused (`audit.rs`).
         return Ok(audit::refusal_at(audit::Use::Overdrawn, buffer, name, row));
     };
     let name = text(name)?;
-    let is_detailed = what.ends_with("bytes");
-    let detail = if is_detailed { describe_overhead(after, used) } else { String::new() };
+    let detail = if is_bytes { describe_overhead(after, used) } else { String::new() };
     let raise = ask_to_raise(what);
     let message = format!(
         "namespace {name:?} would have {used} {}{detail}, and its quota is {quota}: free some, or \
@@ -295,10 +314,11 @@ fn check_growth(
         unit(what)
     );
     let refusal = quota_exceeded(&name, what, quota, message);
-    Ok(Some(if is_detailed { refusal.with("needed", used - old) } else { refusal }))
+    Ok(Some(if is_bytes { refusal.with("needed", used - old) } else { refusal }))
 }
 
-/// Stores a namespace whose usage or quotas have changed.
+/// Stores a namespace whose usage or quotas have changed. If the bytes that its paused queries wait
+/// for are free now, sets the timer that resumes them.
 pub(crate) fn save_namespace(buffer: &mut WriteBuffer<'_>, name: &[u8], row: &mut NamespaceRow) {
     let mut awaited =
         row.byte_quotas().into_iter().zip([row.awaited_bytes, row.awaited_non_event_bytes]);

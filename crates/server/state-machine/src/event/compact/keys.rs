@@ -175,7 +175,7 @@ pub(in crate::event) fn arm(
     let earliest = buffer.now.after(limits.compaction_lag().max(ROUND_INTERVAL_MIN));
     if !limits.compact || row.trimmed == row.version {
         set_timer(buffer, name, row, None);
-    } else if !(1..=earliest.as_millis()).contains(&row.compaction_due_ms) {
+    } else if row.compaction_due_ms == 0 || row.compaction_due_ms > earliest.as_millis() {
         schedule(buffer, name, row, limits, ROUND_INTERVAL_MIN)?;
     }
     Ok(())

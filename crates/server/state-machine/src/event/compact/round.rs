@@ -63,10 +63,15 @@ fn advance(
             || remove(buffer, name, row, &mut report, Mark::Tombstone, limits)?);
     report.finish(buffer)?;
     if row.events_stored < stored {
-        removals::note(buffer, name, 0)?;
+        removals::record_removal(buffer, name)?;
     }
     row.is_removing = !is_done;
-    Ok(is_done && core::mem::take(&mut row.superseded_count) < MARKS_MAX)
+    if !is_done {
+        return Ok(false);
+    }
+    // A round that reached the limit of marks may have left events to process.
+    let marks = core::mem::take(&mut row.superseded_count);
+    Ok(marks < MARKS_MAX)
 }
 
 /// Processes events that are older than the lag. Returns whether none are left.

@@ -12,15 +12,15 @@ use crate::{
 };
 use quorate_store::StoreError;
 
-/// Whether this file keeps a stream's limit of bytes: also after compaction is turned off, until its
-/// gaps are trimmed.
+/// Whether a stream's limit of bytes must be enforced by reading its blocks: while it is compacted,
+/// and afterwards until its gaps are trimmed.
 pub(in crate::event) fn measures(row: &StreamRow, limits: LimitsRow) -> bool {
     limits.compact || (row.has_gaps() && limits.max_count == 0)
 }
 
-/// Whether such a stream may have more to remove for that limit.
+/// Whether a stream exceeds its limit of bytes, and has more than its newest event.
 pub(in crate::event) fn is_too_large(row: &StreamRow, limits: LimitsRow) -> bool {
-    (1..row.bytes()).contains(&limits.max_bytes) && row.events_stored > 1
+    limits.max_bytes > 0 && row.bytes() > limits.max_bytes && row.events_stored > 1
 }
 
 /// The last version to remove for that limit, as far as the entry's share of work reaches. The size is

@@ -65,6 +65,7 @@ fn add_users(
         report.users.push(RestoredUser { name: user.name, token_ids });
     }
     report.users.sort_by(|one, other| one.name.cmp(&other.name));
+    // The list is cut to bound the response. The counts include all users.
     report.users.truncate(1_000);
     Ok(())
 }
@@ -73,11 +74,12 @@ fn add_users(
 fn overdue(reader: &dyn Reader, now: LogTime) -> Result<Overdue, StoreError> {
     let mut overdue = Overdue::default();
     let mut timers = BTreeSet::new();
-    let mut rows_left = 100_000;
+    let reads_max = 100_000;
+    let mut rows_left = reads_max;
     for table in [Table::HeldTimer, Table::Timer] {
         let end = Key::of(table).u64(now.as_millis().saturating_add(1));
         for row in reader.scan(&Key::of(table), Some(&end)) {
-            if timers.len() == 100_000 {
+            if timers.len() == reads_max {
                 overdue.incomplete = true;
                 break;
             }
@@ -117,6 +119,7 @@ fn overdue(reader: &dyn Reader, now: LogTime) -> Result<Overdue, StoreError> {
     overdue.incomplete |= rows_left == 0;
     overdue.stream_count = overdue.streams.len() as u64;
     overdue.streams.sort_by_key(|stream| core::cmp::Reverse(stream.events));
+    // Only the streams that would lose the most events are listed.
     overdue.streams.truncate(100);
     Ok(overdue)
 }

@@ -126,9 +126,13 @@ fn users(report: &RestoreReport) -> Vec<String> {
         counted(report.user_count, "user"),
         counted(report.token_count, "valid token")
     )];
-    lines.extend(users.take(50).map(|user| format!("  {user}")));
-    if report.user_count > 50 {
-        lines.push(format!("  and {} more; `quorate user list` has all", report.user_count - 50));
+    let listed_max = 50_u64;
+    lines.extend(users.take(listed_max as usize).map(|user| format!("  {user}")));
+    if report.user_count > listed_max {
+        lines.push(format!(
+            "  and {} more; `quorate user list` has all",
+            report.user_count - listed_max
+        ));
     }
     lines
 }

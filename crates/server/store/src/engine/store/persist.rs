@@ -22,10 +22,11 @@ use crate::{
 use quorate_types::lock;
 
 /// The minimum and maximum by which one merge advances in a persist, in segments.
-const MERGE_SEGMENTS: (u64, u64) = (8, 512);
+const MERGE_SEGMENTS_MIN: u64 = 8;
+const MERGE_SEGMENTS_MAX: u64 = 512;
 /// From this many segments of deleted rows on, a table's merges do not wait for writes.
 const RECLAIM_FROM_SEGMENTS: u64 = 128;
-/// The minimum by which one of them then advances in a persist, in segments.
+/// The minimum by which a merge of such a table advances in a persist, in segments.
 const RECLAIM_SEGMENTS: u64 = 64;
 /// After merging this many segments, a checkpoint makes their space reusable. That bounds the extra
 /// space of a merge.
@@ -38,6 +39,7 @@ const RESERVE_SEGMENTS: u64 = 512;
 const SPARE_DIVISOR: u64 = 2;
 
 impl Engine {
+    /// Does the work of one persist. `frozen` is the write buffer to flush.
     pub(super) fn advance(
         &self,
         manifest: &mut Manifest,
@@ -122,6 +124,7 @@ impl Engine {
         if self.context.has_flaws() {
             self.context.report_rewritten(repair::rewritten(&before, &manifest.tables));
         }
+        // Dropping the old checkpoints frees their pages, which `reserve_space` may then release.
         drop((before, dropped));
         self.reserve_space(releases)
     }
@@ -155,7 +158,7 @@ impl Engine {
     ) -> Result<bool> {
         let context = &self.context;
         let segment = self.context.options.segment as u64;
-        let max_bytes = MERGE_SEGMENTS.1 * segment;
+        let max_bytes = MERGE_SEGMENTS_MAX * segment;
         let step = CHECKPOINT_SEGMENTS * segment;
         let mut unsaved = 0;
         let mut changed = false;
@@ -163,7 +166,7 @@ impl Engine {
             // Snapshots may keep what a merge replaces, so haste must not fill the disk.
             let reclaims = tables[&id].hidden_bytes() >= RECLAIM_FROM_SEGMENTS * segment
                 && self.space_for_merges(tables)? >= RESERVE_SEGMENTS * segment;
-            let min_bytes = segment * if reclaims { RECLAIM_SEGMENTS } else { MERGE_SEGMENTS.0 };
+            let min_bytes = segment * if reclaims { RECLAIM_SEGMENTS } else { MERGE_SEGMENTS_MIN };
             for upper in (1..tables[&id].runs.len()).rev() {
                 if context.has_flaws() && tables[&id].meets_damage(upper) {
                     // The merge begins again later, so that newer runs can be merged into this one.
@@ -177,7 +180,8 @@ impl Engine {
                     let mut space = self.space_for_merges(tables)?;
                     if unsaved >= step || (unsaved > 0 && space < segment) {
                         self.save(manifest, tables, thorough)?;
-                        (unsaved, space) = (0, self.space_for_merges(tables)?);
+                        unsaved = 0;
+                        space = self.space_for_merges(tables)?;
                     }
                     if space < segment {
                         break;

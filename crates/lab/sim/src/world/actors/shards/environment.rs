@@ -4,6 +4,11 @@ use quorate_proto::command::v1::{Reason, command::Op};
 use quorate_shard::Report;
 use quorate_types::{Duration, Instant, Rng, SessionId};
 
+/// During faults, one in this many requests is duplicated, lost or late.
+const DUPLICATED_ONE_IN: u64 = 6;
+const LOST_ONE_IN: u64 = 80;
+const LATE_ONE_IN: u64 = 50;
+
 /// The longest freeze, hang, and delay of a request, in milliseconds.
 pub(in crate::world) const LATE_MS_MAX: u64 = 3_000;
 
@@ -90,21 +95,23 @@ impl Environment {
         self.now.after(self.rng.between(Duration::ZERO, Duration::from_millis(millis)))
     }
 
-    /// When something ends that is brief, and very slow with this frequency.
+    /// The end of a brief action. During faults, one in `one_in` of them may take seconds.
     pub(super) fn soon(&mut self, one_in: u64) -> Instant {
         let millis = if self.fails(one_in) { LATE_MS_MAX } else { 20 };
         self.within(millis)
     }
 
+    /// Sends a request. During faults it may be lost or late, and a repeatable one may arrive
+    /// twice.
     pub(super) fn send(&mut self, request: Request, caller: Option<(u64, Purpose)>) {
         let is_repeatable = matches!(&request, Request::Command(op)
             if matches!(**op, Op::ReportShards(_) | Op::JoinShards(_) | Op::Put(_)));
-        if is_repeatable && self.fails(6) {
+        if is_repeatable && self.fails(DUPLICATED_ONE_IN) {
             let delay = self.within(LATE_MS_MAX).since(self.now);
             self.sent.push((delay, Call { request: request.clone(), caller: None }));
         }
-        if !self.fails(80) {
-            let delay = self.soon(50).since(self.now);
+        if !self.fails(LOST_ONE_IN) {
+            let delay = self.soon(LATE_ONE_IN).since(self.now);
             self.sent.push((delay, Call { request, caller }));
         }
     }

@@ -10,6 +10,10 @@ use quorate_proto::{
 };
 use quorate_types::{Duration, Instant};
 
+/// During faults, a producer restarts or sends new batches in one of this many steps.
+const RESTART_ONE_IN: u64 = 600;
+const PRODUCE_ONE_IN: u64 = 24;
+
 const IN_FLIGHT_MAX: usize = 5;
 const RETRY: Duration = Duration::from_millis(400);
 
@@ -41,12 +45,13 @@ impl Producer {
             }
             (0..self.open.len()).for_each(|index| self.send(index, outbox));
         }
-        if outbox.fails(600) {
+        if outbox.fails(RESTART_ONE_IN) {
             // The producer restarts, and its open batches may or may not be appended.
             *self = Self::new(self.number);
         }
         let Some(mut next) = self.next else { return };
-        if !outbox.fails(24) {
+        // New batches are drawn like faults, so that they end with them and the run can settle.
+        if !outbox.fails(PRODUCE_ONE_IN) {
             return;
         }
         if next.first_sequence == 0 {

@@ -21,6 +21,10 @@ use quorate_proto::{
 use quorate_saga::{Cancellation, Definition, Found, Saga, State, Step};
 use quorate_types::{ClusterId, Duration, SessionId, TransactionId};
 
+/// The id of a database other than the one that has the name.
+const WRONG_RESOURCE_ID: Uuid = Uuid::from_u128(9);
+const PREVIOUS_CLUSTER_ID: Uuid = Uuid::from_u128(7);
+
 /// No saga is started while this many are open.
 const OPEN_SAGAS_MAX: usize = 4;
 /// The time limit of a step, which late calls exceed.
@@ -50,6 +54,7 @@ impl Program for Operator {
 }
 
 impl Operator {
+    /// Draws an action, and returns its command if it has one. An arm's range is its weight.
     fn act(
         &mut self,
         environment: &mut Environment,
@@ -59,7 +64,7 @@ impl Operator {
         let resource = environment.databases[at].resource.clone();
         Ok(Some(match environment.rng.below(48) {
             0 => delete(resource.name, environment.one_in(3)),
-            1 => register(Resource { resource_id: Uuid::from_u128(9).to_string(), ..resource }),
+            1 => register(Resource { resource_id: WRONG_RESOURCE_ID.to_string(), ..resource }),
             2 => {
                 let down_until = environment.now.after(environment.up_to(1_500));
                 environment.databases[at].kill(down_until);
@@ -67,9 +72,10 @@ impl Operator {
                 return Ok(None);
             }
             3..6 => {
-                // The previous cluster has committed it, and numbered its sessions like this one.
+                // Leave a prepared branch of a previous cluster, which has committed the
+                // transaction and numbered its sessions like this cluster.
                 let session = SessionId::new(1 + environment.rng.below(ledger.model.index.value()));
-                let cluster = ClusterId::new(Uuid::from_u128(7));
+                let cluster = ClusterId::new(PREVIOUS_CLUSTER_ID);
                 let transaction = TransactionId { cluster, session, number: 1 };
                 let xid = Xid { resource: resource.name, transaction, number: 0 };
                 ledger.branch_changed(&xid, Stage::Prepared)?;

@@ -78,7 +78,7 @@ impl Draw<'_> {
                     session_id: self.some_session(),
                 };
                 let puts = (0..2).map(put).collect();
-                // Callers meet on an id.
+                // The id changes seldom, so that different callers use the same one.
                 let stream_id = format!("{:016}", self.number / 100).into();
                 Op::PutBatch(command::PutBatch { stream_id, first_sequence: 1, puts })
             }

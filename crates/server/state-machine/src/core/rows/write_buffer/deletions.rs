@@ -28,7 +28,8 @@ impl WriteBuffer<'_> {
         if self.head.kv.deleting_from.is_zero() {
             self.head.kv.deleting_from = revision;
         }
-        // The copies keep no command or block in the feed.
+        // The bounds are slices of a command or a stored block, which the feed would keep in
+        // memory.
         let copy = |bound: &Bytes| Bytes::copy_from_slice(bound);
         let start = copy(&range.start);
         let end = range.end.as_ref().map(copy);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::core::rows::write_buffer::WriteBuffer;
+use crate::core::rows::write_buffer::{WriteBuffer, overlay::Before};
 use quorate_store::StoreError;
 
 impl WriteBuffer<'_> {
@@ -16,9 +16,14 @@ impl WriteBuffer<'_> {
         {
             return Ok(true);
         }
+        // Only a key's first change has replaced its value from before the unit.
         let mut compared = BTreeSet::new();
         for (key, replaced) in self.overlay.since_mark().filter(|(key, _)| compared.insert(*key)) {
-            if replaced.map_or_else(|| self.store.get(key), Ok)? != self.get(key)? {
+            let before = match replaced {
+                Before::Stored => self.store.get(key)?,
+                Before::Changed(value) => value,
+            };
+            if before != self.get(key)? {
                 return Ok(true);
             }
         }

@@ -13,17 +13,27 @@ use quorate_store::{
 pub(super) struct Overlay {
     pub(super) changes: Changes,
     /// For each change since the mark: the start of its key in `keys`, and the change that it replaced.
-    undo: Vec<(usize, Option<Option<Bytes>>)>,
+    undo: Vec<(usize, Before)>,
     keys: Vec<u8>,
     /// A table whose single row is absent. Any change of that table and any undo reset it.
     pub(super) absent: Option<u8>,
 }
 
+/// The state of a row before a change.
+#[derive(Clone, Debug)]
+pub(super) enum Before {
+    /// The run had not changed the row, so the store has it.
+    Stored,
+    /// The run had written this value, or with `None` deleted the row.
+    Changed(Option<Bytes>),
+}
+
 impl Overlay {
     pub(super) fn set(&mut self, key: &[u8], value: Value<'_>) {
         self.absent.take_if(|table| key.first() == Some(&*table));
-        let mut replaced = None;
-        self.changes.insert(key, value, |old| replaced = Some(old.map(Bytes::copy_from_slice)));
+        let mut replaced = Before::Stored;
+        self.changes
+            .insert(key, value, |old| replaced = Before::Changed(old.map(Bytes::copy_from_slice)));
         self.undo.push((self.keys.len(), replaced));
         self.keys.extend_from_slice(key);
     }
@@ -35,7 +45,7 @@ impl Overlay {
     }
 
     /// The key of each change since the mark, oldest first, with the change that it replaced.
-    pub(super) fn since_mark(&self) -> impl Iterator<Item = (&[u8], Option<Option<Bytes>>)> {
+    pub(super) fn since_mark(&self) -> impl Iterator<Item = (&[u8], Before)> {
         let ends = self.undo.iter().skip(1).map(|(start, _)| *start).chain([self.keys.len()]);
         let changes = self.undo.iter().zip(ends);
         changes.map(|((start, replaced), end)| (&self.keys[*start..end], replaced.clone()))
@@ -46,8 +56,10 @@ impl Overlay {
         self.absent = None;
         while let Some((start, replaced)) = self.undo.pop() {
             match replaced {
-                Some(value) => self.changes.insert(&self.keys[start..], value.into(), |_| {}),
-                None => self.changes.forget(&self.keys[start..]),
+                Before::Changed(value) => {
+                    self.changes.insert(&self.keys[start..], value.into(), |_| {})
+                }
+                Before::Stored => self.changes.forget(&self.keys[start..]),
             }
             self.keys.truncate(start);
         }
@@ -68,7 +80,7 @@ impl Overlay {
             (Bound::Included(start), end)
         };
         let inside = move |key: &[u8], limit: Option<&[u8]>| {
-            limit.is_none_or(|limit| (key >= limit) == back)
+            limit.is_none_or(|limit| if back { key >= limit } else { key < limit })
         };
         let mut changes = self.changes.cursor(from, back);
         if !changes.change().is_some_and(|(key, _)| inside(key, limit)) {
@@ -80,6 +92,7 @@ impl Overlay {
             while let Some((key, _)) =
                 changes.change().filter(|(key, _)| inside(key, limit.as_deref()))
             {
+                // Compares the next stored row with the next change, in the direction of the scan.
                 let order = match rows.peek() {
                     None => Ordering::Greater,
                     Some(Err(_)) => break,
