@@ -451,10 +451,6 @@ impl View {
         }
         for row in self.visible_currents(Kind::Document, Keyspace::Configs, &range) {
             let (name, current) = row?;
-            // The previous page may have ended with the prefix itself.
-            if name == request.page_token {
-                continue;
-            }
             if let Some(last) = page.documents.get(page_size(request.page_size) - 1) {
                 page.next_page_token.clone_from(&last.name);
                 break;

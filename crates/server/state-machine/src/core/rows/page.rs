@@ -15,13 +15,24 @@ pub(crate) fn page_size(requested: u32) -> usize {
 }
 
 /// The first key of a page: the start of the range, or the key after the last one of the previous
-/// page. Without a token, `last` is not after the start of the range.
+/// page. Without a token, `last` is the key of the empty name, which no row has.
 pub(crate) fn page_start(range_start: Bytes, last: &[u8]) -> Bytes {
-    if last <= range_start.as_ref() {
+    if last < range_start.as_ref() {
         return range_start;
     }
     let mut start = Vec::with_capacity(last.len() + 1);
     start.extend_from_slice(last);
     start.push(0);
     start.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_that_ends_with_the_prefix_itself_is_not_repeated() {
+        assert_eq!(page_start("a".into(), b""), "a");
+        assert_eq!(page_start("a".into(), b"a"), "a\0");
+    }
 }
